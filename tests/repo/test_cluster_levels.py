@@ -1,4 +1,4 @@
-"""Only `meta` and `compat` know cluster levels; all other code tests a flag of `meta.Features`."""
+"""Only `meta` and `compat` use cluster levels; all other code tests a flag of `meta.Features`."""
 
 import re
 from pathlib import Path

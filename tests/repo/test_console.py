@@ -1,4 +1,4 @@
-"""The pages of the console: small, whole, and without any way for stored text to become markup."""
+"""Static checks of the console's files: style, imports, and no API that could turn stored text into markup."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What the documents name exists: linked files, scripts, make targets, status codes."""
+"""Checks that the documentation matches the repository: links, scripts, make targets, commands and status codes."""
 
 import os
 import re

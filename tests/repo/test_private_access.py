@@ -1,12 +1,12 @@
-"""Tests use public members: what they reach with an underscore ties them to how a class is made inside."""
+"""Limits the use of private members in tests and benchmarks, which couples them to implementation details."""
 
 import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-# So many uses are left, most of them in tests of the rooms inside `cluster/`. Lower the number when some have gone.
+# The number of remaining uses. Lower it when some are removed.
 PRIVATE_MAX = 51
-# The exceptions: names with an underscore that are public to whoever uses the class.
+# Names that start with an underscore but are allowed.
 PUBLIC = {
     "_replace": "of named tuples",
     "_run": "of asyncio's Handle: tests watch every turn of the loop by it",
@@ -20,7 +20,7 @@ def is_private(name: str) -> bool:
 
 
 def used(node: ast.AST) -> list[str]:
-    """Private names of others that are used right here: as an attribute, imported, or named to be replaced."""
+    """Return the private names of other objects that an AST node accesses, imports or patches."""
     match node:
         case ast.Attribute(value=ast.Name(id="self" | "cls")):
             return []
@@ -42,7 +42,7 @@ def test_tests_reach_no_further_into_the_product() -> None:
 
 
 def test_only_tests_reach_into_a_replica() -> None:
-    """`RawNode.core` is public so that tests can set what must never happen."""
+    """`RawNode.core` is public only so that tests can create invalid states."""
     wrong = []
     for path in ROOT.glob("iotdb_cluster/**/*.py"):
         if path.parent.name != "raft":

@@ -18,7 +18,7 @@ TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|\((?:\?>)?|\)(?:(?:[*+?]|\{[
 
 
 def has_unsafe_repeat(pattern: str | bytes) -> bool:
-    """Whether a possessive quantifier follows a group that is not atomic."""
+    """Return whether a possessive quantifier follows a group that is not atomic."""
     openings = []
     for token in TOKEN.findall(pattern if isinstance(pattern, str) else pattern.decode("latin-1")):
         if token.startswith("("):
@@ -29,7 +29,7 @@ def has_unsafe_repeat(pattern: str | bytes) -> bool:
 
 
 def text_of(node: ast.AST) -> str:
-    """The text of a string expression, with `x` for each part that is computed."""
+    """Return the text of a string expression, with `x` for each computed part."""
     match node:
         case ast.Constant(value=str(text)):
             return text
@@ -43,7 +43,7 @@ def text_of(node: ast.AST) -> str:
 
 
 def patterns_of(path: Path) -> Iterator[str | bytes]:
-    """The string expressions of a module, and its compiled patterns, in which the parts are joined."""
+    """Yield a module's string expressions and the sources of its compiled patterns."""
     source = path.read_text()
     if not re.search(r"[*+?}]\+", source):
         return

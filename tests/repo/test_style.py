@@ -1,4 +1,4 @@
-"""The repository lints itself: sizes, words that must not stand in it, one heading a document."""
+"""Style checks that ruff does not cover: function length, docstrings, leftover markers and document titles."""
 
 import ast
 import subprocess

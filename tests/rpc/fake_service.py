@@ -1,4 +1,4 @@
-"""A fake node behind the client service, and a plain Thrift client that can also send nonsense."""
+"""A fake node behind the client service, and a minimal Thrift client that can also send malformed messages."""
 
 # ruff: noqa: ARG002
 
@@ -37,7 +37,7 @@ from iotdb_cluster.rpc.handler import (
 
 
 class FakeResult:
-    """Hands out rows that were made before."""
+    """A query result that returns prepared rows."""
 
     def __init__(self, header: ResultHeader, rows: RowBatch | None, series: list[Any] | None = None) -> None:
         self.header = header
@@ -76,7 +76,7 @@ class FakeResult:
 
 
 def sample(rows: int) -> RowBatch:
-    """INT32 with holes and TEXT."""
+    """Return a batch with a nullable INT32 column and a TEXT column."""
     times = np.arange(rows, dtype=np.int64)
     numbers = Column(DataType.INT32, np.arange(rows, dtype=np.int32), times % 3 != 1)
     return RowBatch(times, [numbers, Column.of(DataType.TEXT, [f"text {i}" for i in range(rows)])])
@@ -92,18 +92,18 @@ SAMPLE_HEADER = ResultHeader(
 
 
 class FakeHandler:
-    """Remembers what it was asked; `fail` makes every call fail, `result` is what queries give."""
+    """A request handler that records its calls. Every call raises `fail` if it is set; queries return `result`."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[Any, ...]] = []
 
         self.fail: Exception | None = None
         self.result: FakeResult | None = None
-        self.shown: FakeResult | None = None  # for any statement
+        self.shown: FakeResult | None = None  # if set, the result of every statement
         self.redirect: Redirect | None = None
         self.wait: asyncio.Event | None = None
         self.cancelled = 0
-        self.ended: list[int] = []  # queries that were cancelled by their number
+        self.ended: list[int] = []  # ids of the cancelled queries
         self.killed: asyncio.Event | None = None
 
     def query_timeout_ms(self) -> int:
@@ -203,13 +203,13 @@ def protocol(wire: Wire, memory: Any) -> Any:
 
 
 def message(wire: Wire, name: str, *args: Any, seqid: int = 7) -> bytes:
-    """A call, without its length."""
+    """Encode a call without its length prefix."""
     arguments = getattr(idl().TSIService, name + "_args")(*args)
     return wire.head(1, name, seqid) + encode(wire, arguments)
 
 
 class Client:
-    """A client that waits for each answer."""
+    """A Thrift client that waits for the response to each call."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, wire: Wire) -> None:
         self.reader = reader
@@ -245,13 +245,13 @@ class Client:
     async def open(
         self, zone: str = "+08:00", user: str = "root", password: str = "root", protocol: int = 2, **told: str
     ) -> Any:
-        """`told`: what the client says of itself, such as version="V_1_0"."""
+        """Log in, with keyword arguments such as version="V_1_0" as the client's configuration."""
         answer = await self.call("openSession", idl().TSOpenSessionReq(protocol, zone, user, password, told or None))
         self.session = answer.sessionId
         return answer
 
     async def gone(self) -> bool:
-        """Whether the server has ended the connection."""
+        """Wait for input and return whether the server has closed the connection."""
         async with asyncio.timeout(10):
             try:
                 return await self.reader.read(1) == b""

@@ -1,4 +1,4 @@
-"""Encoders of TsFile that write bit by bit, and tablets packed with them as Java clients from 2.0 on do."""
+"""Simple reference implementations of the encodings and compression that Java clients from 2.0 on use for tablets."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def to_bytes(bits: str) -> bytes:
 
 
 def number(cell: Any, kind: int) -> int:
-    """The bits of a cell."""
+    """Return the bit pattern of a value as an unsigned integer."""
     if kind == BOOLEAN:
         return int(cell)
     return int.from_bytes(struct.pack(FORMS[kind], cell), "big")
 
 
 def ts_2diff(cells: Sequence[int], kind: int) -> bytes:
-    """Of signed integers, in packs of 129."""
+    """Encode signed integers with TS_2DIFF, in blocks of 129."""
     size, form = SIZE[kind], ">iiii" if kind == INT32 else ">iiqq"
     top, found = 1 << size, b""
 
@@ -56,7 +56,7 @@ def varint(value: int) -> bytes:
 
 
 def rle(cells: Sequence[int], kind: int) -> bytes:
-    """Runs of 8 like cells or more as such, the rest in groups."""
+    """Encode values with RLE: runs for groups of 8 equal values, bit packing for the others."""
     width = max(1, max(cells).bit_length())
     runs, groups = b"", [cells[at : at + 8] for at in range(0, len(cells), 8)]
     while groups:

@@ -1,4 +1,4 @@
-"""Packed tablets against encoders that write bit by bit, and the bytes of a Java client."""
+"""Tests the decoding of compressed tablets against reference encoders and bytes recorded from a Java client."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ from tests.rpc.packed_encoders import (
     ts_2diff,
 )
 
-Cells = tuple[Any, list[bool] | None]  # (big-endian numbers, or the texts; which are null)
+Cells = tuple[Any, list[bool] | None]  # (big-endian numbers or strings, null flags)
 
 
 def sent(
     times: bytes, values: bytes, codes: Sequence[int], encodings: Sequence[int], rows: int, method: int
 ) -> list[Cells]:
-    """The times and the columns that the server makes of the two buffers."""
+    """Decode a tablet's two buffers as the server does. Return the timestamps followed by the columns."""
     frame = b"front" + times + values + b"back"
     extents = (5 + len(times), len(frame) - 4), (5, 5 + len(times))
     found = unpack_tablet(frame, tuple(codes), *extents, rows, bytes(encodings), method)
@@ -98,7 +98,7 @@ ENCODINGS = {
 
 @st.composite
 def columns(draw: st.DrawFn) -> tuple[list[int], list[tuple[int, int, list[Any], list[bool] | None]]]:
-    """(times, (type, encoding, cells, nulls) of each column)"""
+    """Draw timestamps, and the type, encoding, values and null flags of each column."""
     rows = draw(st.integers(1, 40))
     times = draw(st.lists(CELLS[INT64], min_size=rows, max_size=rows))
     found = []
@@ -134,7 +134,7 @@ def test_any_tablet_becomes_a_plain_one(tablet: Any, method: int, marked: bool) 
 
 @pytest.mark.parametrize("shape", ["walk", "steps", "random", "constant"])
 def test_long_columns(shape: str) -> None:
-    """Beyond what is looked at, and decoded, in one go; with long runs of each kind of record."""
+    """The columns exceed one decoding step and contain long runs of each kind of record."""
     rows = 9_000
     chance = np.random.default_rng(3)
     cells = {
@@ -176,7 +176,7 @@ def test_the_bytes_of_a_java_client() -> None:
     ]
 
 
-# Columns as its encoder writes them: type, encoding, cells, bytes.
+# Columns encoded by the Java client: type, encoding, values, bytes.
 RECORDED: list[tuple[int, int, list[Any], str]] = [
     (BOOLEAN, RLE, [True, True], "04010302c0"),
     (INT32, RLE, [14, 12], "07040302ec000000"),
@@ -194,7 +194,7 @@ def test_recorded_columns(kind: int, encoding: int, cells: list[Any], recorded: 
     assert found == [expected(range(rows), INT64), expected(cells, kind)]
 
 
-# --- damaged and hostile ----------------------------------------------------------------------------------------------
+# --- invalid input ----------------------------------------------------------------------------------------------------
 
 ROWS = 20
 GOOD = [
@@ -208,7 +208,7 @@ GOOD_VALUES = b"".join(encoded(cells, kind, encoding) for kind, encoding, cells 
 
 
 def refusal(times: bytes, values: bytes, **other: Any) -> str:
-    """Why it is refused; empty where it is not. Nothing but CallerError may come."""
+    """Decode a tablet and return the CallerError's message, or an empty string on success."""
     asked = {"codes": GOOD_CODES, "encodings": GOOD_ENCODINGS, "rows": ROWS, "method": UNCOMPRESSED, **other}
     try:
         sent(times, values, **asked)
@@ -261,7 +261,7 @@ def test_what_does_not_fit_is_refused(other: dict[str, Any], text: str) -> None:
 
 
 def test_no_cells_come_from_behind_the_input() -> None:
-    """There may stand what another client has sent."""
+    """The memory after the input may hold another client's data."""
     group = b"\x03" + bytes([ROWS]) + bytes(64)  # eight cells at most, and it claims twenty
     assert "RLE" in refusal(GOOD_TIMES, b"\x43\x40" + group, codes=[INT64], encodings=[TS_2DIFF, RLE])
 
@@ -300,7 +300,6 @@ def test_threads_do_not_share_a_decoder() -> None:
 
 
 def test_a_platform_without_wasmtime() -> None:
-    """It is named in the refusal; everything else works."""
     program = """
 import sys
 sys.modules["wasmtime"] = None
@@ -336,7 +335,7 @@ except CallerError as error:
 
 @pytest.mark.parametrize("rows", [20, limits.DECODE_INLINE_BYTES_MAX // 16])
 async def test_a_packed_tablet_is_written_as_a_plain_one(served: Served, wire: Wire, rows: int) -> None:
-    """A long one is unpacked beside the loop; a damaged one is refused by its numbers, and its session goes on."""
+    """The larger tablet is decoded on a worker thread."""
     client = await served.connect(wire, login=False)
     await client.open(version="V_1_0")
     times, cells = list(range(rows)), [row / 2 for row in range(rows)]

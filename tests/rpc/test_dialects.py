@@ -1,4 +1,4 @@
-"""Clients of different releases: the numbers of their failures, and what later ones do in their own way."""
+"""Tests the status codes and calls that differ between client releases."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def test_the_numbers_are_those_of_the_clients_release(
     assert (await client.call("insertRecord", one)).code == parameter
     two = idl().TSInsertRecordsReq(client.session, ["root.a.d"] * 2, [["x"]] * 2, [BAD_CELLS, b"\1\0\0\0\1"], [1, 2])
     answer = await client.call("insertRecords", two)
-    if several == 302:  # from 1.0 on the first failure is the whole answer
+    if several == 302:  # from 1.0 on, the response is the first failure
         assert (answer.code, answer.subStatus) == (parameter, None)
     else:
         assert (answer.code, [part.code for part in answer.subStatus]) == (several, [parameter, 200])
@@ -97,7 +97,7 @@ async def test_a_later_client_is_told_whether_to_try_again(served: Served, wire:
 
 
 async def test_a_call_of_1_0_makes_its_session_one_of_1_0(served: Served, wire: Wire) -> None:
-    """Java and JDBC 1.0 say that they are of 0.13, Go clients say nothing."""
+    """Java and JDBC 1.0 identify themselves as 0.13, and Go clients send no version."""
     for told in ({}, {"version": "V_0_13"}):
         client = await connect(served, wire, **told)
         assert (await client.call("executeBatchStatement", batch(client))).code == 506
@@ -121,7 +121,7 @@ async def test_any_call_takes_any_statement_of_a_later_client(served: Served, wi
 
 
 async def test_blocks_to_the_end_under_swapped_ids(served: Served, wire: Wire) -> None:
-    """Python 2.0 puts the statement's number where the session's belongs, and the reverse, once it has rows."""
+    """The Python client 2.0 swaps the session id and the statement id after its first response."""
     client = await connect(served, wire, version="V_1_0")
     answer = await client.call("executeQueryStatementV2", query(client))
     assert answer.columns == ["root.a.x", "root.a.y", "root.a.x"]
@@ -138,7 +138,7 @@ async def test_blocks_to_the_end_under_swapped_ids(served: Served, wire: Wire) -
     close = idl().TSCloseOperationReq(swapped, answer.queryId, statement)
     assert (await client.call("closeOperation", close)).code == 200
     assert (await client.call("closeSession", idl().TSCloseSessionReq(swapped))).code == 200
-    assert (await client.call("executeQueryStatementV2", query(client))).status.code == 601  # nobody is logged in
+    assert (await client.call("executeQueryStatementV2", query(client))).status.code == 601  # the session is closed
 
 
 async def test_only_later_clients_may_swap_ids(served: Served, wire: Wire) -> None:
@@ -148,7 +148,7 @@ async def test_only_later_clients_may_swap_ids(served: Served, wire: Wire) -> No
 
 
 async def test_rows_that_fit_into_the_answer_leave_nothing_open(served: Served, wire: Wire) -> None:
-    """JDBC closes with the number -1 of a statement that it never had."""
+    """JDBC then calls closeOperation with the statement id -1, which must succeed."""
     client = await connect(served, wire, version="V_1_0")
     header = ResultHeader(["b", "a"], [DataType.TEXT, DataType.INT32], True, "SHOW", {"a": 0, "b": 1})
     rows = RowBatch(np.arange(2), [Column.of(DataType.INT32, [1, 2]), Column.of(DataType.TEXT, ["x", "y"])])
@@ -165,7 +165,7 @@ async def test_rows_that_fit_into_the_answer_leave_nothing_open(served: Served, 
 
 
 async def test_columns_of_one_name(served: Served, wire: Wire) -> None:
-    """Blocks say where each one is; clients that know columns by name alone see the first."""
+    """TsBlock responses give each column's index. Clients that look up columns by name get the first match."""
     client = await connect(served, wire, version="V_1_0")
     kinds, places = [DataType.INT32, DataType.TEXT, DataType.INT32, DataType.INT32], (0, 1, 0, 2)
     header = ResultHeader(["i", "i", "i", "x"], kinds, True, "SHOW", physical=places)
@@ -181,7 +181,6 @@ async def test_columns_of_one_name(served: Served, wire: Wire) -> None:
 
 
 async def test_types_has_exact_patternss(served: Served, wire: Wire) -> None:
-    """They are named, and a BLOB comes as its bytes."""
     kinds, names = [DataType.INT32, DataType.TEXT, DataType.INT32], ("DATE", "BLOB", "DATE")
     header = ResultHeader(["n", "b", "n"], kinds, True, "SHOW", None, False, names)
     client = await connect(served, wire, version="V_1_0")
@@ -276,7 +275,7 @@ async def test_an_unknown_sql_dialect_is_refused_at_login(served: Served, wire: 
 
 
 def properties_in(client: Client, answer: bytes) -> Any:
-    """A result of getProperties as clients from 1.2 on read it."""
+    """Decode a getProperties response as clients from 1.2 on do."""
 
     class Result(TPayload):  # type: ignore[misc]
         thrift_spec = {0: (TType.STRUCT, "success", idl().ServerPropertiesOf1_2, False)}  # noqa: RUF012
@@ -359,7 +358,7 @@ async def test_what_is_not_supported_says_so_in_its_own_result(
 ) -> None:
     client = await connect(served, wire, **told)
     for name in sorted(NOT_SUPPORTED):
-        await client.send(wire.head(1, name, 7) + b"\0")  # whatever it asks
+        await client.send(wire.head(1, name, 7) + b"\0")  # no arguments
         answer = client.unpack(name, await client.receive())
         status = getattr(answer, "status", answer)
         assert (status.code, status.message) == (300 if told else 703, f"{name} is not supported by this server")

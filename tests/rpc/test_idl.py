@@ -1,4 +1,4 @@
-"""The IDL against the stock client's generated code: every id, type and required flag."""
+"""Compares the Thrift IDL with the stock client's generated code."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_the_idl_directory_does_not_hide_the_thrift_package() -> None:
 
 
 def shape(kind: int, inner: Any) -> Any:
-    """A field's type, comparable between the two libraries."""
+    """Return a field's type in a form that is comparable between the two Thrift libraries."""
     kind = 11 if kind == 18 else kind
     if kind == 12:
         return (12, inner[0].__name__ if isinstance(inner, list) else inner.__name__)

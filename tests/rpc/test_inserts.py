@@ -1,4 +1,4 @@
-"""The hot decoders against a slow reading of the same values."""
+"""Tests the optimized insert decoders against values that are packed one by one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from iotdb_cluster.rpc.ingest.decoder import InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 
 FORMATS = {0: "b", 1: "i", 2: "q", 3: "f", 4: "d"}
-DECODER = InsertDecoder()  # shared, as in a server: what one example leaves behind must not change another
+DECODER = InsertDecoder()  # shared, as in a server: state cached by one example must not affect another
 
 values = {
     0: st.booleans(),
@@ -48,7 +48,7 @@ def send(wire: Wire, method: str, request: Any, decoder: InsertDecoder = DECODER
 
 
 def rows_of(insert: InsertCall) -> dict[int, tuple[str, tuple[str, ...], tuple[int, ...], int, list[Any]]]:
-    """What each record of the call became: (device, measurements, types, time, values)."""
+    """Return (device, measurements, types, time, values) for each decoded record, by its index in the request."""
     found = {}
     items = iter(insert.block_items)
     for block in insert.blocks:
@@ -202,7 +202,7 @@ def test_texts_of_equal_and_of_mixed_length(wire: Wire, long: bool) -> None:
 def test_rows_keep_the_clients_bytes(wire: Wire) -> None:
     cells = struct.pack(">bdbibb", 4, 2.5, 1, -7, 0, 1)
     request = idl().TSInsertRecordReq(1, "root.a", ["x", "y", "z"], cells, -9)
-    for _ in range(2):  # the first is walked, the second known
+    for _ in range(2):  # the second call uses the cached format
         (rows,) = send(wire, "insertRecord", request, DECODER).blocks
         assert isinstance(rows, RowBlock)
         assert bytes(rows.packed) == struct.pack(">q", -9) + cells

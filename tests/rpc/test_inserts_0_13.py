@@ -1,4 +1,4 @@
-"""What inserts of clients from release 0.13 on say beyond those of 0.12: aligned devices, and types of their own."""
+"""Tests the insert features that clients added after 0.12: aligned devices and additional data types."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def send(wire: Wire, method: str, request: Any) -> InsertCall:
 
 
 def calls(aligned: bool | None) -> list[tuple[str, Any]]:
-    """The same row by each call."""
+    """Return a request with the same row for each insert method."""
     record = b"".join(bytes([kind]) + cell for kind, cell in zip(DECLARED, CELLS, strict=True))
     tablet, codes, time = b"".join(CELLS), list(map(int, DECLARED)), struct.pack(">q", 7)
     return [

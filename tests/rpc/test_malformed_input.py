@@ -1,4 +1,4 @@
-"""Decoding is a border: whatever the bytes are, they end in a value or in `MalformedMessage`, soon, and within the
+"""Thrift decoding returns a value or raises `MalformedMessage` for any input, quickly and without reading past the
 frame.
 """
 
@@ -64,7 +64,7 @@ def name(request: pytest.FixtureRequest) -> str:
 
 
 def read(wire: Wire, name: str, data: bytes) -> Any:
-    """As the service reads it."""
+    """Decode a call's arguments with the decoder that the service uses for it."""
     if name in HOT_CALLS:
         return InsertDecoder().decode(wire, name, data, 0)
     return decode(wire, arguments(name), data, 0)
@@ -127,7 +127,7 @@ def compact_field(kind: int, number: int, value: bytes) -> bytes:
 
 
 def bounded(read_it: Callable[[], Any]) -> None:
-    """It ends in Malformed within a moment and without much memory."""
+    """Assert that a decoder raises `MalformedMessage` quickly and with little memory."""
     tracemalloc.start()
     began = time.perf_counter()
     with pytest.raises(MalformedMessage):
@@ -140,7 +140,7 @@ def bounded(read_it: Callable[[], Any]) -> None:
 
 
 def test_a_cut_frame_gives_nobody_elses_memory(wire: Wire) -> None:
-    """The first finding of the design: 50,000 of 88,000 bytes decoded to 80,000 bytes of values."""
+    """An unchecked decoder returns 80,000 bytes of values for these 50,000 bytes."""
     times = np.arange(1000, dtype=">i8").tobytes()
     request = idl().TSInsertTabletReq(1, "root.a.d", [f"s{i}" for i in range(10)], times * 10, times, [2] * 10, 1000)
     data = encode(wire, arguments("insertTablet")(request))[:50_000]
@@ -151,7 +151,7 @@ def test_a_cut_frame_gives_nobody_elses_memory(wire: Wire) -> None:
 @pytest.mark.parametrize("count", [20_000_000, 2**31 - 1, 2**32 - 1])
 @pytest.mark.parametrize("method", ["insertTablet", "insertRecords", "createMultiTimeseries", "insertStringRecords"])
 def test_huge_counts_in_small_frames(method: str, count: int) -> None:
-    """The second finding: frames of 50 bytes with huge counts froze the process."""
+    """An unchecked decoder would loop over the declared count and block the process."""
     for element in (11, 8, 10, 12, 13, 15, 2):
         for number in range(2, 9):
             head = binary_field(12, 1, binary_field(10, 1, bytes(8)))
@@ -179,7 +179,7 @@ def test_huge_and_negative_lengths(length: int) -> None:
 
 
 def test_values_never_reach_beyond_the_frame(wire: Wire) -> None:
-    """Each reader by itself, not only because something else is missing behind the value."""
+    """Each reader is called directly, so that no later check can hide a missing one."""
     head = struct.pack(">I", 3) if wire is BINARY else b"\x03"
     listed = (b"\x0b\x00\x00\x00\x01" if wire is BINARY else b"\x18") + head
     for read_it, start in ((wire.blob, head), (wire.text, head), (wire.strings, listed), (wire.blobs, listed)):
@@ -204,7 +204,7 @@ def test_deep_nesting() -> None:
 
 
 def test_nesting_that_the_checker_lets_pass_can_be_decoded() -> None:
-    """Neither walk may go deeper than thriftpy2 does."""
+    """The validator's depth limit must not exceed that of thriftpy2."""
     plain = encode(BINARY, idl().TSCloseSessionReq(1))[:-1]
     passed = 0
     for depth in range(55, 70):
@@ -242,11 +242,11 @@ def test_fields_of_another_type_are_skipped() -> None:
     odd += binary_field(13, 99, b"\x0b\x08\0\0\0\x01\0\0\0\x01k\0\0\0\x05")
     data = binary_field(12, 1, body + odd + b"\0") + b"\0"
     assert decode(BINARY, arguments("executeStatement"), data, 0).req == good
-    # a required one that is skipped is missing
+    # A required field that is skipped counts as missing.
     data = binary_field(12, 1, binary_field(11, 1, struct.pack(">i", 0)) + body[11:] + b"\0") + b"\0"
     with pytest.raises(MalformedMessage, match="field 1"):
         decode(BINARY, arguments("executeStatement"), data, 0)
-    # the compact protocol's inner marks mean nothing here
+    # The compact protocol's internal type codes are invalid in the binary protocol.
     with pytest.raises(MalformedMessage, match="unknown type 33"):
         decode(BINARY, arguments("fetchResults"), binary_field(12, 1, binary_field(33, 5, b"")) + b"\0", 0)
 

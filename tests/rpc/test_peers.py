@@ -41,7 +41,7 @@ ME = PeerIdentity(3, b"\x01\xff", "data", "cluster", 9)
 
 
 class Node:
-    """A server whose methods do what the tests ask for."""
+    """A peer server with methods that echo, block or fail on demand."""
 
     def __init__(self, world: World) -> None:
         self.batches: list[tuple[PeerIdentity, bytes]] = []
@@ -178,15 +178,15 @@ async def test_our_bugs_there(peer: Pair, caplog: pytest.LogCaptureFixture) -> N
 
 async def test_deadlines(peer: Pair) -> None:
     there, client = peer
-    await client.call("echo", b"", 5000)  # connected: what the deadline meets is the wait alone
+    await client.call("echo", b"", 5000)  # connect first, so that the timeout covers only the call
     with pytest.raises(OutcomeUnknown, match="within 30 ms"):
         await client.call("wait", b"", 30)
     there.gate.set()
-    assert bytes(await client.call("echo", b"x", 5000)) == b"<x>"  # the late answer is nobody's
+    assert bytes(await client.call("echo", b"x", 5000)) == b"<x>"  # the late response is discarded
 
 
 async def test_reads_end_with_those_who_wait_for_them(peer: Pair) -> None:
-    """Others are completed: somebody may wait for their effect."""
+    """Calls other than reads run to completion, because they have side effects."""
     there, client = peer
     await client.call("echo", b"", 5000)
     for method in ("wait", "read"):
@@ -212,7 +212,7 @@ async def test_reads_end_with_those_who_wait_for_them(peer: Pair) -> None:
 async def test_nobody_there(peer: Pair) -> None:
     there, client = peer
     await there.server.close()
-    for _ in range(2):  # tried, then too early to try again
+    for _ in range(2):  # the second call fails during the reconnect delay
         with pytest.raises(CallerError) as caught:
             await client.call("echo", b"", 5000)
         assert caught.value.code is Status.NO_CONNECTION
@@ -243,7 +243,7 @@ async def test_connecting_again(peer: Pair) -> None:
 
 
 async def test_whose_process_has_ended_is_told(world: World) -> None:
-    """Once, where a connection stood and the next is refused: not of who was never there, nor of one that is back."""
+    """A lost connection that can be reestablished is not reported."""
     there, gone = Node(world), []
     port = await there.server.start("127.0.0.1", 0)
     pool = PeerPool(world, ME, on_peer_exit=lambda *address: gone.append(address))
@@ -252,7 +252,7 @@ async def test_whose_process_has_ended_is_told(world: World) -> None:
     before = list(there.server.connections)
     for connection in before:
         connection.transport.abort()
-    # By itself: it looks whether the peer is there still.
+    # The client reconnects without a call, to check whether the peer is alive.
     await until(lambda: client.connected and any(one not in before for one in there.server.connections))
     assert not gone
     await there.server.close()
@@ -267,7 +267,7 @@ async def test_whose_process_has_ended_is_told(world: World) -> None:
 
 
 class Nowhere:
-    """A network that neither answers nor refuses: what is sent to a node that is cut off."""
+    """A network on which every connection attempt times out."""
 
     def __init__(self) -> None:
         self.attempts_ms: list[float] = []
@@ -295,7 +295,7 @@ def test_a_node_that_cannot_be_reached_costs_little_time_again_and_again() -> No
             return loop.time() - began
 
         assert await waited_s() <= 1.01
-        assert await waited_s() <= 0.01  # the same attempt goes on
+        assert await waited_s() <= 0.01  # the first attempt is still in progress
         await asyncio.sleep(2)
         for _ in range(20):
             assert await waited_s() <= 0.06
@@ -430,7 +430,7 @@ async def test_a_place_is_unused_when_no_call_to_it_is_under_way(world: World) -
     assert pool.unused() == {("127.0.0.1", port)}
     running = asyncio.create_task(other.call("wait", b"", 5_000))
     await asyncio.sleep(0)
-    assert pool.unused() == set()  # it connects
+    assert pool.unused() == set()  # the call is still connecting
     await until(lambda: there.running == 1)
     assert pool.unused() == set()
     there.gate.set()
@@ -482,7 +482,6 @@ def test_the_quick_way_reads_what_the_other_does(batch: bytes, at: int, byte: in
 
 
 def test_the_bytes_are_those_of_the_idl() -> None:
-    """What is written by hand is what thriftpy2 reads."""
     from iotdb_cluster.rpc.codec.structs import decode
 
     service = node().NodeService

@@ -1,4 +1,4 @@
-"""Packed blocks against a cell-by-cell packing."""
+"""Tests the packing and splitting of query results against a cell-by-cell reference."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def slow(column: Column) -> tuple[bytes, bytes]:
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), swapped=st.booleans())
 def test_aligned(rows: RowBatch, swapped: bool) -> None:
-    if swapped:  # columns may come in the wire's byte order, and from the middle of others
+    if swapped:  # columns may be big-endian, and slices of larger columns
         for column in rows.columns:
             if not isinstance(column.values, TextColumn):
                 column.values = column.values.astype(column.type.wire_dtype)

@@ -80,7 +80,7 @@ async def test_without_a_session(served: Served, wire: Wire) -> None:
     assert (properties.version, properties.timestampPrecision) == ("0.12.5", "ms")
     assert properties.supportedTimeAggregationOperations == ["max_time", "min_time"]
     assert await client.call("requestStatementId", 0) > 0
-    client.session = other.session  # another connection's number opens nothing
+    client.session = other.session  # another connection's session id is not valid here
     assert (await client.call("executeStatement", query(client))).status.code == 601
     assert (await client.call("insertRecord", record(client))).code == 601
     fetched = await client.call("fetchResults", fetch(client, 1))
@@ -120,7 +120,7 @@ async def test_query_to_its_end(served: Served, wire: Wire) -> None:
 
 
 async def test_closing_without_a_statement_releases_the_query(served: Served, wire: Wire) -> None:
-    """The stock Go client names only the query: 501 for it, but its result set must not stay open."""
+    """The stock Go client sends only the query id. It gets status 501, but the result must be closed."""
     client = await served.connect(wire)
     answer = await client.call("executeQueryStatement", query(client))
     assert served.handler.result.closed == 0
@@ -157,7 +157,7 @@ async def test_closing_statements_and_cancelling(served: Served) -> None:
 
 
 async def cancelled(served: Served, client: Client, method: str, request: Any, query_id: int) -> Any:
-    """The answer of a call that works when a cancelOperation for the query comes in behind it."""
+    """Send a call, cancel its query while it runs, and return the call's response."""
     served.handler.killed = asyncio.Event()
     await client.send(message(BINARY, method, request))
     await served.settle(lambda: len(served.handler.calls) == 1)
@@ -265,7 +265,7 @@ async def test_long_rows_come_in_smaller_blocks(served: Served) -> None:
 
 
 async def test_no_answer_is_longer_than_clients_take(served: Served) -> None:
-    """Names, types and many columns count; one row that does not fit is refused, and its query closed."""
+    """The header counts towards the limit. A single row that exceeds it fails and closes the query."""
     names = [f"count(root.plant.{'turbine' * 12}.{number})" for number in range(20_000)]
     header = ResultHeader(
         names, [DataType.INT64] * len(names), False, "GROUP_BY_TIME", {name: at for at, name in enumerate(names)}
@@ -423,7 +423,7 @@ async def test_failures_of_inserts_stand_at_their_place(served: Served, wire: Wi
     answer = await client.call("insertRecords", records(client, cells))
     assert (answer.code, [part.code for part in answer.subStatus]) == (506, [200, 318, 313])
     assert all(part.message for part in answer.subStatus[1:])
-    served.handler.fail = CallerError(Status.NO_LEADER, "nobody leads")  # all that it got failed
+    served.handler.fail = CallerError(Status.NO_LEADER, "nobody leads")  # fails every record that reaches the handler
     answer = await client.call("insertRecords", records(client, cells))
     assert (answer.code, [part.code for part in answer.subStatus]) == (506, [702, 318, 702])
     served.handler.fail = CallerError(Status.MULTIPLE_ERROR, "", [None, mismatch])
@@ -507,7 +507,7 @@ async def test_a_client_that_vanishes(served: Served) -> None:
     result = served.handler.result = FakeResult(SAMPLE_HEADER, sample(30))
     await client.call("executeStatement", query(client))
     served.handler.wait = asyncio.Event()
-    await client.send(b"")  # nothing that has a meaning: it only ends this connection
+    await client.send(b"")  # an empty frame closes the connection
     await served.settle(lambda: served.service.connections == 0)
     assert result.closed == 1
 

@@ -1,4 +1,4 @@
-"""TsBlocks, the results of clients from 1.0 on, against a decoder by cells and a real server's bytes."""
+"""Tests TsBlock encoding, used by clients from 1.0 on, against a reference decoder and bytes recorded from IoTDB."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def batches(draw: st.DrawFn) -> RowBatch:
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), swapped=st.booleans())
 def test_any_rows_are_read_as_they_were(rows: RowBatch, swapped: bool) -> None:
-    if swapped:  # columns may come in the wire's byte order, and from the middle of others
+    if swapped:  # columns may be big-endian, and slices of larger columns
         for column in rows.columns:
             if not isinstance(column.values, TextColumn):
                 column.values = column.values.astype(column.type.wire_dtype)
@@ -86,7 +86,7 @@ def test_the_bytes_are_those_of_a_real_server(
 
 
 def test_the_decoder_reads_what_a_real_server_repeats() -> None:
-    """Columns with one value for all rows, which this server writes out."""
+    """Apache IoTDB uses run-length encoding for constant columns; this server does not."""
     data = bytes.fromhex(
         "00000006000204050103000000010204040403010400000000000000000200018000020180020180000000000279790000000009010180"
     )

@@ -28,7 +28,7 @@ def copies() -> list[list[str]]:
 
 
 def container_settings(command: list[str], home: Path) -> Settings:
-    """Return the settings of a container with this command; `home` stands for its volume."""
+    """Return the settings of a container with this command, using `home` as its volume."""
     (volume,) = instructions("VOLUME")
     assert instructions("ENV") == [f"IOTDB_HOME={volume}"]
     for source, *_, target in copies():

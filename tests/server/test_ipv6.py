@@ -1,4 +1,4 @@
-"""Nodes at IPv6 addresses, and at names that have no other; every command that takes a host takes them."""
+"""Tests nodes and commands with IPv6 addresses and IPv6-only host names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node takes for the memory that it may use."""
+"""Tests how a node derives its usable memory from cgroup limits."""
 
 from pathlib import Path
 

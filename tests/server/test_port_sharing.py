@@ -1,4 +1,4 @@
-"""Writes, probes and administration pass while clients exhaust a pool, even those of the same user and address."""
+"""Writes, probes and administration succeed while other clients, even of the same user, exhaust a connection pool."""
 
 from __future__ import annotations
 

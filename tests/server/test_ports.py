@@ -1,4 +1,4 @@
-"""Ports that connections hold when a node is to listen on them."""
+"""Tests waiting for a listen port that an outgoing connection uses as its ephemeral port."""
 
 import socket
 import threading
@@ -14,7 +14,7 @@ from tests.support.processes import Processes
 
 
 def connected(port: int) -> tuple[socket.socket, socket.socket, str]:
-    """Both ends of a connection from this port, as the system makes it that has drawn the port; where it leads to."""
+    """Open a connection from the given source port. Return both sockets and the destination address."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         there = listening.getsockname()
         near = socket.create_connection(there, source_address=("127.0.0.1", port))
@@ -30,7 +30,7 @@ def test_a_port_is_held_until_its_connection_is_gone() -> None:
     held = HeldPorts([("127.0.0.1", port)])
     waiting = held.wait()
     assert next(waiting) == [f"port {port} is held by a connection to {there}"]
-    far.close()  # the other end closes first: no minute has to pass
+    far.close()  # closing the remote end first avoids TIME_WAIT
     near.close()
     assert list(waiting) == []
     with socket.socket() as stranger, pytest.raises(OSError, match="in use"):

@@ -1,4 +1,4 @@
-"""start-node.sh and stop-node.sh: exit codes, messages, and clusters formed by hand out of conf directories."""
+"""Tests the exit codes and messages of start-node.sh and stop-node.sh, and manually configured clusters."""
 
 import json
 import os
@@ -146,14 +146,14 @@ def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
 @pytest.mark.slow(seconds=3)
 def test_a_pid_file_left_behind_is_nobody(nodes: ByHand) -> None:
     one = nodes.write(1, seeds=1, default_replica_num=1)
-    (one.directory / "node.pid").write_text(f"{os.getpid()}\n")  # ours: a program that must not be ended
+    (one.directory / "node.pid").write_text(f"{os.getpid()}\n")  # the test's own process, which must not be stopped
     assert script("stop-node.sh", one.conf).returncode == 1
     nodes.start(1)
     nodes.until_serving(1)
     assert one.pid == nodes.running[1].pid
 
 
-# --- three nodes, by hand ---------------------------------------------------------------------------------------------
+# --- three nodes ------------------------------------------------------------------------------------------------------
 
 
 def insert(port: int, time_ms: int) -> list[str]:
@@ -175,7 +175,7 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     for number in (1, 2, 3):
         nodes.write(number)
     nodes.start(3)
-    time.sleep(1.5)  # alone it waits
+    time.sleep(1.5)  # one node is not a quorum
     assert nodes.running[3].poll() is None
     assert not nodes.serves(3)
     nodes.start(1)
@@ -195,7 +195,7 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     code, said = nodes.fails(2)
     assert code == 3
     assert "knows this node as a member that had data, but its disks are now empty" in said
-    assert insert(nodes.member(1).client_port, 3) == ["ok"]  # the rest goes on
+    assert insert(nodes.member(1).client_port, 3) == ["ok"]  # the other nodes keep serving
 
 
 @pytest.mark.slow(seconds=5)
@@ -204,7 +204,7 @@ def test_seeds_that_disagree_name_the_key_with_both_values(nodes: ByHand) -> Non
     nodes.write(2, default_replica_num=3)
     nodes.start(1)
     nodes.start(2)
-    for number in nodes.until_one_ends():  # whoever asks first is refused, the other waits for a quorum
+    for number in nodes.until_one_ends():  # the first node to connect is refused; the other waits for a quorum
         code, said = nodes.ended(number)
         assert code == 3
         mine, theirs = (2, 3) if number == 1 else (3, 2)
@@ -224,7 +224,7 @@ def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
         assert "'two'" in said
 
 
-# --- a damaged log ----------------------------------------------------------------------------------------------------
+# --- a corrupt log ----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow(seconds=32)
@@ -272,7 +272,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
 @pytest.mark.slow(seconds=26)
 @pytest.mark.parametrize("there", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
 def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[int, ...]) -> None:
-    """As machines do that get their addresses in the order in which they start."""
+    """This happens when machines are assigned their addresses in the order in which they start."""
     for number in (1, 2, 3):
         nodes.write(number)
         nodes.start(number)
@@ -298,7 +298,7 @@ def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[in
         assert "2.5" in said.stdout, said
 
     def told() -> list[str]:
-        """Where the ring says that nodes 1 to 3 are."""
+        """Return the addresses of nodes 1 to 3 according to the ring."""
         answer = send_admin_request("127.0.0.1", nodes.member(1).nodetool_port, {"command": "ring"})
         return [text.rsplit(":", 2)[0] for _, text, _ in answer["nodes"]]
 

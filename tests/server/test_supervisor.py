@@ -41,7 +41,9 @@ def until(condition: Callable[[], object], describe: Callable[[], str]) -> None:
 
 
 class Machine:
-    """Machine `index`, from 1, with its configuration and its newest supervisor."""
+    """One machine of a test cluster, with its own loopback address, configuration and supervisor. `index` starts at
+    1.
+    """
 
     def __init__(self, directory: Path, offset: int, index: int) -> None:
         self.home, self.host = directory / f"machine{index}", f"127.0.0.{index}"

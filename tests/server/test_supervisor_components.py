@@ -167,7 +167,7 @@ def test_restarts() -> None:
 
 
 class Receivers:
-    """A shared port whose three processes are played by the test. Each client sends its index."""
+    """A shared port with three fake receiving processes. Each client sends its index."""
 
     def __init__(self, port: int, *, sticky: bool = False) -> None:
         self.place = ("127.0.0.1", port)

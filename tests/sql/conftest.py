@@ -11,7 +11,7 @@ warm_up()
 
 @pytest.fixture(scope="session")
 def context() -> ParseContext:
-    """2021-06-01T00:00:00Z in milliseconds, UTC."""
+    """Return a parse context in UTC with millisecond precision, whose current time is 2021-06-01T00:00:00Z."""
     return ParseContext(now_ms=1_622_505_600_000)
 
 

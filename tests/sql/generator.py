@@ -1,7 +1,7 @@
 """Generates statements by walking the rules of the parser's own grammar, so new syntax is covered automatically.
 
-A purely random derivation is nearly always rejected before it reads data. Some rules therefore have templates that
-fit the test database, which are used most of the time. `<name>` in a template stands for a rule or a terminal.
+A purely random derivation is nearly always rejected before it reads data. Some rules therefore have templates that fit
+the test database, which are used most of the time. `<name>` in a template refers to a rule or a terminal.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from iotdb_cluster.sql.parser import current_parser, legacy_parser
 
 DEPTH_MAX = 30  # below this, the shortest derivation is taken
 TEMPLATE_SHARE = 0.96
-LONGER_WEIGHT = 0.35  # of an expansion, relative to the next shorter one
+LONGER_WEIGHT = 0.35  # the weight of an expansion relative to the next shorter one
 COLUMNS = "i INT32, l INT64, f FLOAT, d DOUBLE, b BOOLEAN, t TEXT, s STRING, x BLOB, day DATE, ts TIMESTAMP"
 SETUP = (
     f"CREATE ALIGNED TIMESERIES root.db.a({COLUMNS})",
@@ -124,7 +124,7 @@ _SYMBOLS |= {"GT": ">", "GE": ">=", "LT": "<", "LE": "<=", "ROOT": "root"}
 
 
 class Generator:
-    """The statements of one dialect, determined by a seed."""
+    """A seeded generator of random statements in one dialect."""
 
     def __init__(self, dialect: Dialect, seed: int) -> None:
         self._random = random.Random(seed)

@@ -1,4 +1,4 @@
-"""SELECTs that differ in numbers alone, of times or within names, are parsed once, and mean what the grammar says."""
+"""Tests the statement cache, which parses SELECTs only once if they differ only in timestamps or numbers in names."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from iotdb_cluster.sql.parser import parse_by_grammar
 
 CONTEXT = ParseContext(now_ms=1_700_000_000_000)
 Parse = Callable[[str, ParseContext, Dialect], Statement]
-FORMS = [  # % stands for a number
+FORMS = [  # % is replaced with a number
     "select s1, s2 from root.a.d1 where time >= % and time < %",
     "select s1 from root.a.d1 where time>=% and time<%;",
     "select count(s1) from root.a.* where time > % group by ([%, %), 5m)",
@@ -99,7 +99,7 @@ def test_a_repeated_text_with_timestamps_is_not_substituted_again() -> None:
 
 @pytest.mark.parametrize("text", ["time > #", "time > # and time < 1600000000000"])
 def test_a_typed_sign_is_no_number(text: str) -> None:
-    """The cache puts it in the place of numbers."""
+    """The cache uses # as its placeholder for numbers."""
     parse("select s from root.a where time > 1600000000000", CONTEXT)
     parse("select s from root.a where time > 1600000000000 and time < 1600000000001", CONTEXT)
     with pytest.raises(CallerError):
@@ -107,7 +107,7 @@ def test_a_typed_sign_is_no_number(text: str) -> None:
 
 
 def test_a_short_number_is_one_of_the_words() -> None:
-    """The 5 of the name is no proof that the other 5 may change, too."""
+    """In `s5 > 5`, changing the name's digit must not change the literal."""
     for at in (5, 1):
         text = f"select short from root.a where s{at} > 5 and time < 1600000000000"
         assert parse(text, CONTEXT) == parse_by_grammar(text, CONTEXT)

@@ -1,4 +1,4 @@
-"""CREATE CQ: its clauses, what it means without them, and what a real server refuses, with its codes."""
+"""Tests the parsing of continuous query statements: clauses, defaults, and the error codes of Apache IoTDB."""
 
 import pytest
 
@@ -35,7 +35,6 @@ def test_every_clause() -> None:
 
 
 def test_without_clauses() -> None:
-    """The length of the windows is that of GROUP BY, and they begin at its multiples."""
     found = created(f"CREATE CQ c BEGIN {BODY} END")
     assert (found.every, found.start_offset, found.end_offset, found.skips) == (10_000, 10_000, 0, False)
     assert found.boundary == 0

@@ -1,4 +1,4 @@
-"""Whatever the text: a statement, or CallerError with a message, and in bounded time."""
+"""For any text, the parser returns a statement or raises CallerError, in bounded time."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ SECONDS_MAX = 8.0  # the slowest takes about 0.5 s on an idle core
 
 
 def answered(text: str) -> Status | None:
+    """Parse a text and return its error code, or None if it is valid."""
     outcome: Statement | CallerError
     try:
         outcome = parse_by_grammar(text, CONTEXT)

@@ -1,4 +1,4 @@
-"""INSERT of the tree dialect: what it says, and that the fast way means what the grammar means."""
+"""Tests the parsing of tree-model INSERT, and that its fast path agrees with the grammar."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ blank = st.sampled_from(["", "", "", " ", "\n", "\t "])
 
 @st.composite
 def inserts(draw: st.DrawFn) -> str:
-    """Mostly right ones, in which at most one piece is drawn from anything."""
+    """Draw an INSERT that is mostly valid: at most one name or value is an arbitrary token."""
     names = draw(st.lists(good_name, min_size=1, max_size=4, unique=True))
     place = draw(st.integers(0, len(names)))
     names.insert(place, draw(st.sampled_from(["time", "TIMESTAMP", "s0"])))
@@ -106,7 +106,7 @@ def test_other_forms(text: str, expected: Insert) -> None:
     assert parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT) == expected
 
 
-# What a real 2.0.1 answers.
+# The codes that Apache IoTDB 2.0.1 returns.
 @pytest.mark.parametrize(
     ("text", "code"),
     [

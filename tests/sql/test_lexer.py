@@ -1,4 +1,4 @@
-"""The scanner against the rule itself: try every kind of token, take the longest, of equal ones the first."""
+"""Tests the lexer against a reference that tries every token type and takes the first longest match."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Statements written from values read back as these values; the fast way of INSERT means what the grammar means."""
+"""Property tests of the 0.12 parser: generated SELECTs round-trip, and the INSERT fast path agrees with the grammar."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from iotdb_cluster.sql.parser import parse_by_grammar
 
 CONTEXT = ParseContext(now_ms=1_622_505_600_000)
 
-# --- a writer of SELECT, the other way round --------------------------------------------------------------------------
+# --- generating SELECT statements -------------------------------------------------------------------------------------
 node = st.sampled_from(
     ["s1", "S", "*", "d*", '"a.b"', "1h", "7", "-7", "true", "last", "limit", "x-y:z", "中文", "count"]
 )
@@ -66,7 +66,7 @@ conditions: st.SearchStrategy[Expression] = st.recursive(
 
 
 def written(node: Expression, enclosed: tuple[str, ...] = ()) -> str:
-    """`enclosed`: the operators that need parentheses here."""
+    """Return an expression as SQL, in parentheses if its operator is in `enclosed`."""
     match node:
         case Binary(op) if op in enclosed:
             return f"({written(node)})"

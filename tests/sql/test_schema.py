@@ -1,4 +1,4 @@
-"""Statements of the tree dialect about databases and series, by their values."""
+"""Tests the parsing of tree-model statements about databases, series and privileges."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Statements one by one: what parses, what is refused and how, and what the parsed value holds."""
+"""Tests the 0.12 parser with example statements: parse trees, error codes and messages."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_every_listed_statement_parses(statements_ok: list[str], context: ParseC
 
 
 def only_plain_values(value: Any) -> bool:
-    """No token of the parser must stay inside a statement: it would compare, hash and pickle differently."""
+    """Return whether a parse tree is free of lexer tokens, which compare, hash and pickle differently from strings."""
     if isinstance(value, msgspec.Struct):
         return all(only_plain_values(getattr(value, field)) for field in value.__struct_fields__)
     if isinstance(value, tuple):
@@ -380,8 +380,8 @@ def test_cache_knows_what_a_meaning_depends_on() -> None:
     [
         ("2021-01-15T12:00:00", "2021-01-15T11:00:00"),
         ("2021-07-15T12:00:00", "2021-07-15T10:00:00"),
-        ("2021-03-28T02:30:00", "2021-03-28T01:30:00"),  # skipped by the clocks
-        ("2021-10-31T02:30:00", "2021-10-31T00:30:00"),  # shown twice
+        ("2021-03-28T02:30:00", "2021-03-28T01:30:00"),  # in the DST gap
+        ("2021-10-31T02:30:00", "2021-10-31T00:30:00"),  # in the repeated DST hour
         ("1850-01-01T00:53:28", "1850-01-01T00:00:00"),  # local mean time
         ("2021-07-15T12:00:00+01:00", "2021-07-15T11:00:00"),
     ],

@@ -42,7 +42,7 @@ def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlSession]:
 
 
 def churn(count: int, padding: str = "") -> list[tuple[Any, ...]]:
-    """Return rows of devices that each exist for a moment. Every tenth has enough for a row group."""
+    """Return rows of short-lived devices. Every tenth device has enough rows for a row group."""
     return [
         (10 * number + tick, ("s", "s-1", "t")[number % 3], f"k{number:03}{padding}", f"a{number % 7}", number)
         for number in range(count)

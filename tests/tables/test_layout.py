@@ -1,4 +1,4 @@
-"""Tags become paths and come back unchanged, and the patterns of a DELETE match exactly the selected devices."""
+"""Tests the encoding of tags as device paths, and the path patterns that a DELETE produces."""
 
 from itertools import product
 

@@ -24,7 +24,7 @@ COLUMNS = [("v", ClientType.INT64, FIELD), ("site", STRING, TAG), ("model", STRI
 
 
 class Model:
-    """What was acknowledged in the table `m`."""
+    """A model of the acknowledged rows and attributes of the table `m`."""
 
     def __init__(self) -> None:
         self.random = random.Random(1)

@@ -1,4 +1,4 @@
-"""Views over series of one name and several types."""
+"""Tests views over series that have the same name but different types."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""What is decided about files as people have them; each case is a kind."""
+"""Tests how import detects the dialect, time column, names and types of CSV files."""
 
 from contextlib import closing
 from datetime import UTC, datetime
@@ -30,7 +30,7 @@ FILE = "f.csv"
 
 
 def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any) -> tuple[dict[str, Any], ImportBatch]:
-    """(series -> [(time in UTC, value)], the batch) of a small file."""
+    """Convert a small file. Return its values by series and UTC time, and the batch."""
     path = tmp_path / name
     path.write_bytes(content.encode() if isinstance(content, str) else content)
     chosen, screen = Options(**options), ImportReporter(print)
@@ -168,7 +168,7 @@ def test_every_date_has_the_offset_of_its_own_day(tmp_path: Path) -> None:
         "2021-01-04T11:00",
         "2021-07-04T10:00",
         "2021-10-31T00:30",
-        "2021-10-31T01:00",  # it steps back: the hour comes for the second time
+        "2021-10-31T01:00",  # the time decreases, so this is the repeated hour
         "2021-10-31T02:00",
     ]
 
@@ -195,7 +195,7 @@ def test_series_that_exist_keep_their_names_and_types(tmp_path: Path) -> None:
 
 
 def times_in(tmp_path: Path, precision: str, *cells: object) -> list[int]:
-    """What a server of that precision gets for these cells of the time."""
+    """Return the timestamps that import sends for these time cells to a server with the given precision."""
     path = tmp_path / FILE
     path.write_text("Time,root.d.a\n" + "".join(f"{cell},{at}\n" for at, cell in enumerate(cells)))
     plan = plan_file(InputSource(path, FILE), Options(precision=precision))
@@ -217,7 +217,7 @@ def test_numbers_of_an_export_have_the_unit_of_the_server(
     tmp_path: Path, precision: str, written: tuple[int, int]
 ) -> None:
     assert times_in(tmp_path, precision, *written) == list(written)
-    seconds = 1_614_852_000  # somebody else's
+    seconds = 1_614_852_000  # recognizable as Unix seconds
     assert times_in(tmp_path, precision, seconds, seconds + 60)[0] == seconds * PER_SECOND[precision]
 
 

@@ -1,4 +1,4 @@
-"""Imports and exports with a real server: what comes out goes in again, value for value."""
+"""Tests the import and export commands against a real node."""
 
 import gzip
 import json
@@ -43,7 +43,7 @@ TIMES = [-1, 0, 1, 1_609_459_200_000, 1_625_097_600_123, *range(1_700_000_000_00
 
 
 def run(command: str, port: str, *words: str, given: bytes | None = None, **env: str) -> tuple[int, str]:
-    """(exit code, all that is printed)"""
+    """Run the import or export command in a new process. Return its exit code and output."""
     done = subprocess.run(
         [sys.executable, "-m", f"iotdb_cluster.tools.{command}_files", "-p", port, *words],
         env={**os.environ, "PYTHONPATH": str(ROOT), "TZ": "Europe/Berlin", **env},
@@ -86,7 +86,7 @@ def store(connection: ServerConnection, device: str) -> dict[str, list[Any]]:
 @pytest.mark.slow(seconds=18)
 @pytest.mark.parametrize("name", ["all.csv", "all.csv.gz", "all.jsonl", "all.jsonl.zst", "all.parquet"])
 def test_an_export_goes_in_again(port: str, connection: ServerConnection, tmp_path: Path, name: str) -> None:
-    """Into a database that has forgotten the series, by their types; floats of CSV and JSON keep their digits."""
+    """The series are deleted before the import, so their types must come from the file."""
     device = f"root.trip.{re.sub('[^a-z]', '_', name)}"
     before = store(connection, device)
     assert run("export", port, device, "-o", str(tmp_path / name), "--types")[0] == 0
@@ -156,7 +156,7 @@ def test_standard_input_and_folders(port: str, connection: ServerConnection, tmp
 
 
 class Failing(ServerConnection):
-    """The server goes away for good with the third tablet."""
+    """A connection that fails permanently from the third tablet on."""
 
     tablets = 0
 
@@ -193,7 +193,7 @@ def test_an_interrupted_import_goes_on(
     with pytest.raises(RetriesExhausted):
         run_with(Failing)
     assert (tmp_path / ".long.csv.gz.import-state").exists()
-    connection.execute("delete from root.long")  # so that what is there shows where it went on
+    connection.execute("delete from root.long")  # the remaining rows then show where the import resumed
     assert run_with(ServerConnection)
     assert any("resuming after" in line for line in said)
     assert f"{count:,} rows: {2 * count:,} points" in said[-2]

@@ -110,7 +110,7 @@ TIMES = st.one_of(st.integers(-3, 3), st.integers(1_729_983_600_000, 1_729_998_0
 
 @st.composite
 def devices(draw: st.DrawFn) -> tuple[str, list[int], list[tuple[str, ClientType, list[Any]]]]:
-    """A device name, times, and columns of which the first value is never null."""
+    """Draw a device name, timestamps, and columns whose first value is not null."""
     times = draw(st.lists(TIMES, min_size=1, max_size=4, unique=True))
     kinds = draw(st.one_of(st.just(list(VALUES)), st.lists(st.sampled_from(list(VALUES)), min_size=1, max_size=3)))
     names = draw(st.lists(NAMES, min_size=len(kinds), max_size=len(kinds), unique=True))

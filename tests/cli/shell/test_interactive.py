@@ -1,4 +1,4 @@
-"""The shell: what it makes of text and times, and what its users see in a terminal, over pipes, on a command line."""
+"""Tests the shell: statement splitting, result formatting, and use from a terminal, a pipe and the command line."""
 
 import json
 import os
@@ -39,7 +39,7 @@ from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 60
-SEEN_MAX = 1 << 20  # characters that a terminal keeps of what nobody waited for
+SEEN_MAX = 1 << 20  # characters of unmatched output that `Terminal` keeps
 
 
 # --- text -------------------------------------------------------------------------------------------------------------
@@ -193,7 +193,7 @@ def test_arguments() -> None:
             parse_arguments(words)
 
 
-# --- at a server ------------------------------------------------------------------------------------------------------
+# --- with a server ----------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -209,7 +209,7 @@ def port(node: Processes) -> str:
 
 
 def run(*words: str, given: str | None = None) -> subprocess.CompletedProcess[str]:
-    """`given` goes in through a pipe."""
+    """Run the shell in a new process, with optional standard input."""
     return subprocess.run(
         [sys.executable, "-m", "iotdb_cluster.tools.cli", *words],
         cwd=ROOT,
@@ -224,7 +224,7 @@ def run(*words: str, given: str | None = None) -> subprocess.CompletedProcess[st
 
 
 def cli(*words: str, given: str | None = None) -> tuple[int, str]:
-    """(exit code, all that is printed)"""
+    """Run the shell, and return its exit code and its output without timings."""
     done = run(*words, given=given)
     assert done.stderr == ""
     return done.returncode, re.sub(r"It costs \d+\.\d{3}s", "It costs", done.stdout)
@@ -405,13 +405,13 @@ def test_import(port: str, tmp_path: Path) -> None:
 
 
 class Terminal:
-    """The shell on a pseudo terminal, as a user has it."""
+    """A shell process on a pseudo-terminal."""
 
     def __init__(self, port: str, home: Path) -> None:
         self.pid, self._master = pty.fork()
         if not self.pid:
             modes = termios.tcgetattr(0)
-            modes[3] |= termios.NOFLSH  # else Ctrl-C may throw away what the program says about it
+            modes[3] |= termios.NOFLSH  # otherwise Ctrl-C may discard pending output
             termios.tcsetattr(0, termios.TCSANOW, modes)
             os.chdir(ROOT)
             env = {
@@ -426,9 +426,9 @@ class Terminal:
         self._seen = ""
 
     def expect(self, text: str) -> str:
-        """All that came up to the text and with it, without the terminal's own codes."""
+        """Wait for `text` and return the output up to and including it, without escape sequences."""
         deadline = time.monotonic() + WAIT_S
-        looked = 0  # what comes by the megabyte is looked at once
+        looked = 0  # avoids searching megabytes of output repeatedly
         while self._seen.find(text, looked) < 0:
             if len(self._seen) > SEEN_MAX:
                 self._seen = self._seen[-len(text) :]
@@ -516,7 +516,7 @@ def test_a_session_in_a_terminal(terminal: Callable[[], Terminal], tmp_path: Pat
 
 
 def running(port: str) -> list[bytes]:
-    """The statements of the process list."""
+    """Return the statements that are running on the server."""
     connection = ServerConnection("127.0.0.1", int(port))
     try:
         connection.open("root", "root", "UTC")
@@ -528,7 +528,7 @@ def running(port: str) -> list[bytes]:
 
 
 def test_ctrl_c_ends_what_runs(terminal: Callable[[], Terminal], port: str) -> None:
-    """Two billion rows on the screen, or what is on the way of them: one key ends it, here and at the server."""
+    """The query would return two billion rows, so it ends only if it is cancelled."""
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
     shell = terminal()
     shell.expect("login successfully")
@@ -548,7 +548,7 @@ def test_ctrl_c_ends_what_runs(terminal: Callable[[], Terminal], port: str) -> N
 
 
 class Interrupted(ServerConnection):
-    """Ctrl-C so many times while the first block but one is asked for: before that is sent, and behind it."""
+    """A connection that raises SIGINT a given number of times before and after it sends its first `fetchResults`."""
 
     def __init__(self, port: str, before: int, behind: int) -> None:
         super().__init__("127.0.0.1", int(port))

@@ -1,4 +1,4 @@
-"""The console in a browser, on three real nodes: what people do with it, and that what they stored stays text."""
+"""Browser tests of the web console on a three-node cluster."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def value_at(second: int) -> float:
 
 @pytest.fixture(scope="module")
 def port(cluster: Processes) -> int:
-    """The web port of a node with some data, and a user who may read them."""
+    """Load sample data, create a read-only user, and return the web port of node 1."""
     found = int(cluster.member(1).web_port)
     caller = Caller(found)
     times = [START_MS + 1000 * second for second in range(POINTS)]
@@ -71,7 +71,7 @@ def browser() -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def tab(browser: Any, port: int) -> Iterator[Any]:
-    """One tab, logged in as root."""
+    """Open a browser tab that is logged in as root."""
     context = browser.new_context(viewport={"width": 1280, "height": 800}, timezone_id="UTC")
     context.set_default_timeout(30_000)
     made = context.new_page()
@@ -83,7 +83,9 @@ def tab(browser: Any, port: int) -> Iterator[Any]:
 
 @pytest.fixture
 def page(tab: Any) -> Iterator[Any]:
-    """The tab at its first view. Fails where a script failed, or where stored text became one."""
+    """Reset the tab to the start page. Fail the test on a script error or a dialog, which indicates script
+    injection.
+    """
     wrong: list[str] = []
     tab.on("pageerror", lambda error: wrong.append(str(error)))
     tab.on("dialog", lambda dialog: (wrong.append(f"a dialog: {dialog.message}"), dialog.dismiss()))
@@ -117,7 +119,7 @@ def zoom(page: Any, start: float, end: float) -> None:
 
 
 def range_of(page: Any) -> list[int]:
-    """The range in the page's address; empty where it names none."""
+    """Return the time range in the page's URL, or an empty list."""
     words = parse_qs(page.url.partition("?")[2])
     return [int(words[name][0]) for name in ("from", "to") if name in words]
 
@@ -137,11 +139,11 @@ def test_a_series_is_found_drawn_and_zoomed(page: Any, tmp_path: Path) -> None:
     with (tmp_path / "chart.csv").open() as file:
         rows = list(csv.reader(file))[1:]
     wanted = [value_at(second) for second in range(POINTS) if first <= START_MS + 1000 * second < last]
-    assert [float(value) for _, value in rows] == wanted  # few points: as they are, not in windows
+    assert [float(value) for _, value in rows] == wanted  # a short range has raw points instead of aggregates
     page.get_by_role("button", name="Back").click()
     highest.get_by_text("99.5").wait_for()
     assert range_of(page) == []
-    page.reload()  # the address has all, the login stays with the tab
+    page.reload()  # the URL holds the view, and the tab keeps the login
     highest.get_by_text("99.5").wait_for()
 
 
@@ -256,7 +258,7 @@ def test_a_node_dies_and_comes_back(page: Any, cluster: Processes) -> None:
 
 
 def test_what_is_stored_is_text(page: Any) -> None:
-    """Names of devices and series, values, statements and users that would be markup."""
+    """Covers markup in device and series names, values, statements and user names."""
     choose(page, "onerror")
     for place in (".tree .name", ".legend .key"):
         assert BAD in page.locator(place).first.inner_text()
@@ -283,7 +285,7 @@ def test_a_hidden_page_asks_nothing(page: Any) -> None:
     page.get_by_role("heading", name="Running queries").wait_for()
     page.on("request", lambda request: asked.append(request.url))
     page.evaluate("() => Object.defineProperty(document, 'hidden', { value: true, configurable: true })")
-    page.wait_for_timeout(6_000)  # longer than the view waits between two looks
+    page.wait_for_timeout(6_000)  # longer than the polling interval
     assert len(asked) <= 2, "more than what was under way"
     with page.expect_request("**/console/overview"):
         page.evaluate("() => { delete document.hidden; document.dispatchEvent(new Event('visibilitychange')); }")

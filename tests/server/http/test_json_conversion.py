@@ -1,4 +1,4 @@
-"""Columns to JSON and back, against the json module and loops over cells."""
+"""Tests the conversion of columns to and from JSON against a cell-by-cell reference."""
 
 import json
 import math
@@ -27,7 +27,7 @@ CELLS = {
 
 
 def naive(kind: DataType, cell: Any) -> Any:
-    """The cell as the original writes it."""
+    """Return the JSON value that Apache IoTDB writes for a cell."""
     if kind not in (DataType.FLOAT, DataType.DOUBLE) or cell is None:
         return cell
     if math.isnan(cell):

@@ -1,4 +1,4 @@
-"""The REST interface of a running node: the recorded answers of IoTDB 2.0.1, and what guards the port."""
+"""Tests the REST interface of a real node: responses recorded from IoTDB 2.0.1, validation and access control."""
 
 import json
 import re
@@ -30,7 +30,7 @@ def web(cluster: Processes) -> Iterator[Caller]:
 
 
 def same(found: Any, wanted: Any) -> bool:
-    """Equal, but for the texts of failures."""
+    """Return whether two responses are equal, ignoring the wording of error messages."""
     if isinstance(wanted, dict) and wanted.get("code", 200) != 200:
         return bool(found["message"]) and found["code"] == wanted["code"]
     return bool(found == wanted)
@@ -85,7 +85,7 @@ def test_wrong_values_name_their_series(web: Caller) -> None:
 
 @ONE_NODE
 def test_only_json_is_taken(web: Caller) -> None:
-    """A page of another site can make its reader's browser send other bodies, with the password that it knows."""
+    """Prevents CSRF: another site can make a browser send a text/plain body with cached credentials."""
     headers = {"Content-Type": "text/plain"}
     status, answer = web.call("POST", "/rest/v2/nonQuery", '{"sql":"CREATE USER evil \'secret12\'"}', **headers)
     assert (status, answer["code"]) == (415, 303)
@@ -94,7 +94,7 @@ def test_only_json_is_taken(web: Caller) -> None:
 
 @ONE_NODE
 def test_names_that_were_made_to_mean_this_machine(web: Caller) -> None:
-    """A browser here would call for a page of that site, with a password that the page guesses."""
+    """With DNS rebinding, a foreign page could guess passwords through a browser on the node's machine."""
     ask = ("POST", "/rest/v2/query", '{"sql":"LIST USER"}')
     for host, origin, status in (
         ("evil.example:18080", "http://evil.example:18080", 403),
@@ -104,7 +104,7 @@ def test_names_that_were_made_to_mean_this_machine(web: Caller) -> None:
         ("plant-pc:18080", "http://plant-pc:18080", 200),
     ):
         assert web.call(*ask, Host=host, Origin=origin)[0] == status, host
-    assert web.call(*ask, Host="db.example:18080")[0] == 200  # no browser
+    assert web.call(*ask, Host="db.example:18080")[0] == 200  # without Origin, the client is not a browser
 
 
 @ONE_NODE
@@ -122,7 +122,7 @@ def test_other_paths_and_methods(web: Caller) -> None:
 
 @ONE_NODE
 def test_the_console_gets_the_first_rows(web: Caller) -> None:
-    """Where the REST interface refuses a long answer."""
+    """The REST route returns an error for the same query."""
     web.call("POST", "/rest/v2/nonQuery", '{"sql":"INSERT INTO root.first.d(time, i) VALUES (1, 1), (2, 2), (3, 3)"}')
     body = '{"sql":"SELECT i FROM root.first.d","row_limit":%d}'
     assert web.call("POST", "/rest/v2/query", body % 2)[1]["code"] == 708
@@ -148,7 +148,6 @@ def test_who_may_look_at_the_nodes(web: Caller) -> None:
 
 @ONE_NODE
 def test_pages_of_the_console(cluster: Processes, web: Caller) -> None:
-    """They are found from the port's root, hold nothing that needs a password, and allow no script but their own."""
     with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/", timeout=10) as page:
         assert page.url.endswith("/console/")
         assert "default-src 'none'; script-src 'self'; style-src 'self'" in page.headers["Content-Security-Policy"]
@@ -159,7 +158,7 @@ def test_pages_of_the_console(cluster: Processes, web: Caller) -> None:
 
 @ONE_NODE
 def test_slow_clients_delay_nobody(cluster: Processes, web: Caller) -> None:
-    """More of them than there are places for calls: without a password nobody takes one."""
+    """There are more slow clients than request permits, but only authenticated requests take a permit."""
     port, head = cluster.member(1).web_port, b"POST /rest/v2/query HTTP/1.1\r\nContent-Length: 9\r\n"
     slow = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
     try:
@@ -187,7 +186,6 @@ def test_guesses_are_slowed_as_at_the_client_port(web: Caller) -> None:
 
 @ONE_NODE
 def test_many_rows(web: Caller) -> None:
-    """More than one block of them, and more than the usual limit."""
     rows = 120_000
     columns = [list(range(rows)), [f"text {row}" if row % 3 else None for row in range(rows)]]
     tablet = {
@@ -208,7 +206,7 @@ def test_many_rows(web: Caller) -> None:
 @ONE_NODE
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_the_commands_of_the_page(cluster: Processes) -> None:
-    """docs/rest.md: each curl line as it is written, but for the port; the last one's answer stands below it."""
+    """Runs the first code block of docs/rest.md with the test's port."""
     page = (ROOT / "docs" / "rest.md").read_text()
     blocks = re.findall(r"^```\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     commands, answer = blocks[:2]
@@ -245,7 +243,6 @@ def test_newest_points_below_a_path(web: Caller) -> None:
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("cluster", [{"nodes": 1, "timestamp_precision": "us"}], indirect=True)
 def test_panels_count_in_ms(web: Caller) -> None:
-    """Whatever the precision of the timestamps is."""
     sql = "INSERT INTO root.us.d(time, i) VALUES (999999, 1), (1000000, 2), (2000999, 3), (2001000, 4)"
     assert web.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))[1]["code"] == 200
     asked = {"expression": ["i"], "prefixPath": ["root.us.d"], "startTime": 1000, "endTime": 2001}

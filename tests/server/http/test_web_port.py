@@ -1,4 +1,4 @@
-"""The web port of a node's process: what it tells while the node is busy, and whose passwords it takes."""
+"""Tests the web port with a fake node: monitoring of a busy node, password transport, and timeouts."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.support.certificates import make_authority, make_certificate
 
 
 class Node:
-    """Behind the port; it knows one user, and counts the logins."""
+    """A fake node that accepts only root and counts logins."""
 
     serving = True
 
@@ -58,7 +58,9 @@ def get(port: int, path: str, scheme: str = "http", **options: Any) -> bytes:
 
 
 def serve(port: int, node: Node, ask: Callable[[], Any], meanwhile: Callable[[], None], tls: Tls | None = None) -> Any:
-    """What `ask` returns, on a thread, while the node's loop does `meanwhile` again and again."""
+    """Start the web port and return the result of `client`, run on a thread while the node's loop repeats
+    `meanwhile`.
+    """
 
     async def run() -> Any:
         web = start_web(real_world().network, ("127.0.0.1", port), node, DescriptorBudget(), tls)
@@ -75,7 +77,7 @@ def serve(port: int, node: Node, ask: Callable[[], Any], meanwhile: Callable[[],
 
 
 def test_metrics_are_taken_while_nothing_changes() -> None:
-    """What they are taken from is changed by the loop all the time, as the log's list of segments is."""
+    """The node's loop keeps changing the source of the metric, as it does with the log's segment list."""
     port = 18_080 + processes.free_offset()
     changing = deque(range(5))
 
@@ -96,7 +98,6 @@ def test_metrics_are_taken_while_nothing_changes() -> None:
 
 @pytest.mark.slow(seconds=7)
 def test_a_busy_node_is_watched() -> None:
-    """`/health` does not wait for the node's loop; `/metrics` says that the node does not answer."""
     port = 18_080 + processes.free_offset()
     busy = [7.0]
 
@@ -113,7 +114,7 @@ def test_a_busy_node_is_watched() -> None:
 
 
 def test_passwords_of_other_machines(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """By TLS, or where the configuration says so. Every client counts as another machine here."""
+    """The test treats every client as remote."""
     port, node = 18_080 + processes.free_offset(), Node()
     monkeypatch.setattr("iotdb_cluster.server.http.connections.is_loopback", lambda _: False)
     authority = make_authority(tmp_path)
@@ -137,7 +138,6 @@ def test_passwords_of_other_machines(monkeypatch: pytest.MonkeyPatch, tmp_path: 
 
 
 def test_clients_that_keep_others_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Incomplete request heads and bodies time out."""
     port = 18_080 + processes.free_offset()
     monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_IDLE_MS_MAX", 500)
     monkeypatch.setattr("iotdb_cluster.server.http.transfers.WEB_BODY_MS_MAX", 300)

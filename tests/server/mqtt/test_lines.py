@@ -1,4 +1,4 @@
-"""Which MQTT messages are line protocol, and which of them may be written concurrently."""
+"""Tests which MQTT messages count as line protocol, and which of those may be written concurrently."""
 
 import pytest
 

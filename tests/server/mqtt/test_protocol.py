@@ -1,4 +1,4 @@
-"""MQTT packet by packet: the rules of the specifications, and what is acknowledged. Packets are built by hand."""
+"""Tests MQTT protocol conformance and acknowledgements with handwritten packets."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ TOO_WIDE = {"measurements": [f"m{number}" for number in range(66_000)], "values"
 
 @pytest.fixture
 def link(target: Target) -> Iterator[Callable[..., Link]]:
-    """Opens a connection and sends its first packet."""
+    """Return a function that opens a connection and sends its first packet."""
     with ExitStack() as stack:
         yield lambda first=None: stack.enter_context(closing(Link(target.mqtt_port, first or connect())))
 
@@ -315,7 +315,7 @@ def test_qos_2_continues_after_a_reconnect(target: Target, link: Callable[..., L
     assert second.exchange(publish(1, message(device, 1), 2)) == ack(0x50, 1)
     assert count(target, device) == 0  # a duplicate is not delivered again
     assert second.exchange(publish(1, message(device, 2), 2)) == ack(0x50, 1)
-    assert count(target, device) == 1  # another message under the same id is
+    assert count(target, device) == 1  # a different message with the same id is delivered
     assert [second.exchange(ack(0x62, packet_id)) for packet_id in (1, 9)] == [ack(0x70, 1), ack(0x70, 9)]
     assert link(connect(client_id=name)).connack == b"\x20\x02\x00\x00"
 

@@ -21,7 +21,7 @@ MESSAGE_BYTES_MAX = 4_000
 
 @pytest.fixture(scope="module")
 def port() -> Iterator[int]:
-    """Where a node may listen, and nobody else."""
+    """Reserve a port for the node's MQTT listener."""
     with socket.socket() as held:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         held.bind(("127.0.0.1", 0))
@@ -44,7 +44,7 @@ def admin(node: Processes) -> Iterator[ServerConnection]:
 
 
 class Device:
-    """A client that waits for what it does."""
+    """A blocking wrapper around the paho MQTT client."""
 
     def __init__(self, port: int, user: str = "root", password: str = "root", protocol: int = mqtt.MQTTv311) -> None:
         self.connected, self.gone, self.subscribed = (threading.Event() for _ in range(3))
@@ -70,7 +70,7 @@ class Device:
         self.client.loop_stop()
 
     def publish(self, payload: Any, qos: int = 1) -> None:
-        """Returns when it is acknowledged."""
+        """Publish a message and wait for its acknowledgement."""
         told = self.client.publish("anything", payload if isinstance(payload, str) else json.dumps(payload), qos=qos)
         told.wait_for_publish(WAIT_S)
         assert told.is_published()
@@ -93,7 +93,7 @@ def test_devices_publish_points(node: Processes, port: int, admin: ServerConnect
             "values": [[2.5, "b"], [3, None]],
         }
         device.publish([rows, {**one, "device": "root.mq.d2"}], qos=2)
-        device.publish("no JSON")  # is acknowledged: it would be none the next time either
+        device.publish("no JSON")  # acknowledged, because a retry could not succeed
         device.publish({**one, "timestamp": 4, "values": [4]}, qos=0)
         for time in range(5, 205):
             device.client.publish("many", json.dumps({**one, "timestamp": time}), qos=1)

@@ -30,7 +30,9 @@ Cell = tuple[str, int]  # device and time in ms
 
 
 class Race:
-    """A sender's number is both its value and the nanoseconds of its timestamps."""
+    """Runs concurrent senders and records which lines were accepted. A sender's number is its value and its
+    nanoseconds.
+    """
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial

@@ -1,4 +1,4 @@
-"""Lines for existing tables have the same outcome with the series key cache as with the parser alone."""
+"""Lines for existing tables have the same outcome with and without the series key cache."""
 
 import random
 from collections.abc import Iterator

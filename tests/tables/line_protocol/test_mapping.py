@@ -1,4 +1,4 @@
-"""The tables and columns that lines get: retention policies, clashing names, changed types and older tables."""
+"""Tests how lines map to tables and columns: retention policies, name conflicts, type changes and upgrades."""
 
 import asyncio
 from collections.abc import Iterator

@@ -23,7 +23,7 @@ NANOSECONDS = LineTimeRules(1, "ns", NOW)
 
 
 class Naive:
-    """Reads one record from a position. Raises ValueError."""
+    """A reference parser that reads one record character by character, and raises ValueError if it is invalid."""
 
     def __init__(self, text: str, position: int) -> None:
         self.text, self.position = text, position

@@ -35,7 +35,7 @@ ZONE = "Europe/Berlin"
 
 
 class TableClient:
-    """A table session. Raises Refused."""
+    """A minimal table-model client that raises `RequestRefused` for a failed request."""
 
     def __init__(self, port: int, database: str | None = None) -> None:
         self.connection = ServerConnection("127.0.0.1", port)

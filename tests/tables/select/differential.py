@@ -57,7 +57,7 @@ def stored_type(kind):
 
 
 class Round:
-    """One session with a table `many` of random rows, and a table `one` with the first of them."""
+    """One round of random checks, with a table `many` of random rows and a table `one` with the first of them."""
 
     def __init__(self, seed):
         self.seed, self.rng = seed, random.Random(seed)

@@ -114,7 +114,7 @@ class Queries:
         return f"SELECT {', '.join(columns)} FROM m{self.where()}{group}{pick(('', '', ' HAVING count(i) > 1'))}"
 
     def chart(self) -> str:
-        """Aggregates by window only, which often need no merge."""
+        """Return a query that aggregates only by time window, which often needs no merge step."""
         pick, low = self.rng.choice, self.time()
         simple = [f"{pick(('min', 'max', 'sum', 'avg', 'count'))}({pick(NUMBERS)})" for _ in range(pick((1, 2, 3)))]
         columns = ", ".join((*simple, pick(("count(*)", "max(dt)", "min(time)", self.aggregate(False)))))

@@ -66,7 +66,7 @@ def nested(template, innermost, depth):
 
 @pytest.fixture(scope="module")
 def sizes():
-    """A function that returns the length of a query's SQL, and the number of nodes in its optimized plan."""
+    """Yield a function that returns the length of a query's generated SQL and the size of its optimized plan."""
     db = MemoryTables().create("t", "k STRING TAG, x DOUBLE, f FLOAT")
 
     def measure(text):

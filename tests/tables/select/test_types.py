@@ -1,4 +1,4 @@
-"""Types decide the result of a query, wherever its operands come from."""
+"""Tests the type rules of table queries for literals, columns and subqueries, with and without pushdown."""
 
 import math
 import re

@@ -115,7 +115,7 @@ class Operation(NamedTuple):
 
 
 def strict(function, *leading):
-    """Return a meaning that is null if an operand is."""
+    """Wrap a function so that it returns null if any operand is null."""
     return lambda *operands: None if None in (values := [x.value for x in operands]) else function(*leading, *values)
 
 

@@ -23,11 +23,11 @@ ORDERINGS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operat
 
 
 class Refused(Exception):
-    """The query must fail."""
+    """Raised by the model for an expression that the server must reject."""
 
 
 class Unspecified(Exception):
-    """The manual does not define the result."""
+    """Raised by the model for an expression whose result the manual does not define."""
 
 
 class Typed(NamedTuple):
