@@ -65,7 +65,7 @@ LAYERS: dict[str, set[str]] = {
     },
     "tools": set(),  # wrappers for released `python -m` names
 }
-OTHER_LAYER = {"server.mqtt.listener": "server"}
+OTHER_LAYER = {"server.mqtt.listener": "server", "runtime.offload": WORLD}
 # The packages inside `cluster/`, lowest first, with those that they may import. `node.py` assembles them.
 CLUSTER_LAYERS: dict[str, set[str]] = {
     "config": set(),

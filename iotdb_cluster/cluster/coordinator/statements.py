@@ -24,14 +24,14 @@ from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
 from iotdb_cluster.schema import NO_FILTER, SeriesChange, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
@@ -70,7 +70,6 @@ from iotdb_cluster.sql.ast.statements import (
 )
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
-PARSE_INLINE_CHARS = STATEMENT_CACHE_CHARS_MAX  # longer texts, which are never cached, are parsed on a worker thread
 
 
 class TreeStatements:
@@ -160,9 +159,8 @@ class TreeStatements:
         context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, remainder_ns)
         if not is_warm(dialect):
             await self._node.world.workers.run(warm_up, dialect)
-        if len(text) <= PARSE_INLINE_CHARS:
-            return parse(text, context, dialect)
-        return await self._node.world.workers.run(parse, text, context, dialect, pool=Pool.SHORT)
+        cost = len(text) / INLINE_STATEMENT_CHARS_MAX
+        return await run_by_cost(self._node.world.workers, cost, parse, text, context, dialect)
 
     async def batch(self, session: Session, statements: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order; queries are refused, consecutive INSERTs are written together."""

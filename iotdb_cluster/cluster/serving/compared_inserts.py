@@ -14,7 +14,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica, wait_until_applied
-from iotdb_cluster.cluster.serving.points import DECODE_INLINE_BYTES, corruption_error
+from iotdb_cluster.cluster.serving.points import corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline
 from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
@@ -25,6 +25,7 @@ from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import EntryHeader, decode_header, decode_insert, encode_insert
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.splitting import as_tablet, span_of, take_rows, times_of
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
 from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new
@@ -75,10 +76,8 @@ class ComparedInserts:
 
     async def _insert(self, body: memoryview, deadline: Deadline) -> list[int]:
         driver, payload = self._node.driver, bytes(body[GROUP_PREFIX.size :])
-        if len(payload) <= DECODE_INLINE_BYTES:
-            header, block, devices = _decode(payload)
-        else:
-            header, block, devices = await self._node.world.workers.run(_decode, payload, pool=Pool.SHORT)
+        cost = len(payload) / INLINE_MESSAGE_BYTES_MAX
+        header, block, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload)
         group = leader_replica(driver, GROUP_PREFIX.unpack_from(body)[0])
         await self._writes.slow_down(group, [payload], deadline)
         async with self._locks.hold((header.database_id, header.shard_key), devices):
@@ -122,7 +121,7 @@ class ComparedInserts:
         shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*shard) as reader:
-                if len(block) <= INLINE_ROWS_MAX and is_new(reader, block.devices, times_of(block)):
+                if fits_inline(len(block) / INLINE_ROWS_MAX) and is_new(reader, block.devices, times_of(block)):
                     return [], payload
                 return await node.world.workers.run(run, pool=pool)
         except CorruptData as error:

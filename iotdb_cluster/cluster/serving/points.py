@@ -28,12 +28,12 @@ from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Pull, Scan
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import ScanCounters
 
 logger = logging.getLogger(__name__)
 
-DECODE_INLINE_BYTES = 64 * 1024  # longer requests are decoded on a worker
 TRIM_DELAY_MS = 50
 SCARCE_IDLE_MS_MAX = 2_000  # while memory is scarce, idle cursors end early; the coordinator reopens them if needed
 _ONE_PULL = Pull((0,))
@@ -102,9 +102,7 @@ class PointServing:
 
     async def _decode(self, message: ReadPoints) -> DecodedRequest:
         (body,) = message.buffers
-        if len(body) <= DECODE_INLINE_BYTES:
-            return decode_request(body)
-        return await self._node.world.workers.run(decode_request, body, pool=Pool.SHORT)
+        return await run_by_cost(self._node.world.workers, len(body) / INLINE_MESSAGE_BYTES_MAX, decode_request, body)
 
     async def points(self, message: ReadPoints, deadline: Deadline) -> memoryview | bytes:
         """Execute a point request that needs no cursor, and return its encoded response."""

@@ -17,11 +17,11 @@ from iotdb_cluster.cluster.transport.wait_report import SLOW_MS, Waits
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.meta import ALL_FEATURES, Features
-from iotdb_cluster.runtime.world import Pool, Workers, World
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, NO_WORKERS, Offloader, run_by_cost
+from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 
-READ_INLINE_BYTES = 64 * 1024  # longer responses are decoded on a worker thread
 _NOT_UNDERSTOOD = (Status.UNSUPPORTED_OPERATION, Status.INTERNAL_SERVER_ERROR)  # codes for an unknown request
 Handler: TypeAlias = Callable[[memoryview, "Deadline"], Awaitable[Buffer]]
 
@@ -90,7 +90,7 @@ class Peers(Protocol):
 class Calls:
     """Typed calls to any node by id, and the registry of this node's handlers. `node` is this node's id."""
 
-    def __init__(self, node: int, peers: Peers, workers: Workers | None = None) -> None:
+    def __init__(self, node: int, peers: Peers, workers: Offloader = NO_WORKERS) -> None:
         self.node = node
         self._workers = workers
         self._peers = peers
@@ -159,10 +159,8 @@ class Calls:
                 raise _upgrade_incomplete(node, Status.INTERNAL_SERVER_ERROR, str(error)) from None
             raise
 
-    async def _decode_response(self, method: PeerMethod[RequestT, ResponseT], response: memoryview) -> ResponseT:
-        if len(response) <= READ_INLINE_BYTES or self._workers is None:
-            return method.decode_response(response)
-        return await self._workers.run(method.decode_response, response, pool=Pool.SHORT)
+    def _decode_response(self, method: PeerMethod[RequestT, ResponseT], response: memoryview) -> Awaitable[ResponseT]:
+        return run_by_cost(self._workers, len(response) / INLINE_MESSAGE_BYTES_MAX, method.decode_response, response)
 
     async def call_each(
         self, nodes: Sequence[int], method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline

@@ -11,16 +11,17 @@ from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT, FETCH_ROWS_MAX, RESP
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.clients.results import (
     SeriesPoints,
-    needs_worker,
     pack_aligned,
     pack_columns,
     pack_ts_block,
+    packing_cost,
     split_columns,
     split_rows,
 )
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
-from iotdb_cluster.runtime.world import Pool, Workers
+from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.world import Workers
 
 T = TypeVar("T")
 
@@ -128,11 +129,9 @@ class ClientCursor:
             len(rows.columns),
             self._width,
         )
-        if needs_worker(rows.columns):
-            rows, self._rows = await self._workers.run(split_rows, rows, count, capacity, pool=Pool.SHORT)
-            return await self._workers.run(pack, rows, pool=Pool.SHORT)
-        rows, self._rows = split_rows(rows, count, capacity)
-        return pack(rows)
+        cost = packing_cost(rows.columns)
+        rows, self._rows = await run_by_cost(self._workers, cost, split_rows, rows, count, capacity)
+        return await run_by_cost(self._workers, cost, pack, rows)
 
     async def _next_columns(self, count: int, capacity: int) -> tuple[Any, bool]:
         series = self._series
@@ -148,12 +147,9 @@ class ClientCursor:
             empty = [b""] * self._width
             return idl.TSQueryNonAlignDataSet(empty, empty), False
         check(len(series) == self._width, "a result set gave %d series, its header has %d", len(series), self._width)
-        if needs_worker([column for _, column in series]):
-            series, self._series = await self._workers.run(split_columns, series, count, capacity, pool=Pool.SHORT)
-            packed = await self._workers.run(pack_columns, series, pool=Pool.SHORT)
-        else:
-            series, self._series = split_columns(series, count, capacity)
-            packed = pack_columns(series)
+        cost = packing_cost([column for _, column in series])
+        series, self._series = await run_by_cost(self._workers, cost, split_columns, series, count, capacity)
+        packed = await run_by_cost(self._workers, cost, pack_columns, series)
         return idl.TSQueryNonAlignDataSet(packed.times, packed.values), True
 
     async def close(self) -> None:

@@ -11,11 +11,11 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import WriteOutcome, is_transient, outcome_of
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.rpc.clients.results import INLINE_COLUMNS_MAX
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import encode
 from iotdb_cluster.rpc.codec.wire import MessageHead, MessageKind, Wire
 from iotdb_cluster.rpc.handler import Redirect, Session
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 
 UNKNOWN_METHOD, INTERNAL_ERROR, PROTOCOL_ERROR = 1, 6, 7  # TApplicationException types
 EXECUTED = "Execute successfully"
@@ -73,15 +73,13 @@ def unambiguous_error(error: CallerError, session: Session) -> CallerError:
     return CallerError(code, error.message)
 
 
-def is_wide(success: Any) -> bool:
-    """Return whether a result has so many columns that encoding it may take milliseconds."""
-    if len(getattr(success, "columns", None) or ()) > INLINE_COLUMNS_MAX:
-        return True
+def reply_cost(success: Any) -> float:
+    """Return the cost of encoding a result, for `run_by_cost`. It depends on the number of columns."""
+    width = len(getattr(success, "columns", None) or ())
     for name in ("queryDataSet", "nonAlignQueryDataSet"):
-        block = getattr(success, name, None)
-        if block is not None and len(block.valueList) > INLINE_COLUMNS_MAX:
-            return True
-    return False
+        if (block := getattr(success, name, None)) is not None:
+            width = max(width, len(block.valueList))
+    return width / INLINE_ITEMS_MAX
 
 
 def reply(wire: Wire, message: MessageHead, success: Any) -> bytes:

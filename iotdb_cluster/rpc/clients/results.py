@@ -14,10 +14,9 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, INLINE_ITEMS_MAX, UNBOUNDED_COST
 
-INLINE_BYTES_MAX = 1 << 20  # a block beyond this or one of the next two limits is packed on a worker thread
-INLINE_COLUMNS_MAX = 500
-INLINE_STRINGS_MAX = 20_000
+INLINE_BYTES_MAX = 1 << 20  # a larger block is packed on a worker thread
 _LONG_STRING = 64  # bytes
 _FEW_STRINGS = 64
 
@@ -39,14 +38,15 @@ class PackedNonAlignDataSet:
     values: list[bytes]
 
 
-def needs_worker(columns: Sequence[Column]) -> bool:
-    """Return whether packing these columns may take milliseconds, too long for the event loop."""
-    if len(columns) > INLINE_COLUMNS_MAX:
-        return True
+def packing_cost(columns: Sequence[Column]) -> float:
+    """Return the cost of packing these columns, for `run_by_cost`."""
+    if len(columns) > INLINE_ITEMS_MAX:  # too many even to add up their sizes
+        return UNBOUNDED_COST
     size = _bytes_at_most(columns)
-    if size > INLINE_BYTES_MAX or size <= 8 * INLINE_STRINGS_MAX:  # each text has an offset of 8 bytes
-        return size > INLINE_BYTES_MAX
-    return sum(len(column) for column in columns if column.type is DataType.TEXT) > INLINE_STRINGS_MAX
+    if size <= 8 * INLINE_CONVERTED_MAX:  # too small for many strings, each of which has an offset of 8 bytes
+        return size / INLINE_BYTES_MAX
+    strings = sum(len(column) for column in columns if column.type is DataType.TEXT)
+    return max(size / INLINE_BYTES_MAX, strings / INLINE_CONVERTED_MAX)
 
 
 def pack_cells(column: Column) -> bytes:

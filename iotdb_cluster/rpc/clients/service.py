@@ -43,8 +43,8 @@ from iotdb_cluster.rpc.clients.replies import (
     PROTOCOL_ERROR,
     UNKNOWN_METHOD,
     exception_reply,
-    is_wide,
     reply,
+    reply_cost,
     status_of,
     status_reply,
 )
@@ -58,6 +58,7 @@ from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.rpc.port_limits import LimitLog, SessionLimit, TransferBuffers
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
+from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import ListeningServer, Pool, World
@@ -459,10 +460,8 @@ class ClientService:
         finally:
             stats.add(clock.monotonic_ms() - began_ms)
 
-    async def _decode(self, frame: Buffer, read: Callable[[], Any]) -> Any:
-        if len(frame) > FRAME_INLINE_BYTES_MAX:
-            return await self.world.workers.run(read, pool=Pool.SHORT)
-        return read()
+    def _decode(self, frame: Buffer, read: Callable[[], Any]) -> Awaitable[Any]:
+        return run_by_cost(self.world.workers, len(frame) / FRAME_INLINE_BYTES_MAX, read)
 
     async def _call(
         self, connection: _Connection, method: ClientMethod, wire: Wire, message: MessageHead, frame: Buffer
@@ -492,10 +491,7 @@ class ClientService:
             return _failure_reply(wire, message, method, request, status_of(failure, connection.dialect(request)))
         if message.name == "openSession" and connection.logins:
             connection.frame_bytes_max = self.limits.frame_bytes_max
-        if is_wide(response):
-            encoded = await self.world.workers.run(reply, wire, message, response, pool=Pool.SHORT)
-        else:
-            encoded = reply(wire, message, response)
+        encoded = await run_by_cost(self.world.workers, reply_cost(response), reply, wire, message, response)
         if len(encoded) <= RESPONSE_FRAME_BYTES_MAX:
             return encoded
         query_id = getattr(response, "queryId", None) or getattr(request, "queryId", None)

@@ -34,8 +34,9 @@ from iotdb_cluster.rpc.ingest.batches import RecordLists, TabletLists, read_reco
 from iotdb_cluster.rpc.ingest.caches import PrefixCache, Reader
 from iotdb_cluster.rpc.ingest.layouts import RowLayoutCache
 from iotdb_cluster.rpc.ingest.lists import ListReader
-from iotdb_cluster.rpc.ingest.packed_tablets import needs_worker, unpack_tablet
+from iotdb_cluster.rpc.ingest.packed_tablets import unpack_tablet, unpacking_cost
 from iotdb_cluster.rpc.ingest.values import InsertCall, RecordReader, add_tablet
+from iotdb_cluster.runtime.offload import fits_inline
 
 _SECTION_BYTES_MAX = MIB // 16
 _DEVICE_LIST_BYTES_MAX = 4 * KIB  # longer lists rarely repeat, and are decoded in bulk at little cost per name
@@ -185,10 +186,10 @@ class InsertDecoder:
                 return
             add_tablet(insert, 0, plain[0], device, names, codes, *plain[1:], size, True)
 
-        if needs_worker(frame, codes, values, times, size):
-            insert.deferred_work = unpack
-        else:
+        if fits_inline(unpacking_cost(frame, codes, values, times, size)):
             unpack()
+        else:
+            insert.deferred_work = unpack
         return insert
 
     def _tablets(self, wire: Wire, frame: Buffer, offset: int) -> InsertCall:

@@ -30,6 +30,7 @@ from iotdb_cluster.rpc.codec.wire import Buffer, Extent
 from iotdb_cluster.rpc.decompression import inflate, unzstd
 from iotdb_cluster.rpc.ingest.tsfile_columns import decode_columns, is_compiled
 from iotdb_cluster.runtime.cancellation import InlineAwareLock
+from iotdb_cluster.runtime.offload import UNBOUNDED_COST
 
 _U32 = struct.Struct(">I").unpack_from
 _KINDS = {int(kind): kind.stored_type for kind in ClientType}
@@ -108,10 +109,10 @@ def _layout(codes: tuple[int, ...], encodings: bytes) -> tuple[bytes, int]:
     return bytes(chain.from_iterable(zip(widths, encodings, strict=True))), sum(width or 8 for width in widths)
 
 
-def needs_worker(frame: Buffer, codes: Sequence[int], values: Extent, times: Extent, rows: int) -> bool:
-    """Return whether to unpack a tablet on a worker: it is large, or the decoder has yet to be compiled."""
+def unpacking_cost(frame: Buffer, codes: Sequence[int], values: Extent, times: Extent, rows: int) -> float:
+    """Return the cost of unpacking a tablet, which is unbounded until the decoder has been compiled."""
     claimed = _U32(frame, values[1] - 4)[0] + _U32(frame, times[1] - 4)[0]
-    return claimed + 8 * rows * len(codes) > DECODE_INLINE_BYTES_MAX or not is_compiled()
+    return (claimed + 8 * rows * len(codes)) / DECODE_INLINE_BYTES_MAX if is_compiled() else UNBOUNDED_COST
 
 
 def unpack_tablet(

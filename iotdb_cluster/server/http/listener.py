@@ -27,6 +27,7 @@ from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX, WEB
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
+from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, ExecutorOffloader, run_by_cost
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload, workload_of_route
@@ -249,8 +250,7 @@ class _Site:
 
         async def run(consume: Consumer) -> ResultTail:
             body = await permit.enter_async_context(self._admission.admit(request, HttpWorkload.QUERY))
-            is_small = len(body) <= SMALL_REQUEST_BYTES
-            parsed = call.read(body) if is_small else await self._convert_on_worker(len(body), call.read, body)
+            parsed = await self._parse(call.read, body)
             del body  # a stream outlasts its permit
             return await self.on_node(execute(parsed, consume))
 
@@ -272,10 +272,7 @@ class _Site:
             return await clients.track_call(path, session, call.run(clients, session, parsed))
 
         try:
-            if len(body) <= SMALL_REQUEST_BYTES:
-                parsed = call.read(body)
-            else:
-                parsed = await self._convert_on_worker(len(body), call.read, body)
+            parsed = await self._parse(call.read, body)
             if not call.is_query:
                 return call.write(await self.change(path, session, lambda node: call.run(node, session, parsed)))
             result = await self.on_node(run())
@@ -287,10 +284,10 @@ class _Site:
                 Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"answering {path}")
             ) from None
 
-    async def _convert_on_worker(self, size: int, convert: Callable[[Any], T], value: Any) -> T:
-        """Convert about `size` bytes of JSON on a worker thread."""
-        executor = self._large_json if size > WEB_SMALL_BODY_BYTES else None
-        return await asyncio.get_running_loop().run_in_executor(executor, convert, value)
+    def _parse(self, read: Callable[[bytes], T], body: bytes) -> Awaitable[T]:
+        """Parse a JSON body. Large bodies are parsed one at a time."""
+        workers = ExecutorOffloader(self._large_json) if len(body) > WEB_SMALL_BODY_BYTES else DEFAULT_EXECUTOR
+        return run_by_cost(workers, len(body) / SMALL_REQUEST_BYTES, read, body)
 
     def close(self) -> None:
         self._large_json.shutdown(wait=False, cancel_futures=True)

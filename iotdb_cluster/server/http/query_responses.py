@@ -20,6 +20,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, WEB_SMALL_BODY_BYTES, WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
+from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, ExecutorOffloader, run_by_cost
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.server.http.downloads import JSON_HEADERS, Download
 from iotdb_cluster.server.http.rest import failure
@@ -117,10 +118,9 @@ class QueryResponse:
             return SpoolBlock.of(self._encoder_for(header).encode(concat_rows(batches)))
 
         size = sum(batch.nbytes for batch in batches)
-        if size <= INLINE_BYTES_MAX and len(header.columns) <= INLINE_COLUMNS_MAX:
-            block = encode()
-        else:
-            block = await self._loop.run_in_executor(self._large_json if size > WEB_SMALL_BODY_BYTES else None, encode)
+        workers = ExecutorOffloader(self._large_json) if size > WEB_SMALL_BODY_BYTES else DEFAULT_EXECUTOR
+        cost = max(size / INLINE_BYTES_MAX, len(header.columns) / INLINE_COLUMNS_MAX)
+        block = await run_by_cost(workers, cost, encode)
         self._value_bytes += size
         self._section_bytes += np.diff(block.offsets)
         await self._spool.append(block)
@@ -128,9 +128,7 @@ class QueryResponse:
 
     async def _add_last(self, last: ResultTail) -> _SizedOutline:
         await self._add(last.header, last.batches)
-        if len(last.header.columns) <= INLINE_COLUMNS_MAX:
-            return self._outline(last)
-        return await asyncio.to_thread(self._outline, last)
+        return await run_by_cost(DEFAULT_EXECUTOR, len(last.header.columns) / INLINE_COLUMNS_MAX, self._outline, last)
 
     def _outline(self, last: ResultTail) -> _SizedOutline:
         items = self._encoder_for(last.header).outline(last.truncated)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 
 from aiohttp import web
@@ -11,6 +10,7 @@ from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import MIB, WEB_BODY_BYTES_MAX
 from iotdb_cluster.rpc.decompression import RAW_DEFLATE, ZLIB, inflate, unzstd
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
+from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, run_by_cost
 from iotdb_cluster.server.http.rest import HttpError
 
 
@@ -41,9 +41,8 @@ async def decompress(data: bytes, encoding: str, limit: int) -> bytes:
     if encoding not in _DECOMPRESSORS or not data:
         return data
     try:
-        if max(len(data), limit) <= SMALL_REQUEST_BYTES:
-            return _DECOMPRESSORS[encoding](data, limit)
-        return await asyncio.to_thread(_DECOMPRESSORS[encoding], data, limit)
+        cost = max(len(data), limit) / SMALL_REQUEST_BYTES
+        return await run_by_cost(DEFAULT_EXECUTOR, cost, _DECOMPRESSORS[encoding], data, limit)
     except ValueError as error:
         text = f"the body is not valid {encoding} ({error}): check the header Content-Encoding"
         raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None

@@ -12,6 +12,7 @@ from itertools import accumulate
 
 from iotdb_cluster.common.limits import KIB, MIB, WEB_RESPONSE_BYTES_MAX, WEB_SPOOL_MEMORY_BYTES
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
+from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, UNBOUNDED_COST, run_by_cost
 from iotdb_cluster.server.http.rest.queries import result_too_large
 from iotdb_cluster.server.http.rest.responses import Outline
 from iotdb_cluster.server.http.spool_files import SpoolFile, SpoolSpace
@@ -115,9 +116,9 @@ class Spool:
         """Yield a response's bytes in chunks, filling its outline with the sections of these blocks."""
         pieces = pieces_of(outline, blocks)
         on_disk = any(block.file for block in blocks)
-        is_inline = not on_disk and len(outline) * len(blocks) <= INLINE_PIECES_MAX
+        cost = UNBOUNDED_COST if on_disk else len(outline) * len(blocks) / INLINE_PIECES_MAX
         read = partial(_next_chunk, pieces, CHUNK_BYTES if on_disk else PROGRESS_BYTES)
-        while chunk := read() if is_inline else await asyncio.to_thread(read):
+        while chunk := await run_by_cost(DEFAULT_EXECUTOR, cost, read):
             yield chunk
 
     def close_file(self) -> None:

@@ -21,13 +21,13 @@ from iotdb_cluster.cluster.transport import (
     failure_of,
     request_ids,
 )
-from iotdb_cluster.cluster.transport.calls import READ_INLINE_BYTES
 from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
 from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_TOGETHER, GroupRequest, RemoteFailure
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX
 from tests.support.raft_drivers import run_virtual, world_of
 
 FAILURES: list[CallerError] = [
@@ -294,7 +294,7 @@ def test_a_room_that_does_not_stand_yet_is_asked_again_and_long_answers_are_read
             return "x" * asked.group
 
         calls.serve(CONTENT, content)
-        for length in (1, READ_INLINE_BYTES):
+        for length in (1, INLINE_MESSAGE_BYTES_MAX):
             assert await calls.call(1, CONTENT, GroupRequest(length), deadline) == "x" * length
         assert len(on_workers) == 1
 

@@ -17,11 +17,10 @@ from iotdb_cluster.compat import point_requests
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import PointRequest
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 
 T = TypeVar("T")
 
-SERIES_INLINE_MAX = 500  # up to this many series are processed on the event loop, in about 2 ms
 MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
 SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # delays between retries while a node lacks memory
 LOST_CODES = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
@@ -76,10 +75,8 @@ class GroupReader:
         """Send a point request to the owner of the shards. Return the node that responded, and its response."""
 
         async def attempt(node: int, deadline: Deadline, consistency: str) -> tuple[int, ResponseT]:
-            if len(request.parts) > SERIES_INLINE_MAX:
-                body = await self._node.world.workers.run(self._encode, target, request, consistency, pool=Pool.SHORT)
-            else:
-                body = self._encode(target, request, consistency)
+            cost = len(request.parts) / INLINE_ITEMS_MAX
+            body = await run_by_cost(self._node.world.workers, cost, self._encode, target, request, consistency)
             return node, await self._node.calls.call(node, method, body, deadline)
 
         try:

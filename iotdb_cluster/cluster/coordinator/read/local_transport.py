@@ -26,7 +26,7 @@ from iotdb_cluster.query.requests import PointRequest, Scan
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import NO_WORKERS, Offloader
 from iotdb_cluster.storage import ShardReader
 
 T = TypeVar("T")
@@ -186,10 +186,9 @@ class LocalTransport:
         self._open_shards[database_id, key] = shard
         return shard
 
-    async def offload(self, work: Callable[[], T], _: Pool) -> T:
-        """Run the work inline. The fast path is abandoned if it takes too long."""
-        interruption_point()
-        return work()
+    @property
+    def workers(self) -> Offloader:
+        return NO_WORKERS
 
     async def pause(self) -> None:
         interruption_point()

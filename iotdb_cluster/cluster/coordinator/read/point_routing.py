@@ -48,8 +48,8 @@ def _directories(routing: RoutingContext, request: PointRequest) -> dict[int, Sh
     }
 
 
-def _is_small(parts: Sequence[DevicePart]) -> bool:
-    return sum([len(part.devices) + PART_WEIGHT for part in parts]) <= ROUTED_INLINE_MAX
+def _routing_cost(parts: Sequence[DevicePart]) -> float:
+    return sum([len(part.devices) + PART_WEIGHT for part in parts]) / ROUTED_INLINE_MAX
 
 
 def _routes(
@@ -65,9 +65,9 @@ def _routes(
 async def _find_routes(
     routing: RoutingContext, parts: Sequence[DevicePart], directories: Mapping[int, ShardDirectory]
 ) -> list[tuple[int, ShardRoute, DeviceSubset]]:
-    if _is_small(parts) or all(directory.shard_map is None for directory in directories.values()):
+    if all(directory.shard_map is None for directory in directories.values()):
         return _routes(parts, directories)
-    return await routing.transport.offload(partial(_routes, parts, directories), Pool.SHORT)
+    return await routing.compute(partial(_routes, parts, directories), cost=_routing_cost(parts), pool=Pool.SHORT)
 
 
 async def _divide(
@@ -170,7 +170,7 @@ async def latest(routing: RoutingContext, request: Latest) -> StatesByKind:
             return states
         if states:
             results = [states]
-            pending = await routing.compute(partial(_without_points, pending, states), inline=_is_small(pending))
+            pending = await routing.compute(partial(_without_points, pending, states), cost=_routing_cost(pending))
         count *= ROUND_GROWTH
 
 

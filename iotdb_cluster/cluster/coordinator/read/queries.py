@@ -44,6 +44,13 @@ from iotdb_cluster.query.requests import (
     Write,
 )
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
+from iotdb_cluster.runtime.offload import (
+    INLINE_ITEMS_MAX,
+    INLINE_STATEMENT_CHARS_MAX,
+    UNBOUNDED_COST,
+    fits_inline,
+    run_by_cost,
+)
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
@@ -57,9 +64,7 @@ SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the lar
 SHORTAGE_PAUSE_MS = 50  # delay before a retry; doubles with each such attempt
 # Processing the results of these requests may take long, so it runs on a worker thread.
 HEAVY_REQUESTS = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
-ITEMS_INLINE_MAX = 500  # results with more series, devices or points are also processed on a worker
 CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
-STATEMENT_INLINE_CHARS = 4_096  # longer statements are planned on a worker thread
 RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
 
 
@@ -163,7 +168,7 @@ class QueryExecutor:
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
         try:
-            if not self.tracing and len(call.text) <= STATEMENT_INLINE_CHARS:
+            if not self.tracing and fits_inline(len(call.text) / INLINE_STATEMENT_CHARS_MAX):
                 context = self._context(call, clock.wall_ms())
                 result = await self._local.try_execute(call.text, statement, context, call.fetch_rows)
                 if result is not None:
@@ -410,8 +415,8 @@ class QueryStepRunner:
             self.query.scope = None
 
     async def _run(self, steps: Steps[T], inline: bool, submit: _Submit | None = None) -> T:
-        long_text = len(self.query.info.statement) > STATEMENT_INLINE_CHARS
-        ended, value = await self._advance(steps, None, long_text or not inline, submit)
+        text_cost = len(self.query.info.statement) / INLINE_STATEMENT_CHARS_MAX
+        ended, value = await self._advance(steps, None, text_cost if inline else UNBOUNDED_COST, submit)
         while not ended:
             self.query.check()
             request: Request = value
@@ -431,18 +436,17 @@ class QueryStepRunner:
             if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # omit this query
                 response = [query for query in response if query.id != self.query.info.id]
             items = sum(map(len, response.values())) if isinstance(request, Latest) else _item_count(response)
-            heavy = long_text or isinstance(request, HEAVY_REQUESTS) or items > ITEMS_INLINE_MAX
-            ended, value = await self._advance(steps, response, heavy, submit)
+            cost = UNBOUNDED_COST if isinstance(request, HEAVY_REQUESTS) else max(text_cost, items / INLINE_ITEMS_MAX)
+            ended, value = await self._advance(steps, response, cost, submit)
         result: T = value
         return result
 
-    async def _advance(self, steps: Steps[T], result: Any, heavy: bool, submit: _Submit | None) -> tuple[bool, Any]:
-        """Run one step: on a worker if it is `heavy`, or if the query holds enough rows to make any step long."""
+    async def _advance(self, steps: Steps[T], result: Any, cost: float, submit: _Submit | None) -> tuple[bool, Any]:
+        """Run one step: on a worker if its `cost` is high, or if the query holds enough rows to make any step long."""
         if submit is not None:
             return await submit(partial(self.account.run, advance, steps, result))
-        if heavy or self.account.reserved_bytes > RESERVED_INLINE_BYTES:
-            return await self._world.workers.run(self.account.run, advance, steps, result, pool=Pool.LONG)
-        return self.account.run(advance, steps, result)
+        cost = max(cost, self.account.reserved_bytes / RESERVED_INLINE_BYTES)
+        return await run_by_cost(self._world.workers, cost, self.account.run, advance, steps, result, pool=Pool.LONG)
 
     async def _check_privileges(self, paths: Iterable[str]) -> None:
         for index, path in enumerate(paths):
@@ -469,7 +473,7 @@ def advance(steps: Steps[T], result: Any) -> tuple[bool, Any]:
 
 def _item_count(result: Any) -> int:
     """Return the number of items in a result, including the nested items of a short list of lists."""
-    if not isinstance(result, list) or len(result) > ITEMS_INLINE_MAX:
+    if not isinstance(result, list) or len(result) > INLINE_ITEMS_MAX:
         return len(result) if isinstance(result, list | dict | SeriesListing) else 0
     return sum(len(item) if isinstance(item, list) else 1 for item in result)
 

@@ -10,7 +10,7 @@ from itertools import groupby
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.read.group_reader import LOST_CODES, SERIES_INLINE_MAX, GroupReader, OwnedShards
+from iotdb_cluster.cluster.coordinator.read.group_reader import LOST_CODES, GroupReader, OwnedShards
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
@@ -21,7 +21,7 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import Pull, Scan
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 
 CLOSE_TIMEOUT_MS = 5_000
 RESUME_MS_FIRST = 20  # the pause after a failure; it doubles with each further one
@@ -105,13 +105,9 @@ class RemoteCursor:
         node, cursor_id = self.cursor or await self.open()
         context, request = self._context, messages.CursorId(cursor_id)
         response = await context.node.calls.call(node, messages.SCAN_PULL, request, context.group_reader.deadline)
+        workers, cost = context.node.world.workers, self._series_count / INLINE_ITEMS_MAX
         rows: RowBatch | None
-        if self._series_count <= SERIES_INLINE_MAX:
-            (rows,) = codec.decode_response(_ONE_PULL, response, context.counters)
-        else:
-            (rows,) = await context.node.world.workers.run(
-                codec.decode_response, _ONE_PULL, response, context.counters, pool=Pool.SHORT
-            )
+        (rows,) = await run_by_cost(workers, cost, codec.decode_response, _ONE_PULL, response, context.counters)
         return rows
 
     async def _resume(self) -> None:

@@ -19,18 +19,17 @@ from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, SchemaResponse, messages, schema_call
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.requests import PointRequest, Scan
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, Offloader, run_by_cost
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
 
-DECODE_INLINE_BYTES = 64 * KIB  # longer responses are decoded on a worker, ...
-PARTS_INLINE_MAX = 50  # ... and so are those with more parts
+PARTS_INLINE_MAX = 50  # responses with more parts are decoded on a worker
 
 
 class _Database(NamedTuple):
@@ -73,9 +72,10 @@ class RemoteTransport:
 
         await asyncio.gather(*map(call, by_owner, by_owner.values()))
         values = [self._accept(database, responses[database.id]) for database in databases]
-        if sum(map(len, values)) <= read.decoded_inline_bytes:
-            return list(map(read.decode, values))
-        return await self.offload(lambda: list(map(read.decode, interruptible(values))), Pool.LONG)
+        cost = sum(map(len, values)) / read.decoded_inline_bytes
+        return await run_by_cost(
+            self.workers, cost, lambda: list(map(read.decode, interruptible(values))), pool=Pool.LONG
+        )
 
     def _accept(self, database: DatabaseRef, response: SchemaResponse) -> Raw:
         """Record the epoch and shard directory of a schema response, and return its encoded result."""
@@ -111,10 +111,10 @@ class RemoteTransport:
             return merge([codec.decode_response(*response, self.counters) for response in interruptible(responses)])
 
         # A single response is only viewed, not copied.
-        is_short = len(calls) == 1 or sum(len(response) for _, response in responses) <= DECODE_INLINE_BYTES
-        if is_short and sum(len(request.parts) for _, request in calls) <= PARTS_INLINE_MAX:
-            return decode_and_merge()
-        return await self.offload(decode_and_merge, Pool.LONG)
+        copied_bytes = 0 if len(calls) == 1 else sum(len(response) for _, response in responses)
+        parts = sum(len(request.parts) for _, request in calls)
+        cost = max(copied_bytes / INLINE_MESSAGE_BYTES_MAX, parts / PARTS_INLINE_MAX)
+        return await run_by_cost(self.workers, cost, decode_and_merge, pool=Pool.LONG)
 
     async def open_cursors(self, calls: Sequence[tuple[OwnedShards, Scan]]) -> list[int]:
         context = ScanContext(self._node, self._catalog, self._group_reader, self.counters)
@@ -133,8 +133,9 @@ class RemoteTransport:
         if self._cursors:
             await self.close_cursors(list(self._cursors))
 
-    async def offload(self, work: Callable[[], T], pool: Pool) -> T:
-        return await self._node.world.workers.run(work, pool=pool)
+    @property
+    def workers(self) -> Offloader:
+        return self._node.world.workers
 
     async def pause(self) -> None:
         await asyncio.sleep(0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.query.metadata.schema_reads import PATTERNS_INLINE_MAX, SchemaRead
 from iotdb_cluster.query.requests import PointRequest, Scan
+from iotdb_cluster.runtime.offload import Offloader, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
@@ -50,8 +51,9 @@ class ReadTransport(Protocol[Target]):
 
     async def close_cursors(self, cursors: Sequence[int]) -> None: ...
 
-    async def offload(self, work: Callable[[], T], pool: Pool, /) -> T:
-        """Run a long computation without blocking the event loop."""
+    @property
+    def workers(self) -> Offloader:
+        """The destination of long computations."""
 
     async def pause(self) -> None:
         """Let other tasks run."""
@@ -87,8 +89,8 @@ class RoutingContext:
         """Return a function that maps a device to its oldest timestamp that has not expired."""
         return self.node.valid_from_by_device(self._now_ms, database)
 
-    async def compute(self, work: Callable[[], T], *, inline: bool, pool: Pool = Pool.LONG) -> T:
-        return work() if inline else await self.transport.offload(work, pool)
+    def compute(self, work: Callable[[], T], *, cost: float, pool: Pool = Pool.LONG) -> Awaitable[T]:
+        return run_by_cost(self.transport.workers, cost, work, pool=pool)
 
     async def read_schemas(self, read: SchemaRead[T]) -> list[tuple[DatabaseRef, T]]:
         """Run a read in each database in which its patterns can match. The results are sorted by database."""

@@ -17,10 +17,10 @@ from iotdb_cluster.query import requests
 from iotdb_cluster.query.devices.sets import DatabaseSets, Fleet, fleet_of
 from iotdb_cluster.query.metadata import schema_reads
 from iotdb_cluster.query.requests import DatabaseInfo, DeviceInfo, SeriesInfo
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 from iotdb_cluster.schema import NO_FILTER, ROOT, AliasMatching, Glob, Series, SeriesFilter, join_path, split_path
 
-ITEMS_INLINE_MAX = 500  # up to this many series, devices or nodes are merged on the event loop, in about 2 ms
-DEVICES_INLINE_MAX = 30_000  # the same limit for the devices of measurement sets
+DEVICES_INLINE_MAX = 30_000  # devices of measurement sets that are merged on the event loop, in about 2 ms
 SET_WEIGHT = 300  # the cost of a set or a TTL rule, in devices
 _PATH = attrgetter("path")
 
@@ -47,7 +47,7 @@ async def match_series(routing: RoutingContext, request: requests.MatchSeries) -
         return [sorted(series, key=_PATH)[: request.limit] if len(series) > 1 else series for series in merged]
 
     size = sum([sum(map(len, matches)) for _, matches in results])
-    return await routing.compute(merge, inline=size <= ITEMS_INLINE_MAX)
+    return await routing.compute(merge, cost=size / INLINE_ITEMS_MAX)
 
 
 async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> Fleet:
@@ -59,7 +59,7 @@ async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> Fl
         for database, sets in results
     ]
     size = SET_WEIGHT * len(rules) + sum([len(sets.devices) + SET_WEIGHT * len(sets.sets) for _, sets in results])
-    return await routing.compute(lambda: fleet_of(databases), inline=size <= DEVICES_INLINE_MAX)
+    return await routing.compute(lambda: fleet_of(databases), cost=size / DEVICES_INLINE_MAX)
 
 
 # --- SHOW and COUNT by glob -------------------------------------------------------------------------------------------
@@ -78,7 +78,7 @@ async def describe_series(routing: RoutingContext, request: requests.DescribeSer
     def merge() -> SeriesListing:
         return SeriesListing([DatabaseListing.from_response(*table) for table in tables])[: request.limit]
 
-    return await routing.compute(merge, inline=sum(len(table[1]) for _, table in results) <= ITEMS_INLINE_MAX)
+    return await routing.compute(merge, cost=sum(len(table[1]) for _, table in results) / INLINE_ITEMS_MAX)
 
 
 async def _counts_by_path(routing: RoutingContext, read: schema_reads.SchemaRead[dict[str, int]]) -> dict[str, int]:
@@ -90,7 +90,7 @@ async def _counts_by_path(routing: RoutingContext, read: schema_reads.SchemaRead
             totals.update(counts)
         return {path: totals[path] for path in sorted(totals)}
 
-    return await routing.compute(merge, inline=sum(len(counts) for _, counts in results) <= ITEMS_INLINE_MAX)
+    return await routing.compute(merge, cost=sum(len(counts) for _, counts in results) / INLINE_ITEMS_MAX)
 
 
 async def count_series(routing: RoutingContext, request: requests.CountSelected) -> dict[str, int]:
@@ -117,7 +117,7 @@ async def select_devices(routing: RoutingContext, request: requests.SelectDevice
         ]
         return sorted(described, key=_PATH)[: request.limit]
 
-    return await routing.compute(merge, inline=sum(len(devices) for _, devices in results) <= ITEMS_INLINE_MAX)
+    return await routing.compute(merge, cost=sum(len(devices) for _, devices in results) / INLINE_ITEMS_MAX)
 
 
 async def count_devices(routing: RoutingContext, request: requests.CountSelectedDevices) -> int:
@@ -141,7 +141,7 @@ async def select_nodes(routing: RoutingContext, request: requests.SelectNodes) -
     read = schema_reads.ListNodes(request.pattern, _visible(routing), request.limit)
     below = [nodes for _, nodes in await routing.read_schemas(read)]
     merged = islice(heapq.merge(above, *below), request.limit)
-    return await routing.compute(lambda: list(merged), inline=sum(map(len, below)) <= ITEMS_INLINE_MAX)
+    return await routing.compute(lambda: list(merged), cost=sum(map(len, below)) / INLINE_ITEMS_MAX)
 
 
 async def count_nodes(routing: RoutingContext, request: requests.CountSelectedNodes) -> int:
@@ -190,7 +190,7 @@ async def prefix_devices(routing: RoutingContext, request: requests.MatchDevices
     results = await routing.read_schemas(schema_reads.PrefixDevices(request.pattern, request.limit))
     devices = (DeviceInfo(path, database.path) for database, paths in results for path in paths)
     size = sum(len(paths) for _, paths in results)
-    return await routing.compute(lambda: sorted(devices, key=_PATH)[: request.limit], inline=size <= ITEMS_INLINE_MAX)
+    return await routing.compute(lambda: sorted(devices, key=_PATH)[: request.limit], cost=size / INLINE_ITEMS_MAX)
 
 
 async def prefix_children(routing: RoutingContext, request: requests.MatchChildren) -> list[str]:

@@ -15,7 +15,7 @@ from typing import Any
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
 from iotdb_cluster.cluster.coordinator.read.live_devices import list_live_devices
-from iotdb_cluster.cluster.coordinator.read.remote_transport import DECODE_INLINE_BYTES, RemoteTransport
+from iotdb_cluster.cluster.coordinator.read.remote_transport import RemoteTransport
 from iotdb_cluster.cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
@@ -42,6 +42,7 @@ from iotdb_cluster.query.requests import (
     RunningQuery,
     Write,
 )
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX
 from iotdb_cluster.tables.schema_reads import NamedTableDevices, TableDevices
 
 TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
@@ -162,8 +163,8 @@ class StatementReads:
                 cache.put(key, replace(listing, is_shared=True), listing.estimated_bytes())
             return listing
 
-        is_small = isinstance(response, int) or sum(map(len, response[1])) <= DECODE_INLINE_BYTES
-        return await self.routing.compute(decode, inline=is_small)
+        size = 0 if isinstance(response, int) else sum(map(len, response[1]))
+        return await self.routing.compute(decode, cost=size / INLINE_MESSAGE_BYTES_MAX)
 
 
 async def _describe_cluster(node: NodeContext) -> ClusterInfo:

@@ -21,7 +21,7 @@ from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.outcomes import most_severe, outcome_of
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table, TableColumn
@@ -30,7 +30,6 @@ from iotdb_cluster.tables.inserts import cell_of, inserted_columns, literal_rows
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 
-INLINE_CHARS_MAX = 4_096  # the values of a longer statement are converted on a worker thread
 EXPRESSIONS_PER_QUERY = 100
 
 
@@ -53,10 +52,8 @@ class TableInserts:
             await self._insert_select(replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS), table, columns)
             return
         arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
-        if len(call.text) <= INLINE_CHARS_MAX:
-            rows, invalid = literal_rows(*arguments)
-        else:
-            rows, invalid = await node.world.workers.run(literal_rows, *arguments, pool=Pool.SHORT)
+        cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
+        rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
         _raise_failure(await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._deadline()), invalid)
 
     def _deadline(self) -> Deadline:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
@@ -23,7 +23,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, run_by_cost
 from iotdb_cluster.tables.catalog import LineSource, Table
 from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
@@ -35,7 +35,6 @@ from iotdb_cluster.tables.rows import TableRows
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
-INLINE_VALUES_MAX = 20_000  # more values are arranged on a worker thread
 ATTEMPTS_MAX = 12  # to fit lines to a table that other requests are changing
 CONCURRENT_TABLES_MAX = 16  # tables of one request that are written concurrently
 _STALE_DEFINITION = (TableStatus.TABLE_NOT_EXIST, TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH)
@@ -116,10 +115,8 @@ class LineRequest:
                     self.record(lines.numbers[lines.accepted], [WriteFailure(0, None, error)])
             await asyncio.sleep(0)  # a refused table never yields to the event loop by itself
 
-    async def _compute(self, lines: Lines, compute: Callable[[], T]) -> T:
-        if len(lines.values) <= INLINE_VALUES_MAX:
-            return compute()
-        return await self._node.world.workers.run(compute, pool=Pool.SHORT)
+    def _compute(self, lines: Lines, compute: Callable[[], T]) -> Awaitable[T]:
+        return run_by_cost(self._node.world.workers, len(lines.values) / INLINE_CONVERTED_MAX, compute)
 
     def _is_truncated(self, lines: Lines, indexes: Array) -> bool:
         """Return whether any of these lines has an explicit timestamp that was truncated.

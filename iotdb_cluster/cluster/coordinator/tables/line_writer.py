@@ -18,6 +18,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.runtime.offload import fits_inline
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines
 from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
@@ -67,7 +68,7 @@ class LineWriter:
             raise error
 
     async def _run(self, body_bytes: int, step: Callable[..., T], /, *arguments: object) -> T:
-        if body_bytes <= INLINE_BODY_BYTES_MAX:
+        if fits_inline(body_bytes / INLINE_BODY_BYTES_MAX):
             return step(*arguments)
         if body_bytes > SEGMENT_BYTES:
             return await self._node.world.workers.run(step, *arguments, pool=Pool.LONG)

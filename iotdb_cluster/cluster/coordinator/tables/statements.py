@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.statements import PARSE_INLINE_CHARS, TreeStatements
+from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables import results
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
@@ -38,7 +38,7 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, UNBOUNDED_COST, fits_inline, run_by_cost
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
@@ -114,8 +114,10 @@ class TableStatements:
         now_ms, remainder_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, remainder_ns)
         parse = partial(parse_statement, call.text, context, call.session.database)
-        is_quick = len(call.text) <= PARSE_INLINE_CHARS and (is_query(call.text) or not needs_warm_up())
-        statement = parse() if is_quick else await node.world.workers.run(parse, pool=Pool.SHORT)
+        cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
+        if fits_inline(cost) and not is_query(call.text) and needs_warm_up():
+            cost = UNBOUNDED_COST
+        statement = await run_by_cost(node.world.workers, cost, parse)
         call.session.require_open()
         if isinstance(statement, st.TreeStatement):
             return await self._tree.execute(replace(call, text=statement.text), kind)

@@ -23,6 +23,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnkn
 from iotdb_cluster.common.outcomes import is_transient
 from iotdb_cluster.data.splitting import span_of
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
@@ -164,8 +165,8 @@ class TableWriter:
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
     async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
-        is_long, run = len(rows.times) > INLINE_ROWS_MAX, self._node.world.workers.run
-        tablet = await run(plan.tablet, rows, pool=Pool.SHORT) if is_long else plan.tablet(rows)
+        workers, cost = self._node.world.workers, len(rows.times) / INLINE_ROWS_MAX
+        tablet = await run_by_cost(workers, cost, plan.tablet, rows)
         if rows.remainders is not None:
             tablet = with_remainders(tablet, rows.remainders)
         self._writes.check_plausible(span_of(tablet)[1])
@@ -174,8 +175,7 @@ class TableWriter:
             stored = np.ones(len(tablet), np.bool_)
             for failure in failures:
                 stored[slice(None) if failure.rows is None else failure.rows] = False
-            arguments = rows, tablet, stored
-            values = await run(plan.attribute_values, *arguments) if is_long else plan.attribute_values(*arguments)
+            values = await run_by_cost(workers, cost, plan.attribute_values, rows, tablet, stored, pool=Pool.UPKEEP)
             try:
                 if any(values.values()):
                     await self._attributes.write(self._catalog.table_storage(plan.table.storage_path), values, deadline)

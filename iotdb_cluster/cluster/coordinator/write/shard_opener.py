@@ -20,7 +20,7 @@ from iotdb_cluster.common.shard_keys import key_bucket, key_partition, shard_key
 from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, encode
 from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import run_by_cost
 
 OPEN_SHARDS_MAX = 100_000  # size of the cache of open shards
 SHARDS_PER_CALL_MAX = 100  # shards opened by one call; the leader checks and applies them without yielding
@@ -131,9 +131,7 @@ class ShardOpener:
         if layout == UNDIVIDED:
             return [part]
         roster = self.layouts.roster(part.database)
-        if _is_small([part]):
-            return split_by_bucket(part, layout, roster)
-        return await self._node.world.workers.run(split_by_bucket, part, layout, roster, pool=Pool.SHORT)
+        return await run_by_cost(self._node.world.workers, _split_cost([part]), split_by_bucket, part, layout, roster)
 
     async def _build_listings(self, parts: Sequence[WritePart]) -> dict[ShardRef, ListPartition]:
         """Return the entries that list the parts' partitions. A database's first entry also enrolls its new devices."""
@@ -144,12 +142,10 @@ class ShardOpener:
         for database, database_parts in by_database.items():
             proposed, first = self.layouts.proposed_layout(database), database_parts[0].partition
             layout, hashes = self.layouts.layout(database, first) or proposed, list[int]()
-            if layout != UNDIVIDED and _is_small(database_parts):
-                hashes = unenrolled_devices(database_parts, layout, self.layouts.roster(database))
-            elif layout != UNDIVIDED:
-                run = self._node.world.workers.run
-                hashes = await run(
-                    unenrolled_devices, database_parts, layout, self.layouts.roster(database), pool=Pool.SHORT
+            if layout != UNDIVIDED:
+                cost, roster = _split_cost(database_parts), self.layouts.roster(database)
+                hashes = await run_by_cost(
+                    self._node.world.workers, cost, unenrolled_devices, database_parts, layout, roster
                 )
             for partition in dict.fromkeys(part.partition for part in database_parts):
                 slot = self._catalog.partition_location(database, partition).slot
@@ -274,6 +270,6 @@ def _shard_ref(part: WritePart) -> ShardRef:
     return part.database, part.partition
 
 
-def _is_small(parts: Sequence[WritePart]) -> bool:
+def _split_cost(parts: Sequence[WritePart]) -> float:
     names = [len(piece.block.devices.names) for part in parts for piece in part.batch]
-    return len(names) <= SPLIT_INLINE_BLOCKS and sum(names) <= SPLIT_INLINE_NAMES
+    return max(len(names) / SPLIT_INLINE_BLOCKS, sum(names) / SPLIT_INLINE_NAMES)

@@ -35,7 +35,7 @@ from iotdb_cluster.data.splitting import batch_of, take_rows, times_of
 from iotdb_cluster.rpc.ingest.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, run_by_cost
 from iotdb_cluster.schema import (
     CURRENT_LITERALS,
     LEGACY_LITERALS,
@@ -49,7 +49,6 @@ from iotdb_cluster.schema import (
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.times import time_of
 
-CELLS_INLINE_MAX = 20_000  # more are converted on a worker thread
 INSERTS_PER_TURN = 200  # with more, other tasks get a turn between the steps of a write
 SHARING_INSERTS_MIN = 4  # fewer are faster to convert one by one
 SHARED_LOOKUP_MAX = WriteSize(bytes=16_000, blocks=INSERTS_PER_TURN)  # limit for a shared lookup; a cell is 8 bytes
@@ -289,9 +288,8 @@ class UntypedRowsWriter:
                         converted.numbers.append(insert.number)
             return converted
 
-        if sum([len(insert.rows.times) * len(insert.kinds) for insert in inserts]) <= CELLS_INLINE_MAX:
-            return convert()
-        return await self._node.world.workers.run(convert, pool=Pool.SHORT)
+        cells = sum([len(insert.rows.times) * len(insert.kinds) for insert in inserts])
+        return await run_by_cost(self._node.world.workers, cells / INLINE_CONVERTED_MAX, convert)
 
 
 def _single_rows(inserts: Sequence[UntypedRows]) -> SingleRows | None:

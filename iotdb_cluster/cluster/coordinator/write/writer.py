@@ -48,7 +48,7 @@ from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in, span_of, times_of
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.offload import run_by_cost
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
@@ -227,12 +227,12 @@ class BlockWriter:
                 if (kept := without_rows(routed, expired, failures) if expired else routed) is not None:
                     by_database.setdefault(database.id, []).append((database, kept, resolved.epoch, low, high))
         parts: list[WritePart] = []
-        is_long = total > CUT_INLINE_ROWS or len(batch) > CUT_INLINE_BLOCKS
+        cost = max(total / CUT_INLINE_ROWS, len(batch) / CUT_INLINE_BLOCKS)
         for members in by_database.values():
             databases, pieces, epochs, lows, highs = zip(*members, strict=True)
             span, interval = (min(lows), max(highs)), self._node.partition_interval
             cut = partial(cut_parts, databases[0], min(epochs), list(pieces), span, interval, failures)
-            parts += await self._node.world.workers.run(cut, pool=Pool.SHORT) if is_long else cut()
+            parts += await run_by_cost(self._node.world.workers, cost, cut)
         return parts, failures
 
     def _evict(self, part: WritePart) -> None:
