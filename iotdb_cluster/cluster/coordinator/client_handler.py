@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.metadata import MetadataFetcher
-from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, paced, parse_request, series_spec
+from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.line_check import LineCheck
@@ -43,6 +43,7 @@ from iotdb_cluster.rpc.handler import (
     TextRow,
 )
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import Query, SelectItem

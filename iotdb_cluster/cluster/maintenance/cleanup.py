@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.cleanup_entries import contains_each
 from iotdb_cluster.meta import DatabaseRecord, TtlRules
+from iotdb_cluster.runtime.turns import TurnBudget
 
 logger = logging.getLogger(__name__)
 
@@ -101,10 +102,10 @@ class MetadataCleanup:
             except CallerError as error:
                 logger.debug("no cleanup begins while a data group is unavailable: %s", error.message)
                 continue
-            for count, (key, progress) in enumerate(self._progress.items(), 1):
+            turn = TurnBudget(DATABASES_PER_TURN)
+            for key, progress in self._progress.items():
                 await self._search_if_due(key, progress, deletions)
-                if count % DATABASES_PER_TURN == 0:
-                    await asyncio.sleep(0)
+                await turn.spend()
 
     async def _search_if_due(self, key: _Database, progress: _SearchState, deletions: list[LastDeletions]) -> None:
         node, meta = self._node, self._node.meta.state

@@ -40,6 +40,7 @@ from iotdb_cluster.partition.plan import (
     waiting_for,
 )
 from iotdb_cluster.runtime.tasks import completes_within
+from iotdb_cluster.runtime.turns import next_turn
 
 logger = logging.getLogger(__name__)
 
@@ -210,7 +211,7 @@ class MembershipController:
         group = leader_replica(self._node.driver, request.group)
         data, slots = self._node.machines[group.id].data, dict[int, SlotUsage]()
         for _step in data.collect_usage(slots):
-            await asyncio.sleep(0)
+            await next_turn()
         return [[slot, *usage, data.inserted.get(slot, 0)] for slot, usage in sorted(slots.items())]
 
     # --- removal of groups and nodes ----------------------------------------------------------------------------------

@@ -27,6 +27,7 @@ from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
 from iotdb_cluster.meta import GroupRecord
 from iotdb_cluster.raft import ConfState, HardState
+from iotdb_cluster.runtime.turns import next_turn
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +44,7 @@ async def apply_up_to(end: int, view: ReplicaLog, machine: DataMachine) -> None:
     """Apply the log up to `end`, without its membership changes: the new generation has members of its own."""
     while (next_index := max(machine.data.applied + 1, view.first_index())) <= end:
         machine.apply(view.read(next_index, min(end, next_index + APPLY_ENTRIES_MAX - 1) + 1, APPLY_BYTES_MAX))
-        await asyncio.sleep(0)
+        await next_turn()
 
 
 class ForcedRecovery:

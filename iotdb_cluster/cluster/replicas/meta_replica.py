@@ -7,7 +7,6 @@ once the log has its `InstallRecord` record.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -18,6 +17,7 @@ from iotdb_cluster.common.limits import APPLY_BYTES_MAX
 from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState, Entries, EntryType, LogView, RaftSnapshot, SnapshotNotReady
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
 CHECKPOINT_ENTRIES = 1_000  # entries between checkpoints, which bounds the replay at startup
@@ -47,7 +47,7 @@ class MetaMachine:
         machine.recover(log)
         while machine.index < log.last_index():
             machine.apply(log.read(machine.index + 1, log.last_index() + 1, APPLY_BYTES_MAX))
-            await asyncio.sleep(0)
+            await next_turn()
             if machine.index < log.first_index() - 1:  # the log was compacted in the meantime
                 machine.recover(log)
         return machine.state

@@ -26,6 +26,7 @@ from iotdb_cluster.data.entries import EntryHeader, decode_header, decode_insert
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.splitting import as_tablet, span_of, take_rows, times_of
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
+from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
 from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new
@@ -48,15 +49,13 @@ class _DeviceLocks:
         locks = self._by_shard.setdefault(shard, {})
         if len(locks) >= LOCKS_MAX:
             raise NotReady(f"{LOCKS_MAX} writes of line protocol are waiting for one shard")
-        released, earlier, compared = asyncio.Event(), list(locks.items()), 0
+        released, earlier, turn = asyncio.Event(), list(locks.items()), TurnBudget(NAMES_PER_TURN)
         locks[released] = devices
         try:
             for event, others in earlier:
                 if not event.is_set() and not devices.isdisjoint(others):
                     await event.wait()
-                if (compared := compared + min(len(devices), len(others))) > NAMES_PER_TURN:
-                    compared = 0
-                    await asyncio.sleep(0)
+                await turn.spend(min(len(devices), len(others)))
             yield
         finally:
             released.set()

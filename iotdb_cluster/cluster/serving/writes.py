@@ -19,6 +19,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
+from iotdb_cluster.runtime.turns import next_turn
 
 T = TypeVar("T")
 RETIRED_POLL_MS = 200  # interval of the check that the schema slot is still here, while waiting for a delete
@@ -123,7 +124,7 @@ class WriteServing:
             if waits and (joined := self._rounds.start_alone()) is None:
                 released: asyncio.Future[None] = self._loop.create_future()
                 joined = self._rounds.enqueue(released, size)
-                await (asyncio.sleep(0) if released.done() else released)  # in the same loop turn as the others
+                await (next_turn() if released.done() else released)  # in the same loop turn as the others
             futures = self._append_inserts(group, payloads, blocks)
             return None if futures is None else await self.wait_applied(group, futures, deadline)
         finally:

@@ -19,6 +19,7 @@ from iotdb_cluster.rpc.clients.replies import EXECUTED, NOT_LOGGED_IN, status, u
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import ClientHandler, Completion, SeriesRequest, Session, TemplateRequest
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS
+from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Workers
 
 T = TypeVar("T")
@@ -304,12 +305,10 @@ async def create_multi_timeseries(caller: CallContext, req: Any) -> Any:
     if not req.paths:
         raise CallerError(Status.QUERY_PROCESS_ERROR, "createMultiTimeseries requires at least one series")
     specs = []
-    for i, path in enumerate(req.paths):
+    async for i, path in paced(enumerate(req.paths), SERIES_PER_TURN):
         props, tags, attributes, alias = (None if values is None else values[i] for values in optional)
         codes = (req.dataTypes[i], req.encodings[i], req.compressors[i])
         specs.append(SeriesRequest(path, *codes, props, tags, attributes, alias))
-        if len(specs) % SERIES_PER_TURN == 0:
-            await asyncio.sleep(0)
     return success_status(await caller.handler.create_timeseries(session, specs, multi=True))
 
 

@@ -12,6 +12,7 @@ from aiohttp import web
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import WEB_STALL_MS_MAX
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
+from iotdb_cluster.runtime.turns import next_turn
 
 JSON_HEADERS = {"Content-Type": "application/json"}
 # Time is counted in checks, so that a pause of this process is not blamed on the client.
@@ -62,7 +63,7 @@ class Download:
         """Send a part of the body. Raises CallerError if the client has disconnected."""
         for start in range(0, len(data), PROGRESS_BYTES):
             await self._await_write(self._response.write(data[start : start + PROGRESS_BYTES]))
-        await asyncio.sleep(0)  # a fast client never makes a write wait
+        await next_turn()  # a fast client never makes a write wait
 
     async def finish(self) -> web.StreamResponse:
         await self._await_write(self._response.write_eof())

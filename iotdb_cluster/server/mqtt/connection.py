@@ -34,6 +34,7 @@ from iotdb_cluster.rpc.port_limits import (
 )
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.tls import is_encrypted
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.ingest import Errors, Ingest
 from iotdb_cluster.server.mqtt.packets import Packet, PacketType, ProtocolError, Publish, Reason, Version
@@ -364,7 +365,7 @@ class MqttConnection(asyncio.Protocol):
     async def _store(self, client: _Client, messages: Sequence[Publish]) -> bool:
         """Write and acknowledge messages. Return False if the cluster cannot take any more for now."""
         if not messages:
-            await asyncio.sleep(0)  # a flood of other packets must not starve the other connections
+            await next_turn()  # a flood of other packets must not starve the other connections
             return True
         is_new = [not client.state.is_duplicate(message) for message in messages]
         results = iter(await self._write(client, list(itertools.compress(messages, is_new))))

@@ -10,11 +10,11 @@ from typing import Any
 
 from iotdb_cluster.auth.grouped_privileges import no_grouped_permission, parse_privileges
 from iotdb_cluster.auth.privileges import OPEN_OPERATIONS, no_permission
-from iotdb_cluster.cluster.coordinator.schema.series_specs import paced
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, CreationDenied, Status
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.statements import (
     ActivateTemplate,

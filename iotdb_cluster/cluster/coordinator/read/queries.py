@@ -51,6 +51,7 @@ from iotdb_cluster.runtime.offload import (
     fits_inline,
     run_by_cost,
 )
+from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
@@ -64,7 +65,6 @@ SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the lar
 SHORTAGE_PAUSE_MS = 50  # delay before a retry; doubles with each such attempt
 # Processing the results of these requests may take long, so it runs on a worker thread.
 HEAVY_REQUESTS = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
-CHECKED_INLINE_MAX = 500  # series whose privileges are checked before yielding to the event loop
 RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
 
 
@@ -449,10 +449,10 @@ class QueryStepRunner:
         return await run_by_cost(self._world.workers, cost, self.account.run, advance, steps, result, pool=Pool.LONG)
 
     async def _check_privileges(self, paths: Iterable[str]) -> None:
-        for index, path in enumerate(paths):
-            if index and index % CHECKED_INLINE_MAX == 0:
-                await asyncio.sleep(0)
+        turn = TurnBudget(INLINE_ITEMS_MAX)
+        for path in paths:
             self._privileges.require(path)
+            await turn.spend()
 
 
 def _has_calendar_windows(statement: Statement) -> bool:

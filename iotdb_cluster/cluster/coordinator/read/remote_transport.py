@@ -25,6 +25,7 @@ from iotdb_cluster.query.requests import PointRequest, Scan
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, Offloader, run_by_cost
 from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
@@ -138,4 +139,4 @@ class RemoteTransport:
         return self._node.world.workers
 
     async def pause(self) -> None:
-        await asyncio.sleep(0)
+        await next_turn()

@@ -40,6 +40,7 @@ from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.templates import Template
+from iotdb_cluster.runtime.turns import TurnBudget, next_turn
 from iotdb_cluster.schema import (
     Memo,
     SeriesDeclaration,
@@ -126,14 +127,14 @@ class AutoCreation:
                 schemas |= dict.fromkeys(requested[database], (database, lookup))
         results: list[list[ResolvedColumns | CallerError]] = []
         exact: dict[tuple[int, int], ResolvedColumns] = {}
-        pace = WorkPacer()
+        turn = TurnBudget(BATCH_WEIGHT_MAX)
         for shape, devices in requests:
             resolver = _ShapeResolver(shape, options, exact)
             results.append([])
             for start in range(0, len(devices), BATCH_WEIGHT_MAX):
                 batch = devices[start : start + BATCH_WEIGHT_MAX]
                 results[-1] += [refusals.get(device) or resolver.resolve(device, *schemas[device]) for device in batch]
-                await pace.spend(len(batch) + len(shape.measurements))
+                await turn.spend(len(batch) + len(shape.measurements))
         return results
 
     async def _by_database(
@@ -146,7 +147,7 @@ class AutoCreation:
         # the devices of the previous device's database; they start with `prefix`
         members: dict[str, RequestedColumns] = {}
         prefix: str | tuple[()] = ()
-        pace = WorkPacer()
+        turn = TurnBudget(BATCH_WEIGHT_MAX)
         for shape, devices in requests:
             columns: dict[str, ClientType | None] = {}
             for name, kind in zip(shape.measurements, shape.client_types, strict=True):
@@ -172,8 +173,8 @@ class AutoCreation:
                         unions[id(earlier)] = earlier, {**earlier, **columns, **earlier}  # the first type decides
                     members[device] = unions[id(earlier)][1]
                 if count % BATCH_WEIGHT_MAX == 0:
-                    await asyncio.sleep(0)
-            await pace.spend(len(devices) + len(shape.measurements))
+                    await next_turn()
+            await turn.spend(len(devices) + len(shape.measurements))
         return requested, refusals
 
     # --- series -------------------------------------------------------------------------------------------------------
@@ -185,7 +186,7 @@ class AutoCreation:
         parts: list[SchemaLookup] = []
         for batch in _batches(devices):
             if parts:
-                await asyncio.sleep(0)
+                await next_turn()
             try:
                 async with self._serialize_large_batch(database, len(batch)):
                     parts.append(await self._ensure_batch(database, batch, options, deadline, waits=False))
@@ -410,19 +411,6 @@ class AutoCreation:
 
 
 _NO_COLUMNS: RequestedColumns = {}
-
-
-class WorkPacer:
-    """A work counter that yields to the event loop after every `BATCH_WEIGHT_MAX` units of work."""
-
-    def __init__(self) -> None:
-        self._spent = 0
-
-    async def spend(self, weight: int) -> None:
-        self._spent += weight
-        if self._spent >= BATCH_WEIGHT_MAX:
-            self._spent = 0
-            await asyncio.sleep(0)
 
 
 class _ShapeResolver:

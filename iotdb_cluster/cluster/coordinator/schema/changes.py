@@ -27,6 +27,7 @@ from iotdb_cluster.query.metadata.schema_reads import (
     PrefixAliases,
     SchemaRead,
 )
+from iotdb_cluster.runtime.turns import paced_batches
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import (
     NO_FILTER,
@@ -230,7 +231,7 @@ class SchemaChanges:
         """Return the specs, with error 319 in place of each whose alignment differs from that of its device."""
         aligned: dict[str, bool] = {}
         checked: list[SeriesSpec | CallerError] = []
-        async for step in _paced_batches(specs):
+        async for step in paced_batches(specs, ITEMS_PER_STEP):
             devices = dict.fromkeys(parent_path(spec.path) for spec in step if isinstance(spec, SeriesSpec))
             for database, members in (await self._by_database(devices, deadline)).items():
                 aligned |= (await self._catalog.look_up(database, dict.fromkeys(members, ()), deadline)).aligned
@@ -247,7 +248,7 @@ class SchemaChanges:
         self, devices: Iterable[str], measurements: Mapping[str, SeriesDeclaration], deadline: Deadline
     ) -> None:
         """Create the given measurements on each of these existing devices, unless it has them already."""
-        async for step in _paced_batches(devices):
+        async for step in paced_batches(devices, ITEMS_PER_STEP):
             for name in measurements:
                 check_series_path(f"{step[0]}.{name}")
             for database, members in (await self._by_database(step, deadline)).items():
@@ -257,7 +258,7 @@ class SchemaChanges:
         self, pending: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline, hidden: bool
     ) -> None:
         batches: dict[int, _Batch] = {}
-        async for step in _paced_batches(pending.items()):
+        async for step in paced_batches(pending.items(), ITEMS_PER_STEP):
             databases: dict[str, DatabaseRef] = {}
             for index, spec in step:
                 outcomes[index] = None
@@ -499,15 +500,6 @@ class SchemaChanges:
             raise CallerError(
                 Status.TIME_OUT, f"the delete in {database.path} is still in progress and will complete"
             ) from None
-
-
-async def _paced_batches(items: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Yield the items in lists of `ITEMS_PER_STEP`, and let other tasks run in between."""
-    remaining = iter(items)
-    while step := list(islice(remaining, ITEMS_PER_STEP)):
-        yield step
-        if len(step) == ITEMS_PER_STEP:
-            await asyncio.sleep(0)
 
 
 def _check_alignment(spec: SeriesSpec, aligned: Mapping[str, bool]) -> SeriesSpec | CallerError:

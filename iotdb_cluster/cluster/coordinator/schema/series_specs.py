@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
@@ -24,17 +23,7 @@ from iotdb_cluster.sql.request_names import (
     parse_series_path,
 )
 
-T = TypeVar("T")
-SERIES_PER_TURN = 250  # series that are parsed or checked without yielding the event loop
 Code = TypeVar("Code", bound=IntEnum)
-
-
-async def paced(series: Iterable[T]) -> AsyncIterator[T]:
-    """Yield the items, and let other tasks run after every `SERIES_PER_TURN` of them."""
-    for count, item in enumerate(series, 1):
-        yield item
-        if count % SERIES_PER_TURN == 0:
-            await asyncio.sleep(0)
 
 
 def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:

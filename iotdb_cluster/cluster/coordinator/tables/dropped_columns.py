@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import PURGE_COLUMNS, PurgeColumns
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.entries import IntentKind
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.tables.catalog import Table
@@ -80,7 +81,7 @@ class DroppedColumnPurger:
             }
             self._checked = {table_id: version for table_id, version in self._checked.items() if table_id in tables}
             for table in tables.values():
-                await asyncio.sleep(0)
+                await next_turn()
                 try:
                     # A restore can reuse the id of a table that was dropped during this sweep.
                     if node.meta.state.tables.get(table.database, table.name) is table:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from itertools import chain
 
@@ -14,6 +13,7 @@ from iotdb_cluster.cluster.coordinator.tables.line_writer import parse_segment
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import LineSource
 from iotdb_cluster.tables.errors import RejectedLines
@@ -67,7 +67,7 @@ class LineCheck:
             if not (isinstance(error, CreationDenied) or outcome_of(error).is_final):
                 raise
             lines.reject(np.flatnonzero(lines.accepted), error, self._rejections)
-            await asyncio.sleep(0)  # a request can name thousands of forbidden tables
+            await next_turn()  # a request can name thousands of forbidden tables
             return
         extend = partial(self._extend, target, lines, self._catalog.creation_error(target))
         self._targets[lines.measurement] = await self._node.world.workers.run(extend, pool=Pool.SHORT)

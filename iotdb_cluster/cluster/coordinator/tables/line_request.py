@@ -24,6 +24,7 @@ from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, run_by_cost
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.tables.catalog import LineSource, Table
 from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
@@ -113,7 +114,7 @@ class LineRequest:
                     await self._write(lines)
                 except CallerError as error:
                     self.record(lines.numbers[lines.accepted], [WriteFailure(0, None, error)])
-            await asyncio.sleep(0)  # a refused table never yields to the event loop by itself
+            await next_turn()  # a refused table never yields to the event loop by itself
 
     def _compute(self, lines: Lines, compute: Callable[[], T]) -> Awaitable[T]:
         return run_by_cost(self._node.world.workers, len(lines.values) / INLINE_CONVERTED_MAX, compute)

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation, WorkPacer
+from iotdb_cluster.cluster.coordinator.schema.auto_creation import BATCH_WEIGHT_MAX, AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import ColumnList, ResolvedColumns, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import DeviceProfile, SeriesCache, ShapeFit
@@ -19,6 +19,7 @@ from iotdb_cluster.common.columns import Int64Array, as_type, factorize, pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.splitting import RowSelection, take_columns, take_rows, times_of
 from iotdb_cluster.rpc.ingest.row_order import group_rows
+from iotdb_cluster.runtime.turns import TurnBudget
 
 # The rows of a block for one database: the converted block, their indexes in the original, and their resolution.
 RoutedRows: TypeAlias = tuple[Block, RowSelection, ResolvedColumns]
@@ -125,17 +126,17 @@ class BlockResolver:
     ) -> None:
         """Resolve the rows that the cache lacked, with exactly the columns that each named. Creates missing series."""
         pending: list[_UnknownRows] = []
-        pace = WorkPacer()
+        turn = TurnBudget(BATCH_WEIGHT_MAX)
         for block, resolution in blocks:
             if len(rows := np.flatnonzero(resolution.labels == _UNKNOWN)):
                 pending.append(unknown := _UnknownRows(block, resolution, rows))
                 for weight in unknown.build_requests():
-                    await pace.spend(weight)
+                    await turn.spend(weight)
         requests = list(chain.from_iterable(unknown.requests for unknown in pending))
         responses = iter(await self._creation.resolve(requests, options, deadline))
         for unknown in pending:
             for weight in unknown.store(list(islice(responses, len(unknown.requests))), self.cache):
-                await pace.spend(weight)
+                await turn.spend(weight)
 
 
 class _UnknownRows:

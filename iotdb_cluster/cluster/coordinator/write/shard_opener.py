@@ -21,6 +21,7 @@ from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, en
 from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
 from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.turns import paced
 
 OPEN_SHARDS_MAX = 100_000  # size of the cache of open shards
 SHARDS_PER_CALL_MAX = 100  # shards opened by one call; the leader checks and applies them without yielding
@@ -246,11 +247,9 @@ class ShardOpener:
             await propose_separately(shards[0])
             return outcomes
         by_owner: dict[int, list[tuple[ShardRef, bytes]]] = {}
-        for count, shard in enumerate(shards, 1):
+        async for shard in paced(shards, SHARDS_PER_CALL_MAX):
             owner, payload = entry(shard)
             by_owner.setdefault(owner, []).append((shard, payload))
-            if count % SHARDS_PER_CALL_MAX == 0:
-                await asyncio.sleep(0)
         calls = {owner: asyncio.Semaphore(CONCURRENT_CALLS_MAX) for owner in by_owner}
         await asyncio.gather(
             *(

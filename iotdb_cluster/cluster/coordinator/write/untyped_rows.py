@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, repeat
@@ -36,6 +35,7 @@ from iotdb_cluster.rpc.ingest.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, run_by_cost
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.schema import (
     CURRENT_LITERALS,
     LEGACY_LITERALS,
@@ -311,7 +311,7 @@ def _may_be_refused_for_others(insert: _TypedInsert) -> bool:
 
 async def _yield_if_many(inserts: Sized) -> None:
     if len(inserts) > INSERTS_PER_TURN:
-        await asyncio.sleep(0)
+        await next_turn()
 
 
 def _failed_inserts(converted: _ConvertedInserts, failure: WriteFailure) -> dict[int, CallerError]:

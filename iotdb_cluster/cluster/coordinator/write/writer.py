@@ -49,6 +49,7 @@ from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in, span_of, times_of
 from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.turns import next_turn
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
@@ -195,7 +196,7 @@ class BlockWriter:
             block = piece.block
             if since_turn > ROWS_PER_TURN:
                 since_turn = 0
-                await asyncio.sleep(0)
+                await next_turn()
             results.append(result := self._resolver.resolve_cached(block, options))
             if isinstance(result, BlockResolution) and not result.by_device:
                 incomplete.append((block, result))
@@ -212,7 +213,7 @@ class BlockWriter:
                 routes: list[RoutedRows] = [(convert_block(piece.block, result), None, result)]
             else:
                 if total > ROWS_PER_TURN:
-                    await asyncio.sleep(0)
+                    await next_turn()
                 routes = result.routes(piece.block)
                 failures += [
                     WriteFailure(piece.origin, piece.rows_in_call(rows), error) for rows, error in result.errors()
