@@ -27,8 +27,8 @@ from iotdb_cluster.query.metadata.schema_reads import (
     PrefixAliases,
     SchemaRead,
 )
+from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.turns import paced_batches
-from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import (
     NO_FILTER,
     AliasMatching,
@@ -432,9 +432,8 @@ class SchemaChanges:
             item = (database.id, database.path, location.slot, location.epoch)
             method, request = schema_call(self._node.meta.state.features, location.group, "strong", [item], read)
             (response,) = await self._node.send_to_leader(location.group, method, request, deadline)
-            if len(response.value) <= read.decoded_inline_bytes:
-                return read.decode(response.value)
-            return await self._node.world.workers.run(read.decode, response.value, pool=Pool.SHORT)
+            cost = len(response.value) / read.decoded_inline_bytes
+            return await run_by_cost(self._node.world.workers, cost, read.decode, response.value)
 
         return await self._catalog.retry_on_move(send, deadline)
 
