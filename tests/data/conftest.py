@@ -1,4 +1,4 @@
-"""Shared by the tests of the data room."""
+"""Fixtures for the tests of the `data` package."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from iotdb_cluster.data.entries import EntryHeader, encode_insert, encode_shards
 
 @pytest.fixture(scope="session")
 def insert_payloads() -> list[bytes]:
-    """A few inserts of every form, under a header that some group would take."""
+    """Return a valid insert entry of each form: packed rows, a tablet, both, and several shards."""
     header = EntryHeader(RequestId(1, 1, 1, 1), 5, 40, 1, 0, 0)
     plain = shape_of(("a", "b"), (DataType.DOUBLE, DataType.BOOLEAN))
     table = np.zeros(4, plain.row_dtype)

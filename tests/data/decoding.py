@@ -17,7 +17,7 @@ class Entry(NamedTuple):
 
 
 def decode(payload: bytes, strict: bool = False) -> Entry:
-    """Raises CorruptData as `decode_header`, `decode_points` and `decode_body` do."""
+    """Decode an entry's header and content. Raise CorruptData if either is malformed."""
     kind, header = decode_header(payload)
     if kind in INSERTS:
         return Entry(kind, header, [block for some in decode_points(kind, payload, strict) for block in some], None)

@@ -1,13 +1,13 @@
-"""Random histories of slots that move between data groups, held against a dictionary.
+"""Random histories of slot moves between data groups, compared with a dictionary of points.
 
-One history is a seed. Three groups of two replicas each own slots of two storage groups. Meta, here a table, moves
-slots there and back; a move's steps come one by one between inserts (some of them repeated under their old request id),
-range deletes, expiry, drops of storage groups, flushes, checkpoints, snapshots, restarts and power cuts; moves are
-cancelled, begun again by another leader, staged on one replica alone. After each step:
+Each seed gives one history. Three groups of two replicas own the slots of two databases, and a table replaces the meta
+group. The steps of a move are interleaved with inserts (some retried under their old request id), range deletes,
+expiry, database drops, flushes, checkpoints, snapshots, restarts and power cuts. Moves may be cancelled, restarted by
+another leader, or staged on only one replica. The invariants are:
 
-* an insert under the epoch of the owner that is not fenced is taken, and changes the points once, however often;
-* no slot is served by two groups, and none that is fenced;
-* what the owner answers is what the dictionary says; the replicas of a group have equal states, and equal points.
+* the owner of an unfenced slot accepts an insert with the current epoch, and applies it once despite retries;
+* no slot is served by two groups, and no fenced slot is served;
+* reads from the owner match the dictionary, and the replicas of a group have equal states and points.
 
     python -m tests.data.handoff_model --histories 2000 --seed 1
 """
@@ -67,16 +67,16 @@ PATHS = {5: "root.a", 6: "root.b"}
 SHAPE = shape_of(("s",), (DataType.INT64,))
 PARTITIONS = (0, 1, 2)
 SLOTS = [base + at for base in (100, 200) for at in range(5)]  # 0 to 2: partitions, 3: nothing, 4: the schema
-PERSISTENT = 40  # a request may come again so much later
+PERSISTENT = 40  # a request may be retried until this many newer ones have been sent
 
 
 def slot_of(storage_group: int, partition: int | None) -> int:
-    """Of the schema where there is no partition."""
+    """Return the slot of a partition, or the database's schema slot if `partition` is None."""
     return (storage_group - 4) * 100 + (4 if partition is None else partition)
 
 
 class Wrong(AssertionError):
-    """The groups and the dictionary differ."""
+    """The data groups disagree with the model."""
 
 
 def ensure(good: bool, message: str, *details: object) -> None:
@@ -103,7 +103,7 @@ class Replica:
         return self.group.apply_many(self.group.applied + 1, [1] * len(rest), rest)
 
     def run(self, work: Callable[[], Any]) -> Any:
-        """Work of which the power may go; None where it did: the replica is open again then."""
+        """Run `work`, sometimes with a power cut. After a cut, reopen the replica and return None."""
         if self.random.random() < 0.1:
             self.disk.cut_at = self.disk.calls + self.random.randrange(1, 25)
         try:
@@ -121,7 +121,7 @@ class Replica:
         return self.open()
 
     def apply(self, payload: bytes) -> EntryResult:
-        """The newest entry of the log."""
+        """Apply the newest log entry, sometimes with a power cut and a recovery."""
         try:
             if self.random.random() < 0.02:
                 self.disk.cut_at = self.disk.calls + self.random.randrange(1, 6)
@@ -157,6 +157,7 @@ class Replica:
 
 @dataclass
 class Move:
+    """The progress of one slot move."""
     source: int
     target: int
     runs: SlotRuns
@@ -164,7 +165,7 @@ class Move:
     fenced: bool = False
     staged: int | None = None
     ready: bool = False
-    to: int = 0  # the group that meta decided for
+    to: int = 0  # the group that the meta group chose as the owner
     meta_index: int = 0
     owned: bool = False
     left: bool = False
@@ -175,6 +176,7 @@ class Move:
 
 
 class History:
+    """Three data groups, their expected content, and the random operations of one seed."""
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
         self.logs: dict[int, list[bytes]] = {number: [] for number in (1, 2, 3)}
@@ -187,12 +189,12 @@ class History:
         self.highest = dict.fromkeys(SLOTS, 1)
         self.moves: dict[int, Move] = {}
         self.over: dict[int, Move] = {}
-        self.points: dict[tuple[int, int], dict[int, int]] = {}  # (storage group, partition) -> what it holds
+        self.points: dict[tuple[int, int], dict[int, int]] = {}  # (database, partition) -> time -> value
         self.series: dict[int, set[str]] = {number: set() for number in PATHS}
         self.intents: dict[tuple[int, int], int] = {}
         self.sent: list[tuple[EntryHeader, int, list[int]]] = []
         self.applied: set[RequestId] = set()
-        self.dropped: dict[int, int] = {}  # storage group -> meta index
+        self.dropped: dict[int, int] = {}  # database -> meta index
         self.dropped_in: dict[int, set[int]] = {number: set() for number in self.logs}
         self.counts: Counter[str] = Counter()
         self.expiries: list[EntryHeader] = []
@@ -204,7 +206,7 @@ class History:
     # --- entries ------------------------------------------------------------------------------------------------------
 
     def put(self, number: int, payload: bytes) -> EntryResult:
-        """The same becomes of it at both replicas; what `validate` refused is refused."""
+        """Apply an entry to both replicas, and check that they agree with each other and with `validate`."""
         first = self.replicas[number][0].group
         refused = None
         try:
@@ -230,12 +232,12 @@ class History:
         return EntryHeader(self.request(), storage_group, slot, self.owner[slot][1], 0, partition or 0)
 
     def serves(self, slot: int) -> bool:
-        """Whether the owner of a slot has heard of it, and no move has fenced it."""
+        """Return whether the slot's owner has applied its ownership and has not fenced the slot."""
         number, epoch = self.owner[slot]
         group = self.replicas[number][0].group
         return group.slot_epoch(slot) == epoch and not group.is_fenced(slot)
 
-    # --- what clients do ----------------------------------------------------------------------------------------------
+    # --- client operations --------------------------------------------------------------------------------------------
 
     def create(self) -> None:
         storage_group, name = self.random.choice(list(PATHS)), self.random.choice("st")
@@ -269,13 +271,13 @@ class History:
         header = self.header(storage_group, partition)
         value = self.meta_index * 1_000 + len(self.sent)
         times = [self.random.randrange(12) for _ in range(self.random.randrange(1, 4))]
-        if self.random.random() < 0.1:  # of somebody who knows an older table
+        if self.random.random() < 0.1:  # from a coordinator with an outdated slot table
             header = header._replace(slot_epoch=max(1, header.slot_epoch - self.random.randrange(3)))
         self.sent.append((header, value, times))
         self.send(header, value, times)
 
     def repeat(self) -> None:
-        """A copy that was on its way: it goes to whoever owns the slot now."""
+        """Resend a recent insert to the current owner of its slot."""
         if self.sent:
             header, value, times = self.random.choice(self.sent[-15:])
             self.send(header._replace(slot_epoch=self.owner[header.slot][1]), value, times)
@@ -308,7 +310,7 @@ class History:
         self.add(self.owner[header.slot][0], body, header)
 
     def drive(self) -> None:
-        """What some leader finds due."""
+        """Perform some of the pending delete actions of a random group, as its leader would."""
         progress = DeleteProgress()
         for key, number in self.intents.items():
             for intent in range(1, number + 1):
@@ -343,7 +345,7 @@ class History:
                     del self.points[key][time]
 
     def drop(self) -> None:
-        """Meta drops a storage group; each group hears of it in its own time."""
+        """Occasionally drop a database, and deliver an earlier drop to one random group."""
         if not self.dropped and self.random.random() < 0.1:
             self.meta_index += 1
             self.dropped[self.random.choice(list(PATHS))] = self.meta_index
@@ -400,14 +402,14 @@ class History:
             self.decide(move, move.target)
 
     def tell(self, slot: int) -> None:
-        """Its owner of meta's decision, where that came with no move."""
+        """Make the slot's owner apply the current slot epoch, if it has not yet."""
         number, epoch = self.owner[slot]
         if self.replicas[number][0].group.slot_epoch(slot) < epoch:
             result = self.add(number, OwnSlots(((slot, slot, epoch),), self.meta_index))
             ensure(result.error is None, "not owned", result)
 
     def stage(self, number: int, move: Move) -> None:
-        """From one replica of the giver, whose units are flushed and whole, to one or both of the receiver."""
+        """Copy the flushed shards of a move from one source replica to one or both target replicas."""
         source = self.random.choice(self.replicas[move.source])
         units = source.group.shards_in(move.slots)
         if any(unit in source.group.store.corrupt for unit in units):
@@ -443,7 +445,7 @@ class History:
                 self.owner[slot] = (to, epoch if to == move.target else epoch + 1)
 
     def finish(self, number: int, move: Move) -> None:
-        """The groups hear of the decision one after the other."""
+        """Deliver the meta group's decision on a move to one of its two groups."""
         first, second = (not move.owned), (not move.left)
         if first and (not second or self.random.random() < 0.5):
             runs = runs_of((slot, self.owner[slot][1]) for slot in move.slots)
@@ -463,13 +465,13 @@ class History:
             self.over[number] = self.moves.pop(number)
 
     def dissolve(self) -> None:
-        """Never of a group that owns slots."""
+        """Check that a random group refuses to dissolve while it owns slots."""
         number = self.random.choice(list(self.logs))
         group = self.replicas[number][0].group
         if group.slots():
             ensure(self.add(number, Dissolve(self.meta_index)).error is not None, "dissolved", number)
 
-    # --- what nodes do ------------------------------------------------------------------------------------------------
+    # --- node maintenance ---------------------------------------------------------------------------------------------
 
     def upkeep(self) -> None:
         replica = self.random.choice(self.replicas[self.random.choice(list(self.logs))])
@@ -499,7 +501,7 @@ class History:
         replica.group.store.collect_garbage()
 
     def install(self, replica: Replica) -> None:
-        """A snapshot of the other replica takes the place of this one."""
+        """Replace a replica with a snapshot of the group's other replica."""
         (source,) = (one for one in self.replicas[replica.number] if one is not replica)
         if source.group.store.corrupt:
             return
@@ -525,7 +527,7 @@ class History:
         self.counts["installed"] += 1
 
     def mend(self) -> None:
-        """Absent units are fetched from the other replica."""
+        """Repair every missing or corrupt shard from the other replica."""
         for one, other in (pair for pair in self.replicas.values()):
             for damaged, whole in ((one, other), (other, one)):
                 for unit in sorted(damaged.group.store.corrupt):
@@ -548,7 +550,7 @@ class History:
         store.collect_garbage()
         self.counts["fetched"] += 1
 
-    # --- what must hold -----------------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------------
 
     def look(self) -> None:
         for number, (one, other) in self.replicas.items():
@@ -558,7 +560,7 @@ class History:
             ensure(len(serving) <= 1 and serving in ([], [owner]), "served", slot, serving, owner, epoch)
 
     def answers(self, number: int, slot: int) -> bool:
-        """Whether a group answers a read of a slot, under any epoch."""
+        """Return whether a group accepts a read of the slot under any epoch."""
         group = self.replicas[number][0].group
         found = False
         for epoch in range(1, self.owner[slot][1] + 2):
@@ -570,7 +572,7 @@ class History:
         return found
 
     def compare(self) -> None:
-        """All points, of every slot that is served; units may be absent at one replica, never at both."""
+        """Compare the points and series of all served slots with the model. At most one replica may lack a shard."""
         for (storage_group, partition), points in sorted(self.points.items()):
             slot = slot_of(storage_group, partition)
             owner, epoch = self.owner[slot]
@@ -635,7 +637,7 @@ class History:
                 ensure(storage_group not in here, "dropped, and still here", number, storage_group)
         self.look()
         self.compare()
-        for _ in range(20):  # the power may go while a unit is fetched
+        for _ in range(20):  # a power cut may interrupt a repair
             if any(replica.group.store.corrupt for replicas in self.replicas.values() for replica in replicas):
                 self.mend()
         for one, other in self.replicas.values():
@@ -650,7 +652,7 @@ class History:
 
 
 def run(seed: int, steps: int = 150) -> Counter[str]:
-    """What was done; raises Wrong, or whatever the groups raised."""
+    """Run the history of one seed and return its event counts. Raise ModelMismatch if an invariant fails."""
     history = History(seed)
     history.run(steps)
     return history.counts
@@ -667,7 +669,7 @@ def main() -> int:
     for seed in range(arguments.seed, arguments.seed + arguments.histories):
         try:
             counts += run(seed, arguments.steps)
-        except Exception as error:  # a tool: each failing seed is told
+        except Exception as error:  # report every failing seed
             failed.append(seed)
             print(f"seed {seed}: {type(error).__name__}: {str(error)[:300]}", file=sys.stderr)
     line = {

@@ -1,15 +1,15 @@
-"""A model of the protocol of inserts, units, floors and delete intents, run on real `DataGroup`s.
+"""A model of the protocol of inserts, shards, floors and delete intents, run on real `DataGroup`s.
 
-One schedule is a seed. Two coordinators with caches of their own, and a driver of deletes that dies and is replaced,
-send entries to three groups; messages are delayed, reordered, doubled, and answers are lost. Every operation on a cell
-(series, time) is noted with the moments of its beginning and end, and reads are held against these:
+Each seed gives one schedule. Two coordinators with separate caches, and a delete driver that crashes and is replaced,
+send entries to three groups. Messages are delayed, reordered and duplicated, and responses are lost. Every operation on
+a cell (series, time) is recorded with its start and end, and reads are checked against that history:
 
-* a value that is read was written, was not refused, and no acknowledged write or delete stands between it and the read;
-* a cell that reads empty has no acknowledged write that no delete can have removed.
+* a value that is read comes from a write that was not rejected, and that no acknowledged operation has superseded;
+* a cell reads as empty only if a delete may have removed each of its acknowledged writes.
 
     python -m tests.data.protocol_model --schedules 20000 --seed 1 [--without PART]
 
-`--without` takes one part of the protocol away, which must make schedules fail.
+`--without` disables one safeguard of the protocol, which must make some schedules fail.
 """
 
 from __future__ import annotations
@@ -65,14 +65,15 @@ Cell = tuple[str, int]
 
 
 class GaveUp(Exception):
-    """The coordinator waits no longer: the outcome of its request is unknown."""
+    """The coordinator stopped waiting, so the outcome of its request is unknown."""
 
 
 @dataclass(slots=True)
 class Operation:
-    """A write of `value`, or a delete (None), of `cells`. `end` None: unknown; `refused`: it has no effect.
+    """A write of `value` to `cells`, or a delete if `value` is None.
 
-    A delete counts as refused if its request was never applied: what its coordinator heard may be about another try.
+    `end` is None if the outcome is unknown, and `refused` means that the operation had no effect. A delete counts as
+    refused if its request was never applied, because the response may belong to another attempt.
     """
 
     cells: frozenset[Cell]
@@ -92,7 +93,7 @@ class Read:
 
 @dataclass(slots=True)
 class Call:
-    """An entry for the group that owns `slot`; repeated as it is until it is answered or given up."""
+    """An entry for the group that owns `slot`, resent unchanged until it gets a response or times out."""
 
     slot: int
     payload: bytes
@@ -123,7 +124,7 @@ class Replica:
 
 
 class Schedule:
-    """The world of one seed: a pool of things that can happen next, of which a random one does."""
+    """The simulation of one seed, which runs pending events in random order."""
 
     def __init__(self, seed: int, unlisted: bool = False) -> None:
         self.random = random.Random(seed)
@@ -145,7 +146,7 @@ class Schedule:
         self.progress = DeleteProgress()
         self.values = 0
 
-    # --- what happens -------------------------------------------------------------------------------------------------
+    # --- events -------------------------------------------------------------------------------------------------------
 
     def chance(self, probability: float) -> bool:
         return self.chaos and self.random.random() < probability
@@ -154,7 +155,7 @@ class Schedule:
         self.pool.append(event)
 
     def after(self, rounds: int, event: Callable[[], None]) -> None:
-        """As `later`, `rounds` times over."""
+        """Schedule an event that is postponed `rounds` times before it runs."""
         self.later(event if rounds <= 0 else lambda: self.after(rounds - 1, event))
 
     def step(self) -> None:
@@ -293,14 +294,14 @@ class Schedule:
         slot = action.header.slot
         payload = encode(action.header._replace(slot_epoch=self.epochs[slot]), action.body)
         self.send(slot, payload, told)
-        if self.chance(0.5):  # a driver that went has sent it too, and it comes late
+        if self.chance(0.5):  # a late duplicate from a previous driver
             self.after(self.random.randrange(20, 50), lambda: self.send(slot, payload, told))
         self.later(time_out)
 
-    # --- the whole ----------------------------------------------------------------------------------------------------
+    # --- running a schedule -------------------------------------------------------------------------------------------
 
     def run(self) -> str:
-        """Why the schedule's history is wrong; empty where it is right."""
+        """Run the schedule and return a description of its first violation, or an empty string."""
         coordinators = [Coordinator(self, 1), Coordinator(self, 2)]
         for _ in range(self.random.randrange(8, 24)):
             self.start(self.random.choice(coordinators).any_operation())
@@ -329,7 +330,7 @@ class Schedule:
 
 
 class Coordinator:
-    """A node that clients ask: it caches what it resolved and which units it opened, and hears of nothing."""
+    """A coordinator that caches resolved series and opened shards, and receives no invalidations."""
 
     def __init__(self, world: Schedule, node: int) -> None:
         self.world = world
@@ -370,7 +371,7 @@ class Coordinator:
             yield None
 
     def patiently(self, make: Callable[[], tuple[int, bytes]]) -> Generator[Call | None, Any, Any]:
-        """Propose until it is taken; what is made anew at each try must not be able to take effect twice."""
+        """Propose an entry until it is accepted. `make` builds each attempt, and the entry must be idempotent."""
         for _ in range(60):
             slot, payload = make()
             try:
@@ -415,7 +416,7 @@ class Coordinator:
         self.opened.add(partition)
 
     def insert(self) -> Generator[Call | None, Any, None]:
-        """One value into one cell or two of one row."""
+        """Insert a unique value into one or two cells of a random row."""
         world = self.world
         yield from self.pause()
         time = world.random.choice(TIMES)
@@ -426,7 +427,7 @@ class Coordinator:
         try:
             for _ in range(8):
                 yield from self.resolve()
-                if not world.chance(0.4):  # else it believes that the unit is open
+                if not world.chance(0.4):  # otherwise assume that the shard is open
                     yield from self.open(time // INTERVAL)
                 if all(name in self.types for name in wanted):
                     taken = yield from self.write(operation, wanted, time)
@@ -501,7 +502,7 @@ class Coordinator:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     def read(self) -> Generator[Call | None, Any, None]:
-        """Every cell: plan at the schema slot, then each unit at its own moment."""
+        """Read all cells: plan at the schema slot, then read each shard at a different time."""
         world = self.world
         yield from self.pause()
         begin = world.now
@@ -543,7 +544,7 @@ class Coordinator:
 
 
 def verdict(operations: list[Operation], reads: list[Read]) -> str:
-    """What no single server could have answered; empty where there is nothing of it."""
+    """Describe the first read that a single server could not have returned, or return an empty string."""
     for read in reads:
         for cell in [(name, time) for name in SERIES for time in TIMES]:
             about = [one for one in operations if cell in one.cells and not one.refused and one.begin <= read.end]
@@ -575,7 +576,7 @@ def _empty(about: list[Operation], read: Read) -> str:
     return ""
 
 
-# --- taking parts away ------------------------------------------------------------------------------------------------
+# --- disabling safeguards ---------------------------------------------------------------------------------------------
 
 
 def _no_floor(*_: Any) -> None:
@@ -617,7 +618,7 @@ SWITCHES = {"listing": {"unlisted": True}}
 
 @contextmanager
 def without(part: str) -> Iterator[dict[str, bool]]:
-    """Run schedules with the yielded keywords, one part of the protocol taken away ("": none)."""
+    """Disable the safeguard named `part`, if any, and yield the keyword arguments for `Schedule`."""
     if part in PARTS:
         with PARTS[part]():
             yield {}
@@ -626,7 +627,9 @@ def without(part: str) -> Iterator[dict[str, bool]]:
 
 
 def run_schedules(first: int, count: int, part: str = "", stop_at: int = 0) -> list[tuple[int, str]]:
-    """(seed, what is wrong) of the seeds first .. first + count - 1 that fail; ends after `stop_at` of them if > 0."""
+    """Run `count` seeds and return (seed, violation) for each failure. Stop after `stop_at` failures, unless it is
+    0.
+    """
     failures: list[tuple[int, str]] = []
     with without(part) as switches:
         for seed in range(first, first + count):

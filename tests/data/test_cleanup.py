@@ -1,4 +1,4 @@
-"""The entries of a cleanup, with inserts, openings and deletes that arrive at the worst moments."""
+"""The log entries of a cleanup, interleaved with late inserts, shard openings and deletes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Entries survive the way through bytes untouched, and bad bytes are told from good ones."""
+"""Encoding and decoding of data log entries: round trips and malformed input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replicas that apply one log hold one content, whenever they flush, checkpoint, restart or lose power."""
+"""Replicas that apply the same log have the same content, whenever they flush, checkpoint, restart or lose power."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def random_block(random_: random.Random, path: str) -> Block:
 
 
 def random_log(seed: int, length: int, taken: Counter[EntryKind] | None = None) -> list[bytes]:
-    """Entries of every kind; the deletes are driven by a group that applies the log as it grows."""
+    """Return a random log with many kinds of entries. `taken` counts the successful entries by kind."""
     random_ = random.Random(seed)
     log = [encode(EntryHeader(NO_REQUEST), OwnSlots(((100, 109, 1), (200, 209, 1)), 1))]
     guide = DataGroup.open(1, SimulatedDisk(), DIRECTORY)
@@ -144,7 +144,7 @@ def flush_one(group: DataGroup, random_: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_digest_is_of_the_moment_at_which_it_was_asked_for(seed: int) -> None:
-    """It is computed while the group goes on, and while a checkpoint is made."""
+    """The digest is computed while the group applies entries and makes a checkpoint."""
     log = random_log(seed, 160, Counter())
     group = DataGroup.open(1, SimulatedDisk(), DIRECTORY)
     group.apply_many(1, [1] * 80, log[:80])
@@ -197,7 +197,7 @@ def test_equal_logs_give_equal_contents() -> None:
 
 
 def live(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
-    """What a node does: apply, flush now and then, checkpoint; the power may go at any call."""
+    """Apply a log with random flushes and checkpoints, as a node would."""
     random_ = random.Random(seed)
     group = DataGroup.open(1, disk.mount(), DIRECTORY)
     while group.applied < len(log):

@@ -1,4 +1,4 @@
-"""Cutting a call into entries loses nothing, doubles nothing and lets the last value of a cell win."""
+"""Splitting a write into log entries loses and duplicates nothing, and the last value of a cell wins."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Cells = dict[tuple[str, str, int], Any]
 
 
 def play(pieces: list[BlockPiece], into: Cells) -> int:
-    """Write cell by cell, the later one winning; how many cells there were."""
+    """Write the cells of `pieces` to a dictionary in order, and return their number."""
     count = 0
     for piece in pieces:
         block = piece.block.to_tablet() if isinstance(piece.block, RowBlock) else piece.block

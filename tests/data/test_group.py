@@ -1,4 +1,4 @@
-"""What a group answers to each kind of entry, and how it refuses."""
+"""How a data group applies or rejects each kind of log entry."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ SLOT = 40
 
 
 class Log:
-    """A group and the numbers that its entries need."""
+    """A data group with its log, and helpers that build and apply entries."""
 
     def __init__(self) -> None:
         self.files = SimulatedDisk()
@@ -110,7 +110,7 @@ class Log:
         return found
 
     def replayed(self) -> DataGroup:
-        """The group as a restart makes it."""
+        """Reopen the group from disk and replay the rest of the log, as a restart does."""
         group = DataGroup.open(1, self.files, "/data/group1")
         rest = self.payloads[group.applied :]
         group.apply_many(group.applied + 1, [1] * len(rest), rest)
@@ -135,7 +135,7 @@ def test_ensured_series_and_their_points(log: Log) -> None:
     assert log.put(log.insert([3, 1, 2], [30, 10, 20])) == DONE
     assert log.put(log.insert([1], [11])) == DONE
     assert log.points() == {1: 11, 2: 20, 3: 30}
-    assert log.create("s", kind=DataType.TEXT)["series"] == [2]  # the loser sees what exists
+    assert log.create("s", kind=DataType.TEXT)["series"] == [2]  # the existing type is returned
     assert sorted(log.group.schema(SG, SLOT, 1).directory) == [0]
 
 
@@ -190,7 +190,7 @@ def test_refused_whole(log: Log) -> None:
     log.epoch = 2
     assert log.points() == {}
     assert log.put(log.insert([1], [7])) == DONE
-    assert log.value(OwnSlots(((SLOT, SLOT, 3),), 3)) == {"slots": 0}  # older than what is known
+    assert log.value(OwnSlots(((SLOT, SLOT, 3),), 3)) == {"slots": 0}  # an outdated meta index
     assert log.value(OwnSlots(((SLOT, SLOT, 2),), 9)) == {"slots": 0}
     with pytest.raises(CorruptData):
         log.group.apply(10_000, 1, b"\x02" + bad[1:])
@@ -216,9 +216,9 @@ def test_points_of_several_units_are_taken_all_or_none(log: Log) -> None:
     log.group.validate(entry)
     assert log.put(entry) == DONE
     assert log.put(log.insert([1], [8], partition=1)) == DONE
-    assert log.put(entry) == DONE  # again under its id
+    assert log.put(entry) == DONE  # a retry with the same request id
     assert (log.points(0), log.points(1)) == ({1: 7}, {1: 8})
-    for job in log.group.store.seal([ShardId(SG, 0)]):  # a restart finds one of the units in a file
+    for job in log.group.store.seal([ShardId(SG, 0)]):  # at the restart, one of the shards is in a file
         job.run()
         job.finish()
     assert log.replayed().digest() == log.group.digest()
@@ -235,7 +235,7 @@ def _raise(result: EntryResult) -> None:
 
 
 def test_why_a_closed_unit_keeps_the_request_id(log: Log) -> None:
-    """A copy of a request that met a closed unit may come after newer writes: under its own id it changes nothing."""
+    """A duplicate may arrive after newer writes, so the retry must keep the original request id."""
     log.create("s")
     waiting = log.insert([1], [1])
     assert isinstance(log.put(waiting).error, NotReady)
@@ -259,7 +259,7 @@ def test_deletes_of_points(log: Log) -> None:
     progress.finished(action)
     assert log.points(schema_epoch=0) == {1: 1}
     log.put(log.insert([2], [20]))
-    assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE  # late, and again
+    assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE  # a late duplicate
     assert log.points() == {1: 1, 2: 20}
     [retire] = due_actions(log.group, progress)
     assert not log.group.is_retired(SG, 1)
@@ -347,9 +347,9 @@ def test_a_unit_of_which_all_copies_were_lost_is_opened_again_and_takes_deletes(
         [retire] = due_actions(log.group, progress)
         log.put(encode(retire.header, retire.body))
         log.create("s")
-    del log.group.shards()[SG, 2]  # as in a group where its slot has begun anew
+    del log.group.shards()[SG, 2]  # as if the slot had been recreated empty
     opening = log.value(ListPartition(SLOT), partition=2)
-    assert opening["floor"] == 2  # nothing that was resolved before the deletes
+    assert opening["floor"] == 2  # rejects series that were resolved before the deletes
     log.value(range_delete(0, 9))
     [action] = due_actions(log.group, progress)
     assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE
@@ -371,8 +371,9 @@ def test_what_meta_has_decided_since_is_moved_for_reads_and_not_for_the_log(log:
 
 
 def test_a_write_is_moved_for_good_only_where_the_log_says_so(log: Log) -> None:
-    """Whoever hears "moved" writes anew under another id: an earlier attempt, in the log and not applied yet, must not
-    take effect beside that."""
+    """After `Moved`, a coordinator retries under a new request id, so a pending earlier attempt must not be applied
+    too.
+    """
     log.create("s")
     log.open()
     insert = log.insert([1], [2])
@@ -382,7 +383,7 @@ def test_a_write_is_moved_for_good_only_where_the_log_says_so(log: Log) -> None:
         with pytest.raises(NotReady, match="waiting for this group's log"):
             log.group.validate(entry)
     assert log.put(insert) == DONE
-    log.group.validate(insert)  # it is known now what became of it
+    log.group.validate(insert)  # its outcome is now recorded
     log.value(OwnSlots(((SLOT, SLOT, 3),), 50))
     log.group.validate(insert)
     for entry in (log.insert([1], [2]), deletion):
@@ -516,7 +517,7 @@ def test_power_may_go_at_any_call_of_a_checkpoint() -> None:
 
 
 def test_bad_bytes_never_break_a_group(log: Log, insert_payloads: list[bytes]) -> None:
-    """Whatever is in an entry: a value, a CallerError, or CorruptData for a version or kind not known."""
+    """Any entry gives a result or a CallerError, or raises CorruptData if its version or kind is unknown."""
     log.create("s")
     log.open()
     bodies: list[EntryBody] = [

@@ -1,4 +1,4 @@
-"""Random histories of moves lose nothing and double nothing, and show what is wrong where a part is missing."""
+"""Random histories of slot moves lose and duplicate nothing, and fail if a safeguard is disabled."""
 
 from __future__ import annotations
 

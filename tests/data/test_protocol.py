@@ -1,4 +1,4 @@
-"""The protocol of inserts, units and deletes holds in random schedules, and fails without any one of its parts."""
+"""The protocol for inserts and deletes is correct in random schedules, and fails if a safeguard is disabled."""
 
 from __future__ import annotations
 
@@ -24,5 +24,5 @@ def test_no_schedule_breaks_the_protocol() -> None:
     ],
 )
 def test_each_part_is_needed(part: str, seed: int) -> None:
-    """`seed` is near one that shows it, so that the test is short; any would do in the end."""
+    """`seed` is close to a failing seed, only to keep the test short."""
     assert protocol_model.run_schedules(seed, 1_000, part, stop_at=1)

@@ -1,4 +1,4 @@
-"""Slots that move from one group to another and back: what each entry does, and what it refuses."""
+"""The log entries that move slots between data groups: their effects and their rejections."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ SHAPE = shape_of(("s",), (DataType.INT64,))
 
 
 class Member:
-    """A group of one replica with its log, and the numbers that entries need. Requests are counted for all of them."""
+    """A data group with one replica and its log. All instances share one request counter."""
 
     sequence = 0
 
@@ -58,7 +58,7 @@ class Member:
             self.add(OwnSlots(runs_of(slots), 1))
 
     def put(self, payload: bytes) -> EntryResult:
-        """Apply an entry; what `validate` says to it is what becomes of it."""
+        """Apply an entry, and check that `validate` predicts its outcome."""
         refused: CallerError | None = None
         try:
             self.group.validate(payload)
@@ -92,7 +92,7 @@ class Member:
         return encode_insert(self.header(epoch, partition), [tablet])
 
     def begin(self, epoch: int, partitions: Sequence[int] = (0,)) -> None:
-        """The series and the units."""
+        """Create the test series and open its shards."""
         self.value(EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.INT64),)), self.header(epoch))
         for partition in partitions:
             answer = self.value(ListPartition(SLOT), self.header(epoch, partition))
@@ -111,7 +111,7 @@ class Member:
             job.finish()
 
     def restart(self) -> None:
-        """As a restart makes it."""
+        """Reopen the group, replay its log, and check that the state is unchanged."""
         before = self.group.dump_state()
         self.group = DataGroup.open(self.group.number, self.disk, self.directory)
         rest = self.payloads[self.group.applied :]
@@ -120,7 +120,7 @@ class Member:
 
 
 def copy_units(source: Member, source_disk: SimulatedDisk, group: DataGroup, target: SimulatedDisk, move: int) -> int:
-    """The final round: the checksum."""
+    """Copy the fenced shards of a move to the target's staging directory, and return their checksum."""
     stage = group.stage(move)
     stage.begin([list(run) for run in source.group.fenced(move)])
     units = []
@@ -145,7 +145,7 @@ def stage(source: Member, target: Member, move: int) -> int:
 
 
 def hand_over(source: Member, target: Member, move: int, epoch: int, slots: Sequence[int] = (SLOT,)) -> None:
-    """All up to the decision."""
+    """Run a slot move up to the meta group's decision: fence, export, import and stage."""
     runs = runs_of((slot, epoch) for slot in slots)
     assert source.add(Fence(move, runs, move)) == DONE
     for part in source.group.export(move).parts():
@@ -187,7 +187,7 @@ def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> 
     again = bytearray(written)
     again[36:40] = (2).to_bytes(4, "big")
     assert target.put(target.insert(2, [1], 11)) == DONE
-    assert target.put(bytes(again)) == DONE  # it was applied by the giver
+    assert target.put(bytes(again)) == DONE  # the source has already applied it
     assert target.points(2) == {1: 11, 2: 10}
     assert source.group.shards() == {}
     assert source.group.database_ids() == []
@@ -257,11 +257,11 @@ def test_what_is_not_in_its_order_is_refused(source: Member, target: Member) -> 
     assert target.refused(MoveReady(50, 1)) is NotReady
     assert target.refused(ImportPart(50, runs, 77, 1, 3, b"rest")) is CallerError
     (part,) = source.group.export(50).parts()
-    assert target.add(part) == DONE  # takes the place of the export that was begun
+    assert target.add(part) == DONE  # replaces the incomplete export
     assert list(target.group.imports()[50].received) == [0]
     assert target.refused(OwnSlots(runs, 51, 50)) is NotReady
     assert target.add(MoveReady(50, stage(source, target, 50))) == DONE
-    assert target.refused(OwnSlots(runs, 51)) is NotReady  # it comes with the move
+    assert target.refused(OwnSlots(runs, 51)) is NotReady  # the entry must name the move
     assert target.refused(OwnSlots(runs_of([(SLOT, 2), (SLOT + 1, 2)]), 51, 50)) is CallerError
     assert target.add(ImportPart(50, runs, 78, 0, 1, b"another one")) == DONE  # too late
     assert target.group.imports()[50].export == part.export
@@ -357,7 +357,7 @@ def test_a_unit_whose_files_are_not_here_is_absent(source: Member, target: Membe
     target.restart()
     assert unit in target.group.store.corrupt
     target.group.store.persist_corruption()
-    target.group.checkpoint_now()  # absent units do not hold it up
+    target.group.checkpoint_now()  # missing shards do not block a checkpoint
     target.restart()
     assert unit in target.group.store.corrupt
     assert target.group.store.is_durably_corrupt(unit) or not target.group.store.persist_corruption()
@@ -394,7 +394,7 @@ def test_a_large_export_is_cut(source: Member, target: Member, monkeypatch: pyte
     assert target.group.imports()[50].parts > 5
     (work,) = target.group.import_decoders().values()
     work()
-    assert not target.group.import_decoders()  # it is read
+    assert not target.group.import_decoders()  # already decoded
     decide(source, target, 50, 2)
     assert target.points(2) == {1: 1}
     dumped = target.group.dump_state()
@@ -403,7 +403,7 @@ def test_a_large_export_is_cut(source: Member, target: Member, monkeypatch: pyte
 
 
 def test_what_was_read_ahead_goes_with_its_move(source: Member, target: Member) -> None:
-    """Also where the worker ends behind the move, and where another export took the place of the one that was read."""
+    """This includes a worker that finishes after the move, and an export that another one has replaced."""
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
@@ -445,7 +445,7 @@ def test_a_state_of_the_version_before_is_read(source: Member) -> None:
 
 
 def live(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGroup:
-    """What a node of the receiver does, from its first start or after a power cut, until it has applied all."""
+    """Open the target group and apply the rest of its log, staging files and making checkpoints as a node would."""
     group = DataGroup.open(2, disk.mount(), "/data/group-2-1-1")
     while group.applied < len(log):
         payload = log[group.applied]

@@ -39,15 +39,15 @@ BATCHES = 4  # changes of one database
 SHARDS = {"partition_shards": 5, "shard_min_devices": 2}  # more shards than groups, all on every node
 SHOWN_MAX = 5
 SHOW_EVERY = 5  # every so many queries one is a SHOW or COUNT
-AGAIN = 0.25  # of the other ones are asked again, maybe after changes: their results may be remembered
+AGAIN = 0.25  # the share of other queries that are repeated later, to exercise the result cache
 
 
 class Disagreement(Exception):
-    """Two answers that should be equal are not."""
+    """Two results that should be equal differ."""
 
 
 def parsed(lines: list[str]) -> list[Row]:
-    """The lines of an answer as header cells and typed cells."""
+    """Parse the lines of a result into a header and rows of typed cells."""
     if lines[0].startswith("error"):
         raise Refused(int(lines[0].split()[1]))
     header = [] if lines[0] == "(no columns)" else lines[0].split(" | ")
@@ -62,7 +62,7 @@ def cell_of(kind: str, text: str) -> Any:
         return json.loads(text)
     if kind == "BOOLEAN":
         return text == "true"
-    if kind == "FLOAT":  # the shortest digits that are that FLOAT
+    if kind == "FLOAT":  # printed with the fewest digits that identify the FLOAT
         return float32(float(text))
     return int(text) if kind.startswith("INT") else float(text)
 
@@ -76,7 +76,7 @@ def same_cell(want: Any, got: Any) -> bool:
 
 
 def same_last(want: Row, got: Row) -> bool:
-    """LAST shows values as text."""
+    """Compare two rows of a LAST result, in which the server formats the value as a string."""
     time_, name, value, kind = want
     text = json.dumps(got[2]) if kind == "TEXT" else str(got[2])
     shown = cell_of(kind, text.replace("Infinity", "inf"))
@@ -104,7 +104,7 @@ def shown(answer: list[Row] | int) -> str:
 
 
 def compare_list(lines: list[str], known: list[int], rows: list[Row] | int) -> None:
-    """A SHOW or COUNT, of which some columns are known; in any order."""
+    """Compare the given columns of a SHOW or COUNT result with the expected rows, in any order."""
     try:
         got: list[Row] | int = [[row[at] for at in known] for row in parsed(lines)[1:]]
     except Refused as refusal:
@@ -129,7 +129,7 @@ def compare_servers(one: list[str], other: list[str]) -> None:
 
 
 class Server:
-    """A cluster's sessions, one a node."""
+    """One client session to each node of a cluster."""
 
     def __init__(self, ports: list[int], **settings: str) -> None:
         self.peers = [Peer(HOST, port, settings) for port in ports]
@@ -173,12 +173,12 @@ def on_each(servers: Sequence[Any], call: Callable[[Any], T]) -> list[T]:
 
 
 def answers(peers: list[list[Peer]], text: str) -> list[list[str]]:
-    """Return the answer of each session. `peers` are grouped by cluster, whose sessions are queried one by one."""
+    """Run a statement in every session and return the results. `peers` are grouped by cluster."""
     return [lines for cluster in on_each(peers, lambda own: [peer.answer(text) for peer in own]) for lines in cluster]
 
 
 def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: bool, precision: str) -> int:
-    """How many queries agreed; Disagreement with all that is needed to run it again."""
+    """Run a random script as a 0.12 client and return the number of queries. Raise Disagreement on a wrong result."""
     script = Script(seed, precision)
     servers = [Server(ports, zone=script.tz) for ports in clusters]
     random = script.random
@@ -234,7 +234,7 @@ def first_difference(model: list[str], server: list[str]) -> str:
 
 
 def run_tree_script(script: TreeScript, clusters: list[list[int]], queries: int, every_port: bool) -> int:
-    """As `run_script`, as a client of 1.0 or later."""
+    """Run a random script as a 1.0+ client and return the number of queries. Raise Disagreement on a wrong result."""
     servers = [Server(ports, version="V_1_0") for ports in clusters]
     text, done = "setting up", 0
     try:
@@ -270,7 +270,7 @@ def run(
     precision: str = "ms",
     fleet_every: int = FLEET_EVERY,
 ) -> tuple[int, str]:
-    """(queries that agreed, what did not or "")."""
+    """Run random scripts. Return the number of matching queries, and the first disagreement or an empty string."""
     done, at = 0, 0
     while done < queries:
         try:

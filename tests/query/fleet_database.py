@@ -1,4 +1,4 @@
-"""An untidy fleet, held twice: in the dicts of the naive database, and in a real schema and store.
+"""An irregular fleet of devices, stored both in the naive database's dicts and in a real schema and store.
 
 Cursors read the dicts. Other requests go through the codec to the store, except within `reference_plans`.
 """

@@ -1,4 +1,4 @@
-"""A node in this process whose event loop notes how long each callback kept it, in CPU time of the loop's thread."""
+"""An in-process node that measures the CPU time of each event loop callback."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ START_S_MAX = 60
 
 
 def _told(handle: Handle) -> str:
-    """The callback, and the task where it is one's next step."""
+    """Describe a loop callback, or its task if it is a task step."""
     task = getattr(handle._callback, "__self__", None)  # type: ignore[attr-defined]
     return repr(task)[:400] if isinstance(task, asyncio.Task) else repr(handle)[:400]
 
 
 class WatchedNode:
-    """Serves on a thread until the end of the `with` block; `longest` since `forget` is (ms, what it was)."""
+    """A node that runs on a thread for the duration of a `with` block.
+
+    `longest` holds the milliseconds and the description of the slowest callback since `reset`.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._settings = read_settings(parse_arguments(["-c", str(directory / "conf"), "-home", str(directory)]))
@@ -68,7 +71,7 @@ class WatchedNode:
         try:
             with asyncio.Runner(debug=False, loop_factory=asyncio.new_event_loop) as runner:
                 runner.run(self._serve())
-        except BaseException as error:  # told by the thread that waits
+        except BaseException as error:  # re-raised by the waiting thread
             self._failure = error
         finally:
             self._serves.set()

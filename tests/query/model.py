@@ -1,8 +1,8 @@
-"""What a statement answers, by the reference documents and loops over points: the second computation for the server.
+"""A reference implementation of 0.12 queries with plain loops, independent of the server's code.
 
-Nothing here knows the server's code. Series are dicts of points; a query is a value of the classes below, which has its
-text and, in `Model.answer`, its meaning. An answer is a list of lines: the header's cells, then the rows' cells; a cell
-is None, bool, int, float, str. A refusal is `Refused` with the status code.
+Series are dicts of points. A `Query` renders its own SQL, and `Model.evaluate` computes its result: a list with the
+header followed by the rows. A cell is None, bool, int, float or str. An invalid query raises `Refused` with the
+expected status code.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Refused(Exception):
 class Series:
     path: str
     kind: str
-    rounded: int | None  # decimals to which it is read
+    rounded: int | None  # decimal places that reads round to
     points: dict[int, Any] = field(default_factory=dict)
 
     @property
@@ -58,7 +58,7 @@ def float32(value: float) -> float:
 
 
 def read(series: Series, value: Any) -> Any:
-    """A stored value as a scan gives it: round(x * 10^p) / 10^p in double precision, half up."""
+    """Return a stored value as a scan does: round(x * 10^p) / 10^p in double precision, with halves rounded up."""
     if series.rounded is None or not math.isfinite(value):
         return value
     scale = float(10**series.rounded)
@@ -69,7 +69,7 @@ def read(series: Series, value: Any) -> Any:
 
 
 def constant(text: str, kind: str) -> Any:
-    """A constant of WHERE as the series' type."""
+    """Convert a literal of a WHERE clause to a series' data type."""
     if kind == "TEXT":
         return text[1:-1] if text[0] in "'\"" else text
     if kind == "BOOLEAN":
@@ -86,7 +86,7 @@ def constant(text: str, kind: str) -> Any:
 
 
 def order(value: Any) -> Any:
-    """Sorts numbers as Double.compare does: NaN is the greatest."""
+    """Return a sort key that puts NaN last, like Java's Double.compare."""
     if isinstance(value, float) and math.isnan(value):
         return (1, 0.0)
     return (0, value)
@@ -107,7 +107,7 @@ def like(pattern: str) -> str:
 # --- conditions -------------------------------------------------------------------------------------------------------
 @dataclass
 class Atom:
-    """`target` is "time" or a path; `op` one of the signs, "in", "not in", "like", "regexp"."""
+    """A single predicate. `target` is "time" or a path; `op` is a comparison, "in", "not in", "like" or "regexp"."""
 
     target: str
     op: str
@@ -122,7 +122,7 @@ class Atom:
 
 @dataclass
 class Both:
-    """AND, OR, or NOT of one."""
+    """An AND, OR or NOT of other conditions."""
 
     word: str
     parts: list[Any]
@@ -145,7 +145,7 @@ COMPARED: dict[str, Callable[[Any, Any], bool]] = {
 
 
 def atom_holds(atom: Atom, series: Series | None, value: Any) -> bool:
-    """`series` None: of a time."""
+    """Evaluate a predicate on a value of `series`, or on a timestamp if `series` is None."""
     kind = "INT64" if series is None else series.kind
     if atom.op in ("like", "regexp"):
         pattern = atom.values[0][1:-1]
@@ -157,7 +157,7 @@ def atom_holds(atom: Atom, series: Series | None, value: Any) -> bool:
 
 
 def targets(where: Any) -> list[str]:
-    """The paths that a condition names."""
+    """Return the paths that a condition refers to."""
     if isinstance(where, Both):
         return [target for part in where.parts for target in targets(part)]
     return [] if where is None or where.target == "time" else [where.target]
@@ -177,7 +177,7 @@ def check_atom(atom: Atom, series: Series) -> None:
 # --- queries ----------------------------------------------------------------------------------------------------------
 @dataclass
 class Item:
-    """A column of SELECT: `function` of a suffix path, with attributes where it is a UDTF, and a name."""
+    """A SELECT item: a path suffix with an optional function, UDTF attributes and alias."""
 
     path: str
     function: str | None = None
@@ -203,7 +203,7 @@ class Item:
 
 @dataclass
 class GroupBy:
-    """Windows; lengths are (months, units of the timestamps)."""
+    """A GROUP BY time clause. The interval and step are (months, timestamp units)."""
 
     start: int
     end: int
@@ -233,7 +233,7 @@ class Query:
     group: GroupBy | None = None
     levels: list[int] = field(default_factory=list)
     fills: list[tuple[str, str, list[int], str]] = field(default_factory=list)  # type, method, ranges, constant
-    time: int = 0  # of a fill
+    time: int = 0  # the timestamp of a single-point FILL
     descending: bool = False
     ordered: bool = False
     without_null: str | None = None
@@ -244,7 +244,7 @@ class Query:
     by_device: bool = False
     ragged: bool = False  # DISABLE ALIGN
     zone: str = "UTC"
-    unit: str = "ms"  # of the server's timestamps
+    unit: str = "ms"  # the server's timestamp precision
 
     @property
     def sql(self) -> str:
@@ -283,7 +283,7 @@ Column = tuple[str, str, dict[int, Any]]  # name, type, cells by time
 
 
 class Model:
-    """The series of a database, and what queries answer."""
+    """A set of series in memory that can evaluate queries."""
 
     def __init__(self) -> None:
         self.series: dict[str, Series] = {}
@@ -304,7 +304,7 @@ class Model:
 
     # --- paths --------------------------------------------------------------------------------------------------------
     def match(self, pattern: str) -> list[Series]:
-        """By path: what begins as the pattern, node by node."""
+        """Return the series whose paths start with the pattern, sorted by path."""
         nodes = pattern.split(".")
         found = []
         for path in sorted(self.series):
@@ -324,7 +324,7 @@ class Model:
 
     # --- conditions ---------------------------------------------------------------------------------------------------
     def bound(self, where: Any, paths: Callable[[str], list[Series]]) -> Any:
-        """The condition with the series of its paths; each is checked for its type."""
+        """Resolve the paths of a condition to series, and check the types of its predicates."""
         if where is None:
             return None
         if isinstance(where, Both):
@@ -337,7 +337,7 @@ class Model:
         return ("and", [("atom", where, series) for series in found]) if found else ("never",)
 
     def holds(self, bound: Any, time: int, negated: bool = False) -> bool:
-        """A missing value makes a test false, a negated one too."""
+        """Evaluate a bound condition at a timestamp. A predicate on a missing value is false even if negated."""
         if bound is None:
             return True
         if bound[0] == "never":
@@ -367,7 +367,7 @@ class Model:
         bound = self.bound(query.where, paths)
         return lambda time: self.holds(bound, time)
 
-    # --- answers ------------------------------------------------------------------------------------------------------
+    # --- results ------------------------------------------------------------------------------------------------------
     def answer(self, query: Query) -> list[Row]:
         if query.by_device:
             return self.by_device(query)
@@ -389,7 +389,7 @@ class Model:
         return [["Time:INT64", *(f"{name}:{kind}" for name, kind, _ in columns)], *rows]
 
     def columns(self, query: Query, chosen: list[tuple[Item, Series]], passes: Callable[[int], bool]) -> list[Column]:
-        """The columns with their cells by time, before rows are made of them."""
+        """Compute the result columns of a query, each with its cells by time."""
         if query.kind == "raw":
             return [(item.shown(one.path), one.kind, scan(one, passes)) for item, one in chosen]
         if query.kind == "udtf":
@@ -600,7 +600,7 @@ def result_type(function: str, kind: str) -> str:
 
 
 def windows(query: Query) -> list[tuple[int, int, int]]:
-    """(row time, first, last instant) of each window, ascending."""
+    """Return (row time, first timestamp, last timestamp) for each window, in ascending order."""
     group = query.group
     if group is None:
         return [(0, LOWEST, HIGHEST)]
@@ -645,7 +645,7 @@ def add_months(time: int, months: int, zone: tzinfo, unit: str) -> int:
 
 
 def aggregated(query: Query, function: str, scans: list[dict[int, Any]]) -> dict[int, Any]:
-    """A cell for each window, of all scans together."""
+    """Aggregate the points of all scans into one cell per window."""
     cells = {}
     for shown, low, high in windows(query):
         inside = [sorted((t, v) for t, v in one.items() if low <= t <= high) for one in scans]
@@ -732,7 +732,7 @@ def cellwise(function: str, value: float) -> float:
 
 
 def wrapped(value: Any, kind: str) -> Any:
-    """As the type's arithmetic leaves it."""
+    """Apply the integer overflow or float32 rounding of a data type to a value."""
     if kind in ("INT32", "INT64"):
         bits = 32 if kind == "INT32" else 64
         return (value + (1 << bits - 1)) % (1 << bits) - (1 << bits - 1)

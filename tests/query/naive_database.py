@@ -1,5 +1,5 @@
 # ruff: noqa: ARG002, N802  (the reader has an interface to keep; handlers are named for their requests)
-"""A naive source of points and schema that answers the requests of the query room, and a reader of transcripts."""
+"""An in-memory database that executes the query engine's requests naively, and a runner for transcripts."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def sort_key(value: Any) -> Any:
 
 @dataclass
 class NaiveReader:
-    """`ReadInterface` over {(device, measurement): {time: value}} within [low, high]."""
+    """A `ReadInterface` over {path: {time: value}}, limited to the times [low, high]."""
 
     points: dict[str, dict[int, Any]]
     low: int
@@ -96,7 +96,7 @@ class NaiveReader:
 
 @dataclass
 class Naive:
-    """A database in dicts: it parses, writes and answers; time partitions of `interval`."""
+    """A database in dicts that runs statements through the real query engine. `interval` is the partition length."""
 
     interval: int = 1000
     batch_rows: int = 3
@@ -107,7 +107,7 @@ class Naive:
     streams: dict[int, Iterator[RowBatch]] = field(default_factory=dict)
     requests: list[Any] = field(default_factory=list)
     opened: int = 0
-    wire: bool = False  # requests and answers go through their bytes
+    wire: bool = False  # pass requests and responses through the codec
 
     # --- requests
     def match(self, pattern: str) -> list[SeriesInfo]:
@@ -141,7 +141,7 @@ class Naive:
             return getattr(self, "on_" + type(request).__name__)(request)
         sent = request if isinstance(request, ask.Pull) else codec.decode_request(codec.encode_request(request))
         answer = getattr(self, "on_" + type(sent).__name__)(sent)
-        if isinstance(request, ask.Scan) and request.batch_rows:  # answered by where its cursors are
+        if isinstance(request, ask.Scan) and request.batch_rows:  # the response lists local cursors
             return answer
         return codec.decode_response(request, codec.encode_response(request, answer))
 
@@ -284,7 +284,7 @@ class Naive:
         return drive(plan.fetch(rows), self.answer)
 
     def query(self, text: str, fetch: int = 1000, **context: Any) -> tuple[QueryPlan, RowBatch]:
-        """(the plan, all rows), fetched in blocks."""
+        """Run a query in fetches of `fetch` rows, and return its plan and all rows."""
         plan = self.prepare(text, **context)
         parts = [self.fetch(plan, fetch)]
         while len(parts[-1]):
@@ -299,7 +299,7 @@ class Naive:
         return plan, RowBatch(np.concatenate([part.times for part in parts]), columns)
 
     def execute(self, text: str) -> None:
-        """A statement that is no query, as far as transcripts need it."""
+        """Execute a write or schema statement. Only the forms that the transcripts use are supported."""
         statement = self.parse(text)
         if isinstance(statement, st.CreateTimeseries):
             properties = {key.lower(): value for key, value in statement.properties}
@@ -382,7 +382,7 @@ def shown(value: Any, kind: DataType) -> str:
 
 
 def rendered(plan: QueryPlan, rows: RowBatch) -> list[str]:
-    """The result as a transcript writes it."""
+    """Format a result as the lines of a transcript."""
     header = plan.header
     cells = [[shown(value, column.type) for value in column.tolist()] for column in rows.columns]
     names = [f"{name}:{kind.name}" for name, kind in zip(header.columns, header.types, strict=True)]
@@ -418,7 +418,7 @@ def same_cell(kind: str, want: str, got: str) -> bool:
 
 
 def same(want: list[str], got: list[str], modes: set[str], sql: str) -> bool:
-    """Whether an answer is as written, under the rules of transcripts."""
+    """Return whether a result matches a transcript's lines, under the comparison directives in `modes`."""
     if want == got or "superset" in modes:
         return True
     if want == ["error 500"]:
@@ -452,7 +452,7 @@ def same(want: list[str], got: list[str], modes: set[str], sql: str) -> bool:
 
 
 def read_transcript(path: Path) -> Iterator[tuple[str, set[str], list[str]]]:
-    """(statement, directives, answer)."""
+    """Yield (statement, directives, expected lines) for each statement of a transcript."""
     statement, modes, answer = None, set[str](), list[str]()
     for line in [*path.read_text(encoding="utf-8").split("\n"), "@end"]:
         if line.startswith(("> ", "@")):
@@ -468,7 +468,7 @@ def read_transcript(path: Path) -> Iterator[tuple[str, set[str], list[str]]]:
 
 
 def run_transcript(path: Path, **settings: Any) -> tuple[int, list[str]]:
-    """(queries checked, what differed): all statements are run, those with a result set are compared."""
+    """Run a transcript. Return the number of queries checked and a description of each mismatch."""
     database = Naive(**settings)
     checked, bad = 0, []
     for text, modes, want in read_transcript(path):

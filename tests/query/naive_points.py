@@ -27,7 +27,7 @@ Points = dict[str, dict[int, Any]]
 
 
 def rounded(value: Any, kind: DataType, decimals: int | None) -> Any:
-    """The rounding at read, point by point: halves up, in 64 bits."""
+    """Round one value as reads do: halves up, and only if the scaled value fits in 64 bits."""
     if decimals is None or kind not in (DataType.FLOAT, DataType.DOUBLE):
         return value
     scaled = float(value) * 10.0**decimals

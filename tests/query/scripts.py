@@ -1,4 +1,4 @@
-"""Random scripts: a schema, changes, and queries of every form, out of one seed; the same for every server."""
+"""Generates seeded random scripts in the 0.12 dialect: a schema, data changes, and queries of every form."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ def group_of(path: str) -> str:
 
 @dataclass
 class Change:
-    """Statements that every server gets, one batch, and rows for calls that take negative times."""
+    """A batch of statements, plus rows with negative timestamps that must be inserted by RPC."""
 
     statements: list[str] = field(default_factory=list)
     rows: list[tuple[str, int, list[str], list[str]]] = field(default_factory=list)
 
 
 class Script:
-    """One random database: `begin`, then `change` and `query` by turns, then `end`; `model` follows the changes."""
+    """A random script with its model. Call `begin`, then alternate `change` and `query`, then call `end`."""
 
     def __init__(self, seed: int, unit: str = "ms") -> None:
-        """`unit`: of the servers' timestamps."""
+        """Create the script of a seed for servers with the timestamp precision `unit`."""
         self.unit = unit
         self.second = PER_SECOND[unit]
         self.day = 86_400 * self.second
@@ -61,7 +61,7 @@ class Script:
             for number in range(self.random.randint(1, 3)):
                 inner = self.random.choice(["", "", ".g0", ".g1"])
                 for name in self.random.sample(sorted(kinds), self.random.randint(1, 5)):
-                    # Mostly one type a name, so that devices can be aligned.
+                    # A measurement name mostly has one type, so that ALIGN BY DEVICE works.
                     kind = kinds[name] if self.random.random() < 0.9 else self.random.choice(KINDS)
                     path = f"{group}{inner}.d{number}.{name}"
                     if path in self.model.series:
@@ -81,7 +81,7 @@ class Script:
         return change
 
     def change(self) -> Change:
-        """Some inserts, late ones among them, seldom a delete."""
+        """Generate random inserts, some out of order, and sometimes a delete."""
         change = Change()
         devices: dict[str, list[Series]] = {}
         for one in self.model.series.values():
@@ -203,7 +203,7 @@ class Script:
         return query
 
     def show(self) -> tuple[str, list[int], list[list[Any]] | int]:
-        """(SHOW or COUNT, which of its columns are known, their rows or the code of the refusal)."""
+        """Return a random SHOW or COUNT statement, the columns to check, and their rows or the error code."""
         model, pattern = self.model, self.pattern()
         nodes, matched = pattern.split("."), model.match(pattern)
         below = [path.split(".") for path in model.series]
@@ -277,7 +277,6 @@ class Script:
         if query.kind != "fill" and chance() < 0.3:
             query.limit = self.random.randint(1, 12)
             query.offset = self.random.choice([0, 0, 1, 3, 20])
-        # Which columns a wildcard leaves first is the server's affair: SLIMIT is for columns that are written out.
         if chance() < 0.15:
             query.slimit = self.random.randint(1, 4)
             query.soffset = self.random.choice([0, 0, 1, 2])
@@ -300,7 +299,7 @@ class Script:
         return list(dict.fromkeys(found))
 
     def under(self, query: Query) -> list[Series]:
-        """The series that suffixes of the query may name."""
+        """Return the series below the query's FROM paths, or all series if there are none."""
         found = [one for prefix in query.prefixes for one in self.model.match(prefix)]
         return found or list(self.model.series.values())
 

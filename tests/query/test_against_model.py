@@ -1,4 +1,4 @@
-"""Random statements on random data, answered by the query room and, a second time, by loops over points."""
+"""Random queries on random data, compared with plain loops over the points."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ VALUES: dict[DataType, Any] = {
     DataType.BOOLEAN: some.booleans(),
 }
 TIMES = some.integers(-30, 60)
-STARTS = some.integers(0, 50)  # windows are written with digits alone
+STARTS = some.integers(0, 50)  # the window syntax has no negative times
 FUNCTIONS = ("count", "sum", "avg", "min_time", "max_time", "min_value", "max_value", "first_value", "last_value")
 
 
 @dataclass
 class Query:
-    """A statement and what it means."""
+    """The clauses of a random query, with their SQL and their expected effect."""
 
     paths: list[str]
     low: int | None
     high: int | None
     outside: tuple[int, int] | None
-    value: tuple[str, int] | None  # i > n of that path
+    value: tuple[str, int] | None  # (path, n) for the condition path > n
     descending: bool
     limit: int | None
     offset: int
@@ -115,7 +115,7 @@ quick = settings(
 
 
 def load(data: dict[str, dict[int, Any]], setup: dict[str, int]) -> Naive:
-    """(the database, the points as they are read)."""
+    """Build a database from `data`. Return it with the points that reads should return."""
     database = Naive(**setup)
     read: dict[str, dict[int, Any]] = {}
     for path, (kind, encoding) in KINDS.items():
@@ -292,7 +292,7 @@ def test_fill_at_one_instant(data: Any, setup: Any, time: int, reach: int | None
 def test_rows_of_each_device(data: Any, setup: Any, query: Query, filtered: bool) -> None:
     database, read = load(data, setup)
     query.value = ("i", 0) if filtered else None
-    # d2.i is INT64: a column has one type, so it is asked for alone
+    # d2.i is INT64 and a column has one type, so that device is queried separately.
     for prefix, devices in (
         ("root.a.d2, root.a.d2", ["root.a.d2"]),
         ("root.b.d1, root.a.d1", ["root.b.d1", "root.a.d1"]),

@@ -1,4 +1,4 @@
-"""Expressions of the time alone, FILL of dates, aliases in results, and clauses that depend on the dialect."""
+"""Time-only expressions, FILL of dates, aliases in results, and clauses that depend on the dialect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real clusters against the naive model and against each other, on random scripts; `agree.py` is the long form."""
+"""Real clusters compared with the model and with each other on random scripts. `agree.py` runs more of them."""
 
 from collections.abc import Callable
 

@@ -1,7 +1,7 @@
-"""No query holds the event loop for more than 10 ms: many series, many rows, many windows, long texts.
+"""No query blocks the event loop for more than 10 ms, even with many series, rows or windows.
 
-Measured in CPU time of the thread of the loop, so that a busy machine changes nothing; the best of three runs counts,
-because a page fault is not the query's.
+The tests measure the CPU time of the loop's thread, so other load does not matter. They use the best of three runs, to
+exclude page faults.
 """
 
 import gc
@@ -91,7 +91,7 @@ def fill(peer: Peer) -> None:
 
 
 def all_blocks(peer: Peer, sql: str) -> int:
-    """Read a query to its end without decoding it; how many blocks."""
+    """Fetch a query's whole result without decoding it, and return the number of blocks."""
     types = peer.types
     answer = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, 10_000))
     assert answer.status.code == 200, answer.status
@@ -114,7 +114,7 @@ def test_the_loop_is_free_during_a_query(
     best = (1e9, "")
     for _ in range(TRIES):
         gc.collect()
-        gc.disable()  # a collection walks all that the tests hold; a node freezes what it holds when it serves
+        gc.disable()  # a collection would scan the test suite's objects; a real node freezes its heap at startup
         try:
             node.forget()
             all_blocks(peer, sql)

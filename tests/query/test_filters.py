@@ -38,7 +38,7 @@ def number(value: float) -> Constant:
 
 
 def compiled(condition: Any, one: SeriesInfo) -> CompiledCondition:
-    """Compile an expression, or the text of a 0.12 condition, whose path stands for this series."""
+    """Compile an expression or the text of a 0.12 condition, resolving every path to the given series."""
     if isinstance(condition, str):
         query = parse(f"SELECT s FROM root.sg.d WHERE {condition}", ParseContext())
         assert isinstance(query, Query)
@@ -110,7 +110,7 @@ conditions = some.recursive(
 
 
 def holds(condition: Any, time: int, value: float | None, negated: bool = False) -> bool:
-    """One row, one test after another; NOT reaches the tests, and a test of no value fails either way."""
+    """Evaluate a condition on one row. A predicate on a null is false even if negated."""
     if isinstance(condition, Unary):
         return holds(condition.child, time, value, not negated)
     if isinstance(condition, Binary) and condition.op in "&|":
@@ -188,7 +188,7 @@ def test_conditions_that_do_not_fit(kind: DataType, condition: Any, code: int, t
 
 
 def like_by_hand(pattern: str, text: str) -> bool:
-    """LIKE by trying every length of every run."""
+    """Evaluate LIKE by backtracking over every length of each wildcard."""
     if not pattern:
         return not text
     if pattern[0] == "%":

@@ -109,7 +109,7 @@ def database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
 
 @pytest.fixture(scope="module")
 def nested_database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
-    """Devices whose order differs from that of their series' paths."""
+    """Return a database whose devices sort differently from the paths of their series."""
     named = [f"root.a.z.{name}" for name in ("d", "d-1", "d.ab", "d1")]
     return FleetDatabase(tmp_path_factory.mktemp("nested"), seed=1, devices=3, named=named)
 

@@ -32,7 +32,7 @@ POINTS = ((1, 5), (2, 0), (4, 0), (5, 9), (7, 2), (8, 6))
 
 @pytest.fixture(scope="module")
 def demo() -> Naive:
-    """The data of the reference page, read in batches of two rows."""
+    """Return a database with the sample data of the function reference, read in batches of two rows."""
     database = Naive(batch_rows=2)
     for name, kind in TYPES.items():
         database.create(f"root.sample.d.{name}", kind)
@@ -115,7 +115,7 @@ def test_invalid_calls_are_explained(demo: Naive, call: str, message: str) -> No
 
 
 def one_series(kind: DataType, values: list[Any], batch_rows: int = 3, **more: Any) -> Naive:
-    """A database with the series root.t.d.v, whose times count from 0."""
+    """Return a database with only the series root.t.d.v, whose timestamps start at 0."""
     database = Naive(batch_rows=batch_rows)
     database.create("root.t.d.v", kind, Encoding.PLAIN, **more)
     database.points["root.t.d.v"] = dict(enumerate(values))

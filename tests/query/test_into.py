@@ -26,7 +26,7 @@ SOURCES = {
 
 
 class Database(Naive):
-    """Collects what is written, by path."""
+    """A naive database with source series that records the points written by SELECT INTO."""
 
     def __init__(self) -> None:
         super().__init__()

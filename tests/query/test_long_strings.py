@@ -1,4 +1,4 @@
-"""Long texts: taken, compared, and cut into batches of bounded bytes."""
+"""Long strings: indexing, comparison, and splitting into batches of bounded size."""
 
 from __future__ import annotations
 

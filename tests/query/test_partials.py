@@ -1,4 +1,4 @@
-"""Partial states against plain Python: made, merged in any grouping, reduced, finished."""
+"""Partial aggregation states, compared with plain Python when they are built, merged, reduced and finished."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def finish(function: str, state: Partials) -> Column:
 
 
 def order(value: Any) -> Any:
-    """Java's Double.compare: NaN above all, -0.0 below 0.0."""
+    """Return a sort key like Java's Double.compare: NaN is greatest, and -0.0 is below 0.0."""
     if isinstance(value, float):
         return (math.isnan(value), 0.0 if math.isnan(value) else value, math.copysign(1, value) > 0)
     return value
@@ -71,7 +71,9 @@ def expected(function: str, cells: list[tuple[int, Any]]) -> Any:
 
 
 def is_sum_of(total: float, values: list[Any]) -> bool:
-    """A double-double's error applies before the final rounding, so it can decide a near tie."""
+    """Return whether `total` is the sum of `values` within the error of a double-double, which can decide a near
+    tie.
+    """
     exact, error = sum(map(Fraction, values)), sum(abs(Fraction(value)) for value in values) / 10**28
     return float(exact - error) <= total <= float(exact + error)
 

@@ -1,4 +1,4 @@
-"""Headers, refusals, calendar months, the TTL, and what a plan asks of its surroundings."""
+"""Query plans: result headers, errors, calendar windows, TTL, and the requests that plans send."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.query.naive_database import Naive
 
 @pytest.fixture
 def filled() -> Naive:
-    """root.sg.d1.{i,f,t,b}, root.sg.d2.i and root.other.d1.i with points at 0, 10 .. 990."""
+    """Return a database in which six series have points at the times 0, 10, ..., 990."""
     database = Naive(batch_rows=10, interval=300)
     for path, kind in [
         ("root.sg.d1.i", DataType.INT32),
@@ -102,7 +102,7 @@ def test_headers(filled: Naive) -> None:
     assert (raw.columns, raw.physical) == (("root.sg.d1.i", "root.sg.d1.f", "root.sg.d1.i"), (0, 1, 0))
     assert raw.name_index == {"root.sg.d1.i": 0, "root.sg.d1.f": 1}
     assert (raw.operation, raw.ignore_time, raw.non_align) == ("QUERY", False, False)
-    # Two names of one series are two physical columns: clients size theirs by the map.
+    # Two aliases of one series are two physical columns, because clients count the entries of this map.
     two = filled.prepare("SELECT i AS a, i AS b FROM root.sg.d1").header
     assert two.name_index == {"a": 0, "b": 1}
     assert filled.prepare("SELECT i FROM root.sg.d1 DISABLE ALIGN").header.non_align
@@ -130,7 +130,7 @@ def test_limits_reach_what_is_asked(filled: Naive) -> None:
     assert asked.starts.tolist() == [5, 6, 7]
     plan, rows = filled.query("SELECT i FROM root.sg.d1 WHERE time > 5 LIMIT 4")
     assert len(rows) == 4
-    # Behind a condition on values four rows may be far apart.
+    # With a value filter, four matching rows may be far apart.
     assert len(filled.query("SELECT i FROM root.sg.d1 WHERE i > 5 LIMIT 4")[1]) == 4
     few, many = [request.batch_rows for request in filled.requests if isinstance(request, ask.Scan)]
     assert (few, many) == (4, 10_000)
@@ -184,7 +184,7 @@ def test_a_query_given_up_half_way_is_closed(filled: Naive) -> None:
 
 
 def test_the_end_is_known_before_it_is_fetched(filled: Naive) -> None:
-    """A result that just fills a response needs no second one."""
+    """A result that exactly fills a response needs no second response."""
     for text, fetched, ended in (
         ("SELECT i FROM root.sg.d1 LIMIT 20", 20, True),
         ("SELECT i FROM root.sg.d1 LIMIT 20", 19, False),

@@ -1,4 +1,4 @@
-"""What tree queries leave to the data groups, where they stop early, and what EXPLAIN says about it."""
+"""Pushdown of tree queries to the data groups, early termination, and how EXPLAIN reports both."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What random scripts found: each mistake once, as a statement."""
+"""Regression tests for bugs that random query scripts have found."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_prefix_star_counts_no_devices(database: Naive) -> None:
 
 @pytest.mark.parametrize("more", ["", ", max_value(i)", ", mode(i)"])
 def test_a_null_stands_where_another_series_of_the_query_has_a_value(database: Naive, more: str) -> None:
-    """The other one may be read by the stores alone, which give no rows."""
+    """This holds even if the other series could be aggregated in storage, without returning rows."""
     database.create("root.a.d1.late", DataType.INT32)
     database.put("root.a.d1.late", 2, 7)
     text = f"SELECT count_if(late IS NULL, 1){more} FROM root.a.d1"

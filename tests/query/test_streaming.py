@@ -18,7 +18,7 @@ Rows = list[tuple[Any, ...]]
 
 
 def sparse(seed: int) -> Naive:
-    """Series with long gaps, a late start and an early end, on two devices."""
+    """Return a database of two devices whose series have long gaps, start late or end early."""
     random, database = Random(seed), Naive(interval=70, batch_rows=4)
     for device in ("d1", "d2"):
         for name, times in {"a": range(200), "b": range(60, 200), "c": range(90), "e": range(200)}.items():
@@ -29,7 +29,7 @@ def sparse(seed: int) -> Naive:
 
 
 def naive_fill(rows: Rows, linear: bool) -> Rows:
-    """Fill the nulls that have a value on both sides: on the line between them, or with the earlier one."""
+    """Fill each null between two values, by linear interpolation or with the earlier value."""
 
     def cell(row: int, column: int) -> Any:
         before = [other for other in rows[:row] if other[column] is not None]

@@ -1,4 +1,4 @@
-"""What a real server answered: every SELECT, SHOW and COUNT of these sessions."""
+"""Compares SELECT, SHOW and COUNT results with transcripts recorded from a real IoTDB server."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a SELECT of clients from 1.0 on answers, by loops over points: the second computation for the tree dialect.
+"""A reference implementation of the 1.0+ tree dialect's SELECT with plain loops, independent of the server's code.
 
-Nothing here knows the server's code; what is right was asked of a real IoTDB 2.0.1. Expressions are built by functions
-that say beside each text what it means over one row. An answer is a list of lines as transcripts have them.
+The semantics were checked against IoTDB 2.0.1. Each expression has its SQL text and a function that evaluates it on a
+row. A result is a list of lines in the transcript format.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from typing import Any
 
 from tests.query.model import NUMBERS, GroupBy, Series, aggregate, float32, like, windows
 
-Row = dict[str, Any]  # the time, and cells by series or by aggregation; what is missing is null
+Row = dict[str, Any]  # the time, and cells by series or aggregation; a missing key is null
 
 
 @dataclass(frozen=True)
 class Node:
-    """An expression. In its text `@` stands where results show the device."""
+    """An expression. In its text, `@` marks where a column name includes the device path."""
 
     text: str
     kind: str
@@ -38,7 +38,7 @@ class Node:
         return self.text.replace("@", "")
 
     def never(self, has: frozenset[str], outcome: bool) -> bool:
-        """Whether it cannot come out so where there are only these series, whatever their points are."""
+        """Return whether the expression can never equal `outcome` on a device with only the series in `has`."""
         return not self.reads <= has if self.judge is None else self.judge(has, outcome)
 
     def needs(self, has: frozenset[str], outcome: bool) -> frozenset[str] | None:
@@ -50,7 +50,7 @@ class Node:
 
 @dataclass(frozen=True)
 class Call:
-    """An aggregation; `more` is its second argument."""
+    """A call of an aggregate function. `more` is its second argument."""
 
     sql: str
     function: str
@@ -64,7 +64,7 @@ def joined(text: str, kind: str, parts: list[Node], value: Callable[[Row], Any],
 
 
 def strict(text: str, kind: str, parts: list[Node], compute: Callable[..., Any]) -> Node:
-    """Null where any part is."""
+    """Build an expression that is null if any operand is null."""
 
     def value(row: Row) -> Any:
         cells = [part.value(row) for part in parts]
@@ -111,7 +111,7 @@ def compare(op: str, a: Node, b: Node) -> Node:
 
 
 def both(word: str, a: Node, b: Node) -> Node:
-    """AND or OR: a null decides nothing, so it only counts where the other side leaves it open."""
+    """Build an AND or OR expression with three-valued logic."""
     decisive = word == "OR"
 
     def value(row: Row) -> Any:
@@ -177,7 +177,7 @@ def case(when: Node, then: Node, otherwise: Node | None) -> Node:
 
 
 def of_number(name: str, a: Node) -> Node:
-    """A function of one number."""
+    """Build a call of a numeric function with one argument."""
     compute: Callable[[Any], Any] = {
         "ABS": abs, "CEIL": math.ceil, "FLOOR": math.floor, "SIGN": lambda x: (x > 0) - (x < 0),
     }[name]  # fmt: skip
@@ -213,7 +213,7 @@ def aggregation(function: str, argument: Node, more: Any = None) -> Node:
 
 
 def folded(call: Call, rows: list[Row]) -> Any:
-    """The aggregation over rows in order of time."""
+    """Compute an aggregate over rows that are sorted by time."""
     points = [(row["time"], cell) for row in rows if (cell := call.argument.value(row)) is not None]
     if call.function == "count_if":
         return sum(held and len(list(run)) >= call.more for held, run in groupby(cell for _, cell in points))
@@ -260,19 +260,19 @@ class ByTime:
 
 
 def slides(grouping: ByTime | ByRows) -> bool:
-    """Whether windows overlap."""
+    """Return whether a grouping has overlapping time windows."""
     group = grouping.group if isinstance(grouping, ByTime) else None
     return group is not None and group.step is not None and group.step[1] < group.interval[1]
 
 
 def is_whole(node: Node) -> bool:
-    """Whether it has an aggregation that is not known over windows that overlap."""
+    """Return whether an expression has an aggregate that overlapping windows do not support."""
     return any(call.function in ("time_duration", "count_if") for call in node.calls)
 
 
 @dataclass(frozen=True)
 class ByRows:
-    """VARIATION, SESSION, CONDITION, COUNT: a row joins the group where `belongs(first row, last row, row)`."""
+    """A grouping by VARIATION, SESSION, CONDITION or COUNT. A row joins the current group if `belongs(group, row)`."""
 
     sql: str
     key: Node | None
@@ -340,7 +340,7 @@ class Item:
 
 @dataclass
 class Fill:
-    """`value` None: the previous one, from at most `bound` away, or one on the line between the neighbours."""
+    """A FILL clause: a constant `value`, linear interpolation, or else the previous value at most `bound` away."""
 
     value: Any = None
     bound: int | None = None
@@ -358,7 +358,7 @@ class Fill:
 
 @dataclass
 class Query:
-    """`order`: expressions, "TIME" or "DEVICE", each with whether it descends."""
+    """A SELECT statement. `order` has (key, descending) pairs; a key is an expression, "TIME" or "DEVICE"."""
 
     source: str  # FROM
     items: list[Item]
@@ -392,24 +392,24 @@ class Query:
 
     @property
     def nodes(self) -> list[Node]:
-        """All but WHERE and the groups' key."""
+        """The expressions of the SELECT, ORDER BY and HAVING clauses."""
         keys = [key for key, _ in self.order if isinstance(key, Node)]
         return [*(item.node for item in self.items), *keys, *([] if self.having is None else [self.having])]
 
 
 class Tree:
-    """The series of a database, and what queries answer."""
+    """A set of series in memory that can evaluate queries."""
 
     def __init__(self) -> None:
         self.series: dict[str, Series] = {}
-        self.tags: dict[str, str] = {}  # of series, by path
+        self.tags: dict[str, str] = {}  # series path -> value of the tag k
 
     def put(self, path: str, time: int, value: Any) -> None:
         one = self.series[path]
         one.points[time] = float32(value) if one.kind == "FLOAT" else value
 
     def devices(self, source: str) -> dict[str, dict[str, Series]]:
-        """The series of each device that FROM names, by path: one device, or all below `source.**`."""
+        """Return the series, by device and measurement, for a FROM path that is a device or ends with `.**`."""
         found: dict[str, dict[str, Series]] = {}
         for path in sorted(self.series):
             one = self.series[path]
@@ -425,7 +425,7 @@ class Tree:
         return side_by_side(query, device, own)
 
     def wide(self, query: Query, each: Callable[[str, str], Node]) -> list[str]:
-        """The series of all devices side by side; `each(path, type)` is what the query asks of one."""
+        """Evaluate a query with one column per series of all devices. `expression(path, type)` builds each column."""
         own = {one.path: one for device in self.devices(query.source).values() for one in device.values()}
         names = [item.node.sql.rpartition("(")[2].rstrip(")") for item in query.items]
         items = [Item(each(path, own[path].kind)) for name in names for path in own if path.endswith(f".{name}")]
@@ -457,12 +457,12 @@ def side_by_side(query: Query, device: str | None, own: dict[str, Series]) -> li
 
 
 def lacks(where: Node | None, own: dict[str, Series]) -> bool:
-    """Whether WHERE cannot hold on a device, whatever its points are, for want of series."""
+    """Return whether a device lacks series without which the WHERE clause can never be true."""
     return where is not None and where.never(frozenset(own), True)
 
 
 def rows_of(query: Query, own: dict[str, Series]) -> list[Row]:
-    """The rows of one device, aggregated where the query says so, after HAVING."""
+    """Return the rows of one device after WHERE, aggregation and HAVING."""
     nodes = [node for node in query.nodes if node.reads <= own.keys()]
     names = {name for node in nodes for name in node.reads}
     names |= (query.where and query.where.needs(frozenset(own), True)) or frozenset()
@@ -484,7 +484,7 @@ def rows_of(query: Query, own: dict[str, Series]) -> list[Row]:
 
 
 def finished(query: Query, rows: list[Row], nodes: list[Node]) -> list[list[Any]]:
-    """The table: the time and the cells; sorted, filled and cut."""
+    """Build the result table from rows, applying ORDER BY, FILL, OFFSET and LIMIT."""
     for key, down in reversed(query.order):
         if isinstance(key, str):
             rows = sorted(rows, key=itemgetter(key.lower()), reverse=down)
@@ -519,7 +519,7 @@ def fill(how: Fill, kinds: list[str], table: list[list[Any]]) -> None:
 
 
 def drawn(table: list[list[Any]], at: int, kind: str) -> None:
-    """Nulls between two numbers lie on the line through these."""
+    """Fill the nulls of one column by linear interpolation."""
     there = [number for number, row in enumerate(table) if row[at] is not None]
     for low, high in pairwise(there) if kind in ("FLOAT", "DOUBLE") else ():
         (t0, v0), (t1, v1) = (table[low][0], table[low][at]), (table[high][0], table[high][at])
@@ -528,7 +528,7 @@ def drawn(table: list[list[Any]], at: int, kind: str) -> None:
 
 
 def filled_with(value: Any, kind: str) -> Any:
-    """What a constant gives in a column of this type; None: it does not fit."""
+    """Convert a FILL constant to a column's type, or return None if it does not fit."""
     if kind == "TEXT":
         return value if isinstance(value, str) else str(value).lower()
     if isinstance(value, bool) or kind == "BOOLEAN":
@@ -540,7 +540,7 @@ def filled_with(value: Any, kind: str) -> Any:
 
 # --- other forms ------------------------------------------------------------------------------------------------------
 def last(tree: Tree, source: str, names: list[str], after: int | None, down: bool | None) -> tuple[str, list[str]]:
-    """SELECT LAST, with its text; `down`: sorted by series, and how."""
+    """Return a SELECT LAST statement and its result. `descending` is the order by series, or None for no order."""
     text = f"SELECT LAST {', '.join(names)} FROM {source}" + ("" if after is None else f" WHERE time >= {after}")
     text += "" if down is None else f" ORDER BY TIMESERIES{' DESC' if down else ''}"
     rows = []
@@ -557,7 +557,7 @@ def last(tree: Tree, source: str, names: list[str], after: int | None, down: boo
 
 
 def merged(tree: Tree, source: str, calls: list[tuple[str, str]], level: int | None) -> tuple[str, list[str]]:
-    """GROUP BY LEVEL, or by the tag k, of aggregations (function, measurement), with its text."""
+    """Return a statement with GROUP BY LEVEL or TAGS(k) and its result. `calls` are (function, measurement) pairs."""
     text = f"SELECT {', '.join(f'{function}({name})' for function, name in calls)} FROM {source}"
     text += " GROUP BY TAGS(k)" if level is None else f" GROUP BY LEVEL = {level}"
     cells: dict[str, dict[str, Any]] = {}  # by label, or "" for levels; then by column

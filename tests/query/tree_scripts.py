@@ -1,4 +1,4 @@
-"""Random scripts in the tree dialect: a schema, changes, and queries of every form, out of one seed."""
+"""Generates seeded random scripts in the 1.0+ tree dialect: a schema, data changes, and queries of every form."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COMPARED = ("=", "!=", "<", "<=", ">", ">=")
 
 @dataclass
 class Question:
-    """A query and its answer. `peer` False: a real 2.0.1 is known to answer it wrong."""
+    """A query with its expected result. `peer` is False if IoTDB 2.0.1 is known to return a wrong result."""
 
     sql: str
     want: list[str]
@@ -26,9 +26,9 @@ class Question:
 
 
 class TreeScript:
-    """One random database: `begin`, then `change` and `ask` by turns, then `end`; `tree` follows the changes.
+    """A random script with its model. Call `begin`, then alternate `change` and `next_case`, then call `end`.
 
-    Numbers are quarters and small, so that every way to add them up gives the same.
+    Numbers are small multiples of 0.25, so that sums are exact in any order.
     """
 
     def __init__(self, seed: int, unit: str = "ms", name: str = "tree") -> None:
@@ -56,7 +56,7 @@ class TreeScript:
         return statements
 
     def change(self) -> list[str]:
-        """Rows with nulls, late ones among them, seldom a delete."""
+        """Generate inserts with nulls and late rows, and sometimes a delete."""
         statements = []
         for device, own in self.tree.devices(f"{self.group}.**").items():
             names = self.random.sample(sorted(own), self.random.randint(1, len(own)))
@@ -94,7 +94,7 @@ class TreeScript:
 
     # --- expressions --------------------------------------------------------------------------------------------------
     def of(self, names: list[str], *kinds: str) -> Node | None:
-        """A series of one of these types."""
+        """Return a random series of one of the given types, or None if there is none."""
         some = [name for name in names if KINDS[name] in kinds]
         return tree.series(name := self.random.choice(some), KINDS[name]) if some else None
 
@@ -117,7 +117,7 @@ class TreeScript:
         )
 
     def test(self, names: list[str], depth: int = 1) -> Node | None:
-        """A condition."""
+        """Return a random condition on the named series."""
         one = self.of(names, *KINDS.values())
         if one is None:
             return None
@@ -195,7 +195,7 @@ class TreeScript:
         return Question(query.sql, self.tree.answer(query), peer=self.peer)
 
     def wide(self) -> Question:
-        """Series of all devices side by side."""
+        """Return a random query with one column per series of all devices."""
         function = self.random.choice([None, None, "count", "last_value", "max_time"])
 
         def each(name: str, kind: str) -> Node:
@@ -265,7 +265,7 @@ class TreeScript:
     def windows(self) -> tree.ByTime:
         start, length = self.instant(), self.random.randint(1, 20)
         step = (0, self.random.randint(1, 30)) if self.chance(0.4) else None
-        # The last of overlapping windows that are open to the left are shown at one time.
+        # The last few overlapping left-open windows would have the same timestamp.
         left_open = self.chance(0.3) and (step is None or step[1] >= length)
         return tree.ByTime(GroupBy(start, start + self.random.randint(1, 70), (0, length), step, left_open, self.unit))
 
@@ -283,7 +283,7 @@ class TreeScript:
         )  # fmt: skip
 
     def tail(self, query: Query, common: list[str]) -> None:
-        """ORDER BY, always to the last place, FILL, LIMIT."""
+        """Add random FILL and LIMIT clauses, and an ORDER BY clause without ties."""
         timed = not query.aggregated or query.grouping is not None
         shape = self.random.random()
         if query.by_device and timed and shape < 0.5:
@@ -307,5 +307,5 @@ class TreeScript:
                 query.fill = tree.Fill(linear=True)
         if timed and self.chance(0.3):
             query.limit, query.offset = self.random.randint(1, 9), self.random.choice([0, 0, 2])
-            # It looks at no more devices than the rows need, and so misses columns.
+            # IoTDB reads only as many devices as the limit needs, and so omits columns.
             self.peer &= not (query.by_device and isinstance(query.grouping, tree.ByTime))

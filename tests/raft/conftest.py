@@ -9,7 +9,7 @@ from tests.raft import oracle
 
 @pytest.fixture(scope="session")
 def harness(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """etcd's own harness, built; skips, saying why, where that is not possible."""
+    """Build etcd's Raft test harness, or skip the test if that is not possible."""
     try:
         return oracle.find_oracle(None, tmp_path_factory.mktemp("oracle"))
     except oracle.Missing as exception:

@@ -1,8 +1,8 @@
-"""Data-driven test files: directives in, recorded text out.
+"""A parser for data-driven test files, which pair directives with their expected output.
 
-A file is a list of cases: a directive line, optional input lines, a line `----`, the expected text up to an empty line
-or the end of the file. Text that holds empty lines stands between two pairs of `----`. Lines that begin with `#` before
-a directive are comments; a directive line that ends with `\\` goes on in the next one.
+A file is a list of cases. A case has a directive line, optional input lines, a line `----`, and the expected output up
+to an empty line or the end of the file. Output with empty lines is enclosed in two pairs of `----`. Lines that begin
+with `#` before a directive are comments. A directive that ends with `\\` continues on the next line.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ LOG_LINE = re.compile(r"^\s*(DEBUG|INFO|WARN|ERROR|FATAL) .*\n?", re.MULTILINE)
 
 
 class Malformed(Exception):
-    """The file does not have the form; the text names the line."""
+    """A test file has a syntax error. The message names the line."""
 
 
 @dataclass
 class Directive:
-    """`key` has no values, `key=` one empty value, `key=(a, b)` two."""
+    """A command with its arguments: `key` has no values, `key=` one empty value, and `key=(a, b)` two."""
 
     command: str
     arguments: list[tuple[str, list[str]]]
@@ -43,7 +43,7 @@ class Case:
     line: str  # the directive, as one line
     input: str
     expected: str
-    given: str  # the directive and the input as they stand in the file
+    given: str  # the directive and its input, verbatim
 
     @property
     def directive(self) -> Directive:
@@ -63,23 +63,23 @@ class Script:
 
     @property
     def by_hand(self) -> bool:
-        """Whether etcd's harness cannot write the expected text: a comment `# by hand: why` says so."""
+        """Whether a `# by hand: reason` comment marks the expected output as not recorded from etcd."""
         return re.search(r"^# by hand: ", self.text, re.MULTILINE) is not None
 
     def setting(self, name: str, default: int) -> int:
-        """The number in a comment `# name: number`."""
+        """Return the number in the script's `# name: number` comment, or `default`."""
         found = re.search(rf"^# {name}: (\d+)$", self.text, re.MULTILINE)
         return int(found[1]) if found else default
 
 
 def script_paths(directory: Path) -> list[Path]:
-    """Scripts of a directory; hidden files and editors' copies are none."""
+    """List the scripts in a directory, without hidden files and editor backups."""
     return sorted(path for path in directory.glob("*.txt") if not path.name.startswith((".", "#")))
 
 
 # --- directives -------------------------------------------------------------------------------------------------------
 def parse_directive(line: str, text: str = "") -> Directive:
-    """Raises Malformed."""
+    """Parse a directive line. Raise ScriptSyntaxError if it is malformed."""
     command, *rest = line.split(None, 1)
     return Directive(command, list(_arguments(rest[0].strip() if rest else "", line)), text)
 
@@ -107,7 +107,7 @@ def _arguments(rest: str, line: str) -> Iterator[tuple[str, list[str]]]:
 
 
 def _closing(text: str, at: int, line: str) -> int:
-    """Where the parenthesis that opens at `at` is closed."""
+    """Return the position of the parenthesis that closes the one at `offset`."""
     depth = 0
     for position in range(at, len(text)):
         depth += {"(": 1, ")": -1}.get(text[position], 0)
@@ -117,7 +117,7 @@ def _closing(text: str, at: int, line: str) -> int:
 
 
 def _split(text: str) -> list[str]:
-    """At the commas that no inner parentheses hold."""
+    """Split a string at the commas outside parentheses."""
     parts = [""]
     depth = 0
     for character in text:
@@ -131,7 +131,7 @@ def _split(text: str) -> list[str]:
 
 # --- files ------------------------------------------------------------------------------------------------------------
 def parse_script(text: str) -> Script:
-    """Raises Malformed."""
+    """Parse a test file into its cases. Raise ScriptSyntaxError if it is malformed."""
     lines = text.splitlines()
     cases = []
     before: list[str] = []
@@ -161,7 +161,7 @@ def parse_script(text: str) -> Script:
 
 
 def _expected(lines: list[str], at: int) -> tuple[str, int]:
-    """(the text, the line behind it)."""
+    """Return the expected output that starts at line `offset`, and the index of the line after it."""
     if lines[at : at + 1] != [SEPARATOR]:
         end = at
         while end < len(lines) and lines[end].strip():
@@ -184,7 +184,7 @@ def render_script(script: Script, outputs: list[str]) -> str:
 
 
 def difference(script: Script, outputs: list[str]) -> str:
-    """A unified diff from the expected text to `outputs`; empty where they are equal."""
+    """Return a unified diff between the expected output and `outputs`, which is empty if they are equal."""
     expected = [without_log_lines(case.expected) for case in script.cases]
     old, new = (render_script(script, texts).splitlines() for texts in (expected, outputs))
     return "\n".join(difflib.unified_diff(old, new, "expected", "this core", lineterm="", n=5))

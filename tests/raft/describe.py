@@ -1,4 +1,4 @@
-"""Text of what a replica hands out, in the words of etcd's raft."""
+"""Formats Raft messages, entries and states in the same way as etcd's Raft library."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ LETTERS = {kind: letter for letter, kind in CHANGE_LETTERS.items()}
 
 
 def quoted(payload: bytes) -> str:
-    """As Go's %q does for ASCII."""
+    """Quote an ASCII payload like Go's %q format."""
     text = payload.decode("ascii").replace("\\", "\\\\").replace('"', '\\"')
     return '"' + text.replace("\n", "\\n").replace("\t", "\\t") + '"'
 

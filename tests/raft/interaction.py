@@ -1,4 +1,4 @@
-"""The interaction-test text format of etcd's raft: its commands, carried out by this core.
+"""Runs scripts in the interaction-test format of etcd's Raft library against this Raft core.
 
 Scripts are data-driven test files (`datadriven.py`). The comments `# heartbeat-tick: N` and `# election-tick: N` set
 those times, otherwise 1 and 1000 ticks. Log lines (`INFO ...`) are not part of the expected text.
@@ -83,11 +83,11 @@ LEVELS = ("debug", "info", "warn", "error", "fatal", "none")
 
 
 class Refused(Exception):
-    """The harness, not the core, has an objection; its text is part of the output."""
+    """The harness rejects a directive. The message becomes part of the output."""
 
 
 class Endless(Exception):
-    """`stabilize` finds no fixed point."""
+    """The `stabilize` command did not reach a fixed point."""
 
 
 def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
@@ -102,7 +102,7 @@ def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
 
 
 def flag(text: str) -> bool:
-    """As Go's strconv.ParseBool."""
+    """Parse a boolean like Go's strconv.ParseBool."""
     if text in ("1", "t", "T", "TRUE", "true", "True"):
         return True
     if text in ("0", "f", "F", "FALSE", "false", "False"):
@@ -112,7 +112,7 @@ def flag(text: str) -> bool:
 
 # --- the environment --------------------------------------------------------------------------------------------------
 class HarnessLog(MemoryLog):
-    """Its snapshot is the newest state of the node's machine, which appends the payloads of what it applies."""
+    """A log whose snapshot is the latest state of a state machine that concatenates the applied payloads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -154,7 +154,7 @@ class Node:
 
 
 class Environment:
-    """`handle` takes one directive and returns its text without the final newline."""
+    """The nodes and in-flight messages of a script. `handle` runs one directive and returns its output."""
 
     def __init__(self, heartbeat_tick: int = 1, election_tick: int = ELECTION_TICK) -> None:
         self.heartbeat_tick = heartbeat_tick
@@ -319,7 +319,7 @@ class Environment:
             raise Refused("requested index is unavailable due to compaction") from None
         self.do_raft_log(directive)
 
-    # --- questions ------------------------------------------------------------------------------------------------
+    # --- inspection ---------------------------------------------------------------------------------------------------
     def do_raft_log(self, directive: Directive) -> None:
         log = self.node(directive).log
         first, last = log.first_index(), log.last_index()
@@ -460,7 +460,7 @@ class Environment:
             rounds += 1
             if rounds > ROUNDS_MAX:
                 raise Endless(f"no end after {rounds} rounds")
-        # The level counts for this directive alone; what is written under "none" is lost at once.
+        # The level applies only to this directive, and output at the level "none" is discarded.
         if self.quiet:
             self.out = []
         self.level = level
@@ -510,13 +510,13 @@ class _Indented:
 
 
 def run_script(script: Script, election_tick: int = ELECTION_TICK) -> list[str]:
-    """This core's text of each case."""
+    """Run a script against this Raft core and return the output of each case."""
     environment = Environment(script.setting("heartbeat-tick", 1), script.setting("election-tick", election_tick))
     return [environment.handle(case.directive) for case in script.cases]
 
 
 def commands() -> list[str]:
-    """Every command of the format."""
+    """Return the names of all commands that scripts can use."""
     names = [name.removeprefix("do_") for name in vars(Environment) if name.startswith("do_")]
     return sorted(name[0] + name[1:].replace("_", "-") for name in names)
 

@@ -15,10 +15,10 @@ from iotdb_cluster.raft.message import (
 
 
 class MemoryLog:
-    """Everything written counts as durable at once."""
+    """An in-memory Raft log in which every write is immediately durable."""
 
     def __init__(self, conf_state: ConfState | None = None) -> None:
-        """An empty log; `conf_state` names the members of a group that begins at index 1."""
+        """Create an empty log that starts at index 1, with the members in `conf_state`."""
         self.hard_state = HardState()
         self.conf_state = conf_state if conf_state is not None else ConfState()
         self.newest_snapshot = RaftSnapshot()
@@ -75,7 +75,7 @@ class MemoryLog:
         self._data[at:] = entries.data
 
     def compact(self, index: int) -> None:
-        """Forget the entries up to `index`. Raises Compacted where they are gone already."""
+        """Discard the entries up to `index`. Raise Compacted if they are already gone."""
         if index <= self._before[0]:
             raise Compacted(index)
         check(index <= self.last_index(), "compact %d behind %d", index, self.last_index())
@@ -85,7 +85,7 @@ class MemoryLog:
         self._before = (index, term)
 
     def install(self, snapshot: RaftSnapshot) -> None:
-        """Replace the complete log by a received snapshot. Raises Compacted where it is no newer than the last one."""
+        """Replace the whole log with a snapshot. Raise Compacted unless it is newer than the last snapshot."""
         if self.newest_snapshot.index >= snapshot.index:
             raise Compacted(snapshot.index)
         self.newest_snapshot = snapshot

@@ -1,4 +1,4 @@
-"""Random directives through etcd's own harness and through this core: the text must be the same.
+"""Runs random directives through etcd's Raft harness and through this Raft core, and compares the output.
 
     python -m tests.raft.oracle [--n 20000] [--seed 1] [--jobs 1] [--oracle DIRECTORY] [--record [SCRIPT ...]]
 
@@ -42,21 +42,21 @@ SOURCES = Path(__file__).parent / "oracle_go"
 BUILD_SECONDS_MAX = 600
 ANSWER_SECONDS_MAX = 120  # for one chunk
 STEPS = 60  # directives of one script
-CHUNK = 20_000  # directives that are held at once
-COVERED_FROM = 20_000  # a run of so many directives must hold every command
-DIRECTIVES_PER_SECOND_MIN = 300  # slower than that the run is given up: a tenth of what one quiet core does
+CHUNK = 20_000  # directives in memory at once
+COVERED_FROM = 20_000  # a run of this many directives must use every command
+DIRECTIVES_PER_SECOND_MIN = 300  # a slower run is aborted; a tenth of the rate on an idle CPU
 SHOWN_MAX = 3
-# A request for a hand-over that a second follower forwards makes etcd fail; here it is forwarded like a proposal.
+# etcd panics if a second follower forwards a leadership transfer. This core forwards it like a proposal.
 FORWARDED_TWICE = re.compile(r"MsgTransferLeader Term:[1-9]")
 
 
 class Missing(Exception):
-    """There is no oracle here."""
+    """etcd's harness is not available on this machine."""
 
 
 # --- the harness ------------------------------------------------------------------------------------------------------
 def find_oracle(directory: Path | None, scratch: Path) -> Path:
-    """Path of the harness's binary, built in `scratch` where there is none yet. Raises Missing."""
+    """Return the path of etcd's harness, building it in `scratch` if needed. Raise OracleUnavailable on failure."""
     source = directory if directory is not None else SOURCES
     for name in ("raft-oracle", "oracle"):
         if (source / name).is_file():
@@ -75,7 +75,7 @@ def find_oracle(directory: Path | None, scratch: Path) -> Path:
 
 
 def module_directory() -> Path:
-    """Where Go keeps the sources of the raft module that the harness is built from, with upstream's test files."""
+    """Return the directory of etcd's Raft module in Go's module cache, which includes its test files."""
     found = subprocess.run(["go", "env", "GOMODCACHE"], capture_output=True, text=True, check=True).stdout.strip()
     version = re.search(r"go\.etcd\.io/raft/v3 (\S+)", (SOURCES / "go.mod").read_text())
     if version is None:
@@ -84,7 +84,10 @@ def module_directory() -> Path:
 
 
 def ask(oracle: Path, lines: list[str]) -> list[str]:
-    """The harness's text of each line that is no `reset`, without log lines; short where the harness ended early."""
+    """Run directives through etcd's harness and return the output of each one except `reset`, without log lines.
+
+    The list is shorter if the harness exits early.
+    """
     done = subprocess.run(
         [oracle], input="\n".join(lines) + "\n", capture_output=True, text=True, timeout=ANSWER_SECONDS_MAX
     )
@@ -108,7 +111,7 @@ def ask(oracle: Path, lines: list[str]) -> list[str]:
 
 
 def sets_timeouts(oracle: Path) -> bool:
-    """Whether the harness can set election timeouts, which upstream does with a hook of its own tests."""
+    """Return whether the harness can set election timeouts, which needs a hook from etcd's own tests."""
     lines = ["reset", "add-nodes 1 voters=(1) index=2", "set-randomized-election-timeout 1 timeout=5", "raft-state"]
     return len(ask(oracle, lines)) == 3 and "panic" not in ask(oracle, lines)
 
@@ -116,14 +119,15 @@ def sets_timeouts(oracle: Path) -> bool:
 # --- comparing --------------------------------------------------------------------------------------------------------
 @dataclass
 class Figures:
+    """The counters of a comparison with etcd."""
     directives: int = 0
     scripts: int = 0
     lines: int = 0
     elections: int = 0
     snapshots: int = 0  # received
     changes: int = 0  # configurations that took effect
-    panics: int = 0  # of both
-    known: int = 0  # of etcd's alone, for the reason above
+    panics: int = 0  # in both implementations
+    known: int = 0  # panics only in etcd; see FORWARDED_TWICE
     differences: int = 0
     commands: Counter[str] = field(default_factory=Counter)
 
@@ -132,7 +136,7 @@ class Figures:
             setattr(self, name, getattr(self, name) + value)
 
     def missing(self, timeouts: bool) -> list[str]:
-        """Commands that no directive had."""
+        """Return the commands that the run never used."""
         hooked = set() if timeouts else {"set-randomized-election-timeout", "tick-election"}
         return [command for command in commands() if not self.commands[command] and command not in hooked]
 
@@ -146,11 +150,11 @@ def compare(
     part: int = 0,
     parts: int = 1,
 ) -> Figures:
-    """Figures of a run of `total` directives at least, or of what `seconds_max` allowed.
+    """Compare at least `total` random directives with etcd, stopping after `seconds_max`, and return the counters.
 
-    `part` of `parts` runs every so many-th script of the seed, so that several processes share them.
+    `part` and `parts` select every n-th script of the seed, so that several processes can share a run.
     """
-    # etcd appends a change that cannot be applied, and fails when it is; this core does not append it.
+    # etcd appends an invalid configuration change and panics when applying it. This core would not append it.
     leader.is_valid_change = lambda *_: True
     timeouts = sets_timeouts(oracle)
     end = time.monotonic() + seconds_max
@@ -190,7 +194,7 @@ def _compare_script(figures: Figures, script: list[tuple[str, str]], theirs: lis
 
 
 def _answers(oracle: Path, scripts: list[list[tuple[str, str]]]) -> list[list[str]]:
-    """The harness's text of each directive; one that ends it counts as `panic`, and it is started again behind."""
+    """Return etcd's output for each directive of each script. A crash counts as `panic` and restarts the harness."""
     answers: list[list[str]] = []
     while len(answers) < len(scripts):
         rest = scripts[len(answers) :]
@@ -209,7 +213,7 @@ def _answers(oracle: Path, scripts: list[list[tuple[str, str]]]) -> list[list[st
 
 
 def replay(lines: list[str]) -> Iterator[str]:
-    """This core's text of each directive."""
+    """Run directives against this Raft core and yield the output of each."""
     environment = Environment()
     for line in lines:
         if line.startswith("reset"):
@@ -221,7 +225,7 @@ def replay(lines: list[str]) -> Iterator[str]:
 
 
 def _aloud(lines: list[str]) -> str:
-    """This core's text of the last of these directives, with what `log-level` hides."""
+    """Return this core's output for the last directive, including what `log-level` would hide."""
     heard = [line.split(" log-level=")[0] for line in lines if not line.startswith("log-level")]
     return list(replay(heard))[-1] if heard else ""
 
@@ -234,7 +238,7 @@ def _show(number: int, script: list[str], theirs: str, ours: str) -> None:
 
 # --- recording --------------------------------------------------------------------------------------------------------
 def record(oracle: Path, paths: list[Path]) -> int:
-    """Write the expected text of the scripts from the harness; how many were not left out as written by hand."""
+    """Record the expected output of scripts from etcd, skipping handwritten ones. Return the number recorded."""
     written = 0
     for path in paths:
         script = parse_script(path.read_text())

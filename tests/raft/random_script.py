@@ -1,7 +1,7 @@
-"""Random scripts in the interaction-test format, made along with this core's answers.
+"""Generates random scripts in the interaction-test format, together with this Raft core's output.
 
-The choice depends on the core's state, because some directives make etcd's harness itself fail, and because nothing may
-depend on the jitter of elections: where ticks could reach a random timeout it is set first.
+The choice of directives depends on the core's state, because some would crash etcd's harness. The output must not
+depend on election jitter, so a script sets the timeout before any ticks that could reach it.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ TYPES = [name for name in MESSAGE_TYPES if "Storage" not in name]
 
 
 def reset(heartbeat_tick: int) -> str:
-    """The line that begins a new environment; a harness that knows no options understands the plain one."""
+    """Return the line that starts a new environment. The default has no options, so that any harness accepts it."""
     return "reset" if heartbeat_tick == 1 else f"reset heartbeat-tick={heartbeat_tick}"
 
 
 def random_script(random: Random, steps: int, timeouts: bool = False) -> Iterator[tuple[str, str]]:
-    """(directive, this core's text) of one script, after a `reset`; it ends early where this core fails.
+    """Yield (directive, this core's output) for one random script, starting with `reset` and stopping at a panic.
 
-    `timeouts`: also ticks up to elections, whose timeouts are set before.
+    With `timeouts`, the script also sets election timeouts and ticks until they expire.
     """
     heartbeat_tick = random.choice((1, 1, 1, 400)) if timeouts else 1
     yield reset(heartbeat_tick), ""
@@ -63,7 +63,7 @@ def random_script(random: Random, steps: int, timeouts: bool = False) -> Iterato
             try:
                 text = environment.handle(parse_directive(directive, given))
             except Endless:
-                return  # the harness would not come back
+                return  # the harness would hang
             yield line, text
             if text == "panic":
                 return
@@ -96,7 +96,7 @@ class _Choice:
         return ["log-level debug"]
 
     def directives(self, step: int) -> list[str]:
-        """The next one, with what has to come before it."""
+        """Return the next random directive, preceded by any setup that it needs."""
         random = self.random
         if self.environment.quiet and random.random() < 0.5:
             return self.silence_ends()
@@ -129,7 +129,7 @@ class _Choice:
             f"log-level {random.choice(('none', 'error', 'DEBUG'))}": 1,
         }
         if node.raw.applied >= node.log.first_index():
-            # All of it, so that who lags needs a snapshot.
+            # Often compact everything, so that a lagging follower needs a snapshot.
             index = random.choice((node.raw.applied, random.randint(node.log.first_index(), node.raw.applied)))
             words[f"compact {a} {index}"] = 15 if node.raw.is_leader else 4
         if a != b:
@@ -148,13 +148,13 @@ class _Choice:
                 words[f"process-apply-thread {a} {b}"] = 2
         if self.changes:
             words[self._change(a)] = 10
-        # A leader's ticks are a heartbeat each: too much text where heartbeats are near to each other.
+        # With a short heartbeat interval, a leader's ticks would produce too much output.
         if self.timeouts and (not node.raw.is_leader or self.environment.heartbeat_tick > 1):
             words[f"tick-election {a}"] = 5
         return words
 
     def _timeout(self, line: str) -> list[str]:
-        """Where the ticks of this directive may reach the election timeout: the directive that sets it."""
+        """Return a directive that fixes the election timeout, if the ticks of `line` could reach it."""
         command, number = line.split()
         core = self.environment.nodes[int(number) - 1].raw.core
         ticks = ELECTION_TICK if command == "tick-election" else self.environment.heartbeat_tick

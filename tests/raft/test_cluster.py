@@ -1,8 +1,8 @@
 """Whole groups under a seeded network that loses, repeats and reorders, with crashes and changes of the membership.
 
-Checked all along: one leader a term; equal entries at equal (index, term) have equal pasts; every replica applies the
-same entries; a confirmed read is not older than anything applied before it was asked for. In the end, when the faults
-stop, everything proposed gets through again.
+The invariants are: each term has at most one leader; logs that agree on an (index, term) agree on all earlier entries;
+all replicas apply the same entries; and a confirmed read includes everything applied before it was requested. After the
+faults stop, proposals must commit again.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from tests.raft.memory_log import MemoryLog
 
 
 class SnapshotLog(MemoryLog):
-    """Makes a snapshot of the machine's present state when it is asked for one."""
+    """A log that takes a snapshot of the replica's current state on demand."""
 
     replica: Replica
 
@@ -65,7 +65,7 @@ class Replica:
         self.start()
 
     def start(self) -> None:
-        """From what is durable; whatever was under way is lost."""
+        """Start the replica from its durable state, discarding pending work."""
         self.up = True
         self.log.replica = self
         self.appends = []
@@ -87,7 +87,7 @@ class Replica:
         )
 
     def take_snapshot(self) -> int:
-        """Its index: that of the last applied entry."""
+        """Take a snapshot at the last applied entry, if possible, and return the index of the newest snapshot."""
         log, index = self.log, len(self.machine)
         overtaken = index < self.raw.configured  # the configuration is already that of the snapshot
         if not overtaken and log.newest_snapshot.index < index <= log.last_index():
@@ -109,7 +109,7 @@ class Cluster:
         self.replicas: dict[int, Replica] = {}
         for number in range(1, count + (3 if changes else 1)):
             log = SnapshotLog()
-            if number <= count:  # the others know nothing and get a snapshot
+            if number <= count:  # the others start empty and get a snapshot
                 log.install(RaftSnapshot(1, 1, members, b"begin"))
             self.replicas[number] = Replica(number, Random(f"{seed}/{number}"), asynchronous, log)
         self.network: list[Message] = []
@@ -174,8 +174,8 @@ class Cluster:
             ConfChangeType.ADD_LEARNER,
             ConfChangeType.REMOVE_NODE,
         ]
-        # As in the server, nobody removes itself while it leads: the last but one voter could not be elected then,
-        # where the leader's log is the longer one (see docs/design/consensus.md).
+        # As in the server, a leader never removes itself: the remaining voter could not be elected if the leader's log
+        # were longer (see docs/design/consensus.md).
         others = [number for number in self.replicas if number != replica.raw.leader]
         changes = [ConfChangeSingle(random.choice(kinds), random.choice(others)) for _ in range(random.randint(0, 3))]
         try:
@@ -184,13 +184,13 @@ class Cluster:
             return
 
     def hand_over(self, replica: Replica) -> None:
-        """As the server does: a leader that is no voter any more hands the lead to one."""
+        """Transfer the leadership away from a leader that is no longer a voter, as the server does."""
         raw = replica.raw
         if raw.is_leader and raw.id not in raw.configuration.voters and raw.transferee == 0:
             raw.transfer_leader(self.random.choice(raw.configuration.voters))
 
     def compact(self, replica: Replica) -> None:
-        """A snapshot of what is applied; the log keeps a few entries before it."""
+        """Take a snapshot and compact the log up to a few entries before it."""
         index = replica.take_snapshot()
         if index - 3 >= replica.log.first_index():
             replica.log.compact(index - 3)
@@ -224,7 +224,7 @@ class Cluster:
         assert ready.must_sync or not ready.entries
 
     def work(self, replica: Replica) -> None:
-        """The log writer and the state machine get on, each at its own pace."""
+        """Advance the log writer and the state machine, each with its own probability."""
         if replica.appends and self.random.random() < 0.7:
             message = replica.appends.pop(0)
             hard = HardState(message.term, message.vote, message.commit) if message.term else None
@@ -295,9 +295,9 @@ class Cluster:
         if sender.up:
             sender.raw.report_snapshot(message.to, ok=ok)
 
-    # --- in the end -----------------------------------------------------------------------------------------------
+    # --- final checks -------------------------------------------------------------------------------------------------
     def check_logs(self) -> None:
-        """Log matching, over what is durable."""
+        """Check Raft's log matching property on the durable logs."""
         logs = [replica.log for replica in self.replicas.values()]
         for a in logs:
             for b in logs:
@@ -326,7 +326,7 @@ class Cluster:
 
 
 def settle(cluster: Cluster) -> None:
-    """A proposal made after the faults is applied by all members before long."""
+    """Stop the faults, and check that all members soon apply a new proposal."""
     cluster.heal()
     mark = b"the last one"
     for turn in range(600):

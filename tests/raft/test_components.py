@@ -1,4 +1,4 @@
-"""Quorums, windows, progress, configurations and the log against naive twins."""
+"""Quorums, in-flight windows, follower progress, configurations and the log, compared with naive models."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def naive_committed(ids: tuple[int, ...], acked: dict[int, int]) -> int:
 
 
 def naive_vote(ids: tuple[int, ...], cast: dict[int, bool]) -> VoteResult:
-    """By trying out every way in which the missing votes can come."""
+    """Compute the result of an election by trying every combination of the missing votes."""
     missing = [v for v in ids if v not in cast]
     ends = {
         not ids or sum({**cast, **dict(zip(missing, rest, strict=True))}[v] for v in ids) * 2 > len(ids)
@@ -138,9 +138,9 @@ def test_progress_invariants(steps: list[tuple[int, int, int]]) -> None:
 
 
 class Pair:
-    """A leader and one follower with nothing but `Progress` between them; messages are lost, late and doubled.
+    """A leader that replicates to one follower using only `Progress`, with lost, late and duplicated messages.
 
-    The follower's log is a list of terms, as is the leader's; what they agree on is known by comparing the lists.
+    Both logs are lists of terms.
     """
 
     def __init__(self, leader: list[int], follower: list[int], compacted: int) -> None:
@@ -151,7 +151,7 @@ class Pair:
         self.acknowledged = 0
 
     def agreed(self) -> int:
-        """The last index up to which both logs are the same."""
+        """Return the last index up to which both logs are equal."""
         same = [a == b for a, b in zip(self.leader, self.follower, strict=False)]
         return same.index(False) if False in same else len(same)
 
@@ -208,7 +208,7 @@ class Pair:
         assert (progress.state is ProgressState.SNAPSHOT) == (progress.pending_snapshot > 0)
 
     def heal(self) -> None:
-        """As a heartbeat does where messages were lost."""
+        """Resume replication after lost messages, as a heartbeat does."""
         if self.progress.state is ProgressState.SNAPSHOT:
             self.progress.become_probe()
         self.progress.paused = False
@@ -222,8 +222,8 @@ terms = st.lists(st.integers(1, 3), max_size=8).map(sorted)
 @settings(deadline=None, max_examples=200)
 @given(terms, terms, st.data())
 def test_progress_brings_a_follower_up(leader: list[int], follower: list[int], data: st.DataObject) -> None:
-    """Whatever is lost, doubled or late: `match` is what the follower has, and in the end it has everything."""
-    # Logs of one group: equal (index, term) means an equal past, which sorted lists give from the first difference on.
+    """`match` never exceeds what the follower has, and finally reaches the end of the leader's log."""
+    # Log matching: after their first difference, two logs never have the same term at an index.
     cut = next((i for i, (a, b) in enumerate(zip(leader, follower, strict=False)) if a != b), None)
     if cut is not None:
         follower = [*follower[:cut], *(term + 10 for term in follower[cut:])]
@@ -271,7 +271,7 @@ conf_changes = st.builds(ConfChange, st.lists(singles, max_size=4).map(tuple), s
 
 
 def naive_targets(configuration: Configuration, change: ConfChange) -> tuple[set[int], set[int]]:
-    """(voters, learners) in the end, when every joint phase is left."""
+    """Return the expected (voters, learners) after a change has left its joint phase."""
     in_the_end, students = set(configuration.incoming), {*configuration.learners, *configuration.learners_next}
     for kind, node in change.changes:
         if not node or kind is ConfChangeType.UPDATE_NODE:
@@ -312,7 +312,7 @@ def test_configurations(steps: list[ConfChange]) -> None:
 
 
 def majorities(configuration: Configuration) -> list[set[int]]:
-    """Every set of voters that can decide."""
+    """Return every set of voters that forms a quorum."""
     halves = [set(half) for half in (configuration.incoming, configuration.outgoing) if half]
     voters = configuration.voters
     sets = [set(c) for size in range(1, len(voters) + 1) for c in itertools.combinations(voters, size)]
@@ -322,7 +322,7 @@ def majorities(configuration: Configuration) -> list[set[int]]:
 @settings(deadline=None, max_examples=60)
 @given(st.lists(conf_changes, max_size=8))
 def test_majorities_before_and_after_a_change_overlap(steps: list[ConfChange]) -> None:
-    """No two decide without each other: what the old majority has committed the new one knows."""
+    """The overlap ensures that a new quorum has every entry that an old one committed."""
     members = RaftMembers(Configuration((1, 2, 3)), {node: new_progress(False) for node in (1, 2, 3)})
     for change in steps:
         before = members.configuration
@@ -354,7 +354,7 @@ def test_entries_limit(sizes: list[int], bytes_max: int) -> None:
 @settings(deadline=None)
 @given(st.data())
 def test_log_against_a_list(data: st.DataObject) -> None:
-    """Appends of leaders, writes that lag behind, compaction: the same answers as one plain list."""
+    """The operations are appends from several leaders, delayed disk writes, commits and compactions."""
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
     twin: list[int] = []
@@ -368,7 +368,7 @@ def test_log_against_a_list(data: st.DataObject) -> None:
             if data.draw(st.booleans()):
                 terms = twin[at : at + data.draw(st.integers(0, 4))]  # repeated
             else:
-                # What one leader appends it never takes back: other entries at a place have a higher term.
+                # A leader never overwrites its own entries, so a different entry at an index has a higher term.
                 term += 1 if at < len(twin) else data.draw(st.integers(0, 1))
                 terms = [term] * data.draw(st.integers(0, 4))
             agreed = log.maybe_append(twin[at - 1] if at else 0, at, run_of(at + 1, terms), 0)
@@ -436,11 +436,11 @@ def test_log_hands_out_a_bounded_number_of_entries_to_apply(fast_path: bool) -> 
 
 
 class Payload(bytearray):
-    """One that can be watched."""
+    """A payload that supports weak references."""
 
 
 def test_log_keeps_no_lone_entries_that_are_applied() -> None:
-    """Also where they were handed out by a `Ready`, among others: a quiet group holds no payloads."""
+    """An idle group holds no payloads, even if a `Ready` delivered them together with other entries."""
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
     payloads = weakref.WeakValueDictionary[int, Payload]()

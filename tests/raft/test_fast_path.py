@@ -1,7 +1,7 @@
-"""Lone entries against the ordinary steps: two replicas get the same inputs, one of them by way of `fast_path`.
+"""Compares the single-entry fast path with the regular Raft path by giving two replicas the same inputs.
 
-What they send, write and apply is the same, and so is their state at the end of each turn, but for two things: of the
-commits of one turn the last alone is told, and of several acknowledgements that go together the last alone is given.
+Both must send, write and apply the same, and end each turn in the same state. There are two exceptions: the fast path
+announces only the last commit of a turn, and sends only the last acknowledgement of a batch.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ IDS = (1, 2, 3)
 
 
 class Replica:
-    """Turns, a disk that is slow, and what goes out; with `fast` by way of `fast_path` wherever that is possible."""
+    """A replica with a slow disk and an outbox. With `fast`, it uses the fast path whenever possible."""
 
     def __init__(self, number: int, seed: int, fast: bool, window: int) -> None:
         self.fast = fast
@@ -59,12 +59,12 @@ class Replica:
             )
         )
         self.writing: list[Callable[[], None]] = []
-        self.fast_path: list[Callable[[], None]] = []  # of this turn, to be written ahead of all else
+        self.fast_path: list[Callable[[], None]] = []  # this turn's fast writes, which go to disk first
         self.out: list[Message] = []
         self.applied: list[bytes] = []
         self.reads: list[Any] = []
         self.works = 0
-        self.news: dict[int, int] = {}  # the commit index that members are to hear of
+        self.news: dict[int, int] = {}  # member -> commit index to announce
 
     def step(self, message: Message) -> object:
         message = replace(message)
@@ -162,13 +162,13 @@ class Replica:
                 self.raw.apply_conf_change(decode_conf_change(data), index)
 
     def sync(self) -> None:
-        """All that was asked to be written by now is durable."""
+        """Complete all pending disk writes."""
         writing, self.writing = self.writing, []
         for done in writing:
             done()
 
     def said(self) -> tuple[object, ...]:
-        """What went out since the last look, in a form in which the two ways are the same."""
+        """Drain the outbox and return its messages in a form that is equal for both paths."""
         out, self.out = self.out, []
         news: dict[int, int] = {}
         acks: dict[tuple[int, int], int] = {}
@@ -191,7 +191,9 @@ class Replica:
 
 
 class Twins:
-    """One member of the group: both get the same inputs; the network carries what the plain one says."""
+    """A regular and a fast replica of one member. Both get the same inputs; only the regular one's messages are
+    sent.
+    """
 
     def __init__(self, number: int, seed: int, window: int) -> None:
         self.number = number
@@ -211,7 +213,7 @@ class Twins:
 
 
 class Schedule:
-    """Random events; a turn comes after one or a few of them, as in the driver."""
+    """A random sequence of events for a group, with a turn after every few events, as in the driver."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -288,7 +290,7 @@ class Schedule:
         twins.both(lambda one: one.raw.read_index(context))
 
     def commit_known(self, twins: Twins) -> None:
-        """The leader tells what it has committed by a word for many groups."""
+        """Pass the leader's commit index to a follower, as a notice shared by several groups does."""
         raw = twins.plain.raw
         leader = self.twins.get(raw.leader)
         if leader is None or leader is twins or not leader.plain.raw.is_leader or leader.plain.raw.term != raw.term:

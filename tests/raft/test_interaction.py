@@ -1,4 +1,4 @@
-"""The scripts, whose expected text etcd's own harness wrote; what the runner must get right itself; the oracle."""
+"""Interaction scripts recorded from etcd, the script runner, and the random comparison with etcd."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ def test_script(path: Path) -> None:
 
 
 def test_the_scripts_cover_the_format() -> None:
-    """Every command, every option of `add-nodes` and `propose-conf-change`, in scripts enough."""
     assert len(SCRIPTS) >= 60
     directives = [case.directive for path in SCRIPTS for case in interaction.parse_script(path.read_text()).cases]
     assert {directive.command for directive in directives} - {"juggle", "no-such-command"} == set(
@@ -131,7 +130,7 @@ def test_copies_of_editors_are_no_scripts(tmp_path: Path) -> None:
 # --- etcd -------------------------------------------------------------------------------------------------------------
 @pytest.mark.slow(seconds=4)
 def test_against_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """20,000 random directives; `make raft-oracle` runs any number."""
+    """This compares 20,000 directives; `make raft-oracle` runs any number."""
     monkeypatch.setattr(oracle.leader, "is_valid_change", oracle.leader.is_valid_change)  # the program replaces it
     figures = oracle.compare(harness, seed=20, total=20_000, steps=60)
     assert figures.differences == 0
@@ -153,7 +152,7 @@ def test_the_recorded_text_is_etcds(harness: Path, tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=1)
 @pytest.mark.usefixtures("harness")
 def test_upstreams_own_files() -> None:
-    """The files come with the Go module that the harness is built from."""
+    """The scripts are part of etcd's Go module."""
     paths = sorted((oracle.module_directory() / "testdata").glob("*.txt"))
     assert len(paths) == 28
     for path in paths:
@@ -197,5 +196,5 @@ def test_random_scripts_depend_on_the_seed_alone() -> None:
     plain = [
         line for script in (list(oracle.random_script(Random(seed), 60)) for seed in range(20)) for line, _ in script
     ]
-    assert {line for line in plain if line.startswith("reset")} == {"reset"}  # all that a harness need understand
+    assert {line for line in plain if line.startswith("reset")} == {"reset"}  # any harness accepts this form
     assert not any(line.startswith(("tick-election", "set-randomized")) for line in plain)

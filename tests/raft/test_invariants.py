@@ -1,4 +1,4 @@
-"""What must never happen stops the replica, with the numbers; and a replica starts from whatever it can have stored."""
+"""Invariant violations stop a Raft replica with a precise message, and a replica starts from any valid stored state."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def run_of(first: int, *terms: int) -> Entries:
 
 
 def log_of(*terms: int) -> tuple[MemoryLog, RaftLog]:
-    """A log whose entries are durable."""
+    """Return a stable log with entries of these terms, and a `RaftLog` on top of it."""
     stable = MemoryLog(VOTERS)
     stable.append(run_of(1, *terms))
     return stable, RaftLog(stable, NO_LIMIT, NO_LIMIT)
@@ -223,7 +223,7 @@ def test_what_is_read_of_the_log_is_there() -> None:
 # --- starting ---------------------------------------------------------------------------------------------------------
 @st.composite
 def stored(draw: st.DrawFn) -> tuple[MemoryLog, int]:
-    """(a log as a replica can have left it, what its state machine holds)."""
+    """Generate a valid stored log and the applied index of its state machine."""
     voters = tuple(draw(st.lists(st.integers(1, 5), unique=True, min_size=1, max_size=5)))
     outgoing = tuple(draw(st.lists(st.integers(1, 5), unique=True, max_size=3)))
     others = [i for i in range(1, 8) if i not in voters and i not in outgoing]
@@ -257,7 +257,7 @@ def test_a_replica_starts_from_what_it_stored(left: tuple[MemoryLog, int], async
     assert sorted(state.voters) == sorted(log.conf_state.voters)
     assert sorted(state.voters_outgoing) == sorted(log.conf_state.voters_outgoing)
     assert sorted(state.learners_next) == sorted(log.conf_state.learners_next)
-    # Its vote counts on: nobody else gets one in this term.
+    # The stored vote still holds: no other candidate gets one in this term.
     other = next(i for i in (2, 3) if i != hard.vote)
     if hard.term and hard.vote:
         node.step(Message(MessageType.VOTE, 1, other, hard.term, log_term=9, index=99))
@@ -270,7 +270,7 @@ def test_a_replica_starts_from_what_it_stored(left: tuple[MemoryLog, int], async
         ready.committed.terms == log.entries(applied + 1, node.commit + 1, NO_LIMIT).terms if ready.committed else True
     )
     assert (len(ready.committed) > 0) == (node.commit > applied)
-    # A leader of a later term takes it along.
+    # The replica follows a leader of a later term.
     node.step(Message(MessageType.HEARTBEAT, 1, 2, hard.term + 1))
     assert (node.term, node.vote, node.leader) == (hard.term + 1, 0, 2)
 
@@ -298,7 +298,7 @@ def test_a_state_machine_behind_the_log_is_refused() -> None:
 
 
 def test_a_snapshot_and_entries_behind_it_come_in_one_ready() -> None:
-    """The driver writes them as one batch; they are applied once both are durable."""
+    """The entries are applied only after both they and the snapshot are durable."""
     log, node = replica(async_storage_writes=True)
     node.step(Message(MessageType.SNAP, 1, 2, 3, snapshot=RaftSnapshot(10, 2, VOTERS, b"state")))
     node.step(Message(MessageType.APP, 1, 2, 3, log_term=2, index=10, entries=run_of(11, 3, 3), commit=12))

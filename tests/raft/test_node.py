@@ -1,4 +1,4 @@
-"""What the scripts cannot say: reads, proposals' answers, limits, time in large steps, quiet groups."""
+"""`RawNode` behaviour that scripts cannot express: reads, proposal results, limits, batched ticks and idle groups."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.raft.memory_log import MemoryLog
 
 
 class Group:
-    """Replicas that exchange messages at once, as long as `cut` does not part them."""
+    """Replicas that exchange messages immediately. Messages for which `cut` returns True are dropped."""
 
     def __init__(self, count: int, **settings: object) -> None:
         self.logs = {i: MemoryLog(ConfState(tuple(range(1, count + 1)))) for i in range(1, count + 1)}
@@ -123,7 +123,7 @@ def test_a_cut_off_leader_confirms_no_read() -> None:
 
 @pytest.mark.parametrize("voters", [2, 3, 4, 5])
 def test_a_voter_that_asks_for_a_read_confirms_its_leader(voters: int) -> None:
-    """Where the two are a majority no other member is asked."""
+    """If the voter and the leader form a majority, no heartbeat is needed."""
     group = Group(voters, askers_confirm=True)
     group.elect()
     group.cut = lambda message: message.type is MessageType.HEARTBEAT
@@ -154,7 +154,7 @@ def test_an_asker_that_has_elected_another_leader_takes_no_answer_of_the_old_one
 
 @pytest.mark.parametrize("term", [2, 3])
 def test_a_promise_outlives_the_term_in_which_it_was_made(term: int) -> None:
-    """A refusal that comes late tells a voter of a term in which nobody was elected, and makes it leave its leader."""
+    """A late pre-vote rejection moves the voter to a term without a leader while its promise still holds."""
     group = Group(3, promise_ms=300)
     leader, voter = group.elect(), group.nodes[2]
     leader.read_index(b"read")
@@ -188,13 +188,13 @@ def test_a_read_waits_for_the_first_commit_of_the_term() -> None:
 
 
 def test_entries_of_older_terms_are_not_committed_by_their_copies() -> None:
-    """Figure 8 of the paper: only an entry of the leader's own term commits, and with it what lies before."""
+    """Figure 8 of the Raft paper: earlier entries commit only together with an entry of the leader's own term."""
     group = Group(3, message_bytes_max=1)
     leader = group.elect()
     group.cut = lambda _: True
     leader.propose([b"old"])
     group.settle()
-    leader.step(Message(MessageType.HEARTBEAT_RESP, 1, 3, 5))  # somebody was in term 5
+    leader.step(Message(MessageType.HEARTBEAT_RESP, 1, 3, 5))  # another member has reached term 5
     assert not leader.is_leader
     group.cut = lambda message: message.type is MessageType.APP and group.logs[message.to].last_index() == 2
     for node in (group.nodes[2], group.nodes[3]):
@@ -211,7 +211,7 @@ def test_entries_of_older_terms_are_not_committed_by_their_copies() -> None:
 
 
 def test_the_disks_word_of_an_older_term_does_not_count() -> None:
-    """An entry was there, was replaced, and is there again: the first write's answer says nothing of the third."""
+    """An entry is written, replaced and written again. The first write's completion does not make the third durable."""
     log = MemoryLog(ConfState((1, 2, 3)))
     node = RawNode(Config(1, log, Random(1), async_storage_writes=True))
     writes = []
@@ -269,7 +269,7 @@ def test_a_group_of_one_reads_at_once() -> None:
 
 
 def test_a_group_of_one_that_started_again_reads_nothing_older_than_was_acknowledged() -> None:
-    """The commit index on disk may lag; what was acknowledged is known to be committed with the term's first entry."""
+    """The stored commit index may lag, so a read must wait for the first commit of the new term."""
     log = MemoryLog(ConfState((1,)))
     log.hard_state = HardState(1, 1, 0)
     log.append(Entries(1, [1, 1], [0, 0], [b"", b"acknowledged"]))
@@ -292,7 +292,7 @@ def test_a_group_of_one_that_started_again_reads_nothing_older_than_was_acknowle
 def test_uncommitted_bytes_are_bounded() -> None:
     group = Group(3, uncommitted_bytes_max=100)
     leader = group.elect()
-    assert leader.propose([bytes(150)]) is not None  # a single large one is taken where nothing waits
+    assert leader.propose([bytes(150)]) is not None  # one oversized entry is accepted if none is pending
     with pytest.raises(ProposalDropped):
         leader.propose([b"x"])
     assert leader.propose([b""]) is not None
@@ -318,7 +318,7 @@ def test_append_messages_are_bounded_and_pipelined() -> None:
 
 @pytest.mark.parametrize(("size", "messages", "bytes_max"), [(50, 64, 400), (0, 64, 400), (0, 3, 0)])
 def test_who_does_not_answer_gets_a_window_and_no_more(size: int, messages: int, bytes_max: int) -> None:
-    """In messages and in bytes, of which every entry costs some: so entries without a payload are bounded too."""
+    """The window limits messages and bytes. Every entry has an overhead, so empty entries are limited too."""
     group = Group(3, message_bytes_max=100, inflight_messages_max=messages, inflight_bytes_max=bytes_max)
     leader = group.elect()
     group.cut = lambda message: message.to == 3 and message.type is MessageType.APP
@@ -404,7 +404,7 @@ def test_strangers_are_refused() -> None:
         node.step(Message(MessageType.APP_RESP, 1, 9, 1))
     with pytest.raises(UnknownPeer):
         node.step(Message(MessageType.HUP, 1, 2))
-    node.step(Message(MessageType.APP_RESP, 1, 1, 1))  # its own: harmless, though it be removed
+    node.step(Message(MessageType.APP_RESP, 1, 1, 1))  # its own response is harmless, even after its removal
 
 
 def test_a_change_that_does_not_fit_becomes_an_empty_entry() -> None:
@@ -416,7 +416,7 @@ def test_a_change_that_does_not_fit_becomes_an_empty_entry() -> None:
 
 
 def test_applied_is_committed_at_the_start() -> None:
-    """The commit index need not be on disk when the state machine has got further."""
+    """The stored commit index may lag behind the state machine."""
     log = MemoryLog(ConfState((1, 2, 3)))
     log.append(Entries(1, [1, 1, 1], [0, 0, 0], [b"a", b"b", b"c"]))
     log.hard_state = HardState(1, 0, 1)
@@ -447,7 +447,7 @@ def test_ready_waits_for_advance() -> None:
 def test_who_led_with_its_own_removal_does_not_keep_the_others_from_leading(
     before: ConfState, change: tuple[ConfChangeSingle, ...], after: ConfState
 ) -> None:
-    """It applied its removal, and went before anybody else knew that this is committed; its log is the longest."""
+    """The old leader applied its removal before the others learned of the commit, and it has the longest log."""
     removal = encode_conf_change(ConfChange(change))
     entries = Entries(1, [1, 1, 1], [EntryType.NORMAL, EntryType.CONF_CHANGE, EntryType.NORMAL], [b"", removal, b"x"])
     group = Group(2, step_down_on_removal=True)

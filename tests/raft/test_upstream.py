@@ -1,4 +1,4 @@
-"""Upstream's own tables for majorities and for changes of the membership, which come with the Go module."""
+"""Runs the quorum and configuration change test data of etcd's Go module against this Raft core."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_majorities(upstream: Path) -> None:
 
 @pytest.fixture(scope="module")
 def upstream(harness: Path) -> Path:
-    """Where the Go module lies that the harness is built from."""
+    """Return the directory of etcd's Raft module."""
     found = oracle.module_directory()
     assert re.search(r"raft/v3@v3\.\d+\.\d+$", str(found))
     del harness

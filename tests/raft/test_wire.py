@@ -1,4 +1,4 @@
-"""Messages and configuration entries as bytes: round trips, and bytes that no program of ours wrote."""
+"""Encoding and decoding of Raft messages and configuration changes: round trips and malformed input."""
 
 from __future__ import annotations
 

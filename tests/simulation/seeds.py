@@ -1,4 +1,4 @@
-"""The seeds that CI runs, in as many parts as there are test modules, so that each can have a process of its own."""
+"""The simulation seeds that CI runs, split over several test modules so that they can run in parallel."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ FIRST, SEEDS = 500, 50
 
 
 def part(number: int) -> range:
-    """The seeds of part `number`, from 0 on."""
+    """Return the seeds for the test module with this zero-based number."""
     return range(FIRST + number, FIRST + SEEDS, PARTS)

@@ -1,7 +1,7 @@
-"""Three whole nodes under faults: what was acknowledged is there at the end, on every node, and the replicas are equal.
+"""A three-node simulation with faults, which checks that acknowledged writes survive and the replicas are equal.
 
-Safety first: writers insert unique values through random nodes while nodes lose power, connections stall and break, and
-links go one way. Then the faults stop, every node is started, and the cluster must serve again within a bounded time.
+Writers insert unique values through random nodes while nodes lose power, connections stall and break, and links fail in
+one direction. Then the faults stop, all nodes start, and the cluster must serve again within a time limit.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from iotdb_cluster.simulation.world import Simulation
 DEVICES = 4
 WRITERS = 3
 FAULTS_MS = 20_000
-# A node that is away for some seconds then needs snapshots.
+# With these limits, a node that is down for a few seconds needs snapshots.
 SMALL_LOGS: dict[str, Any] = {"log_segment_bytes": 64 * KIB, "log_bytes_max": 128 * KIB}
 
 
 @dataclass(slots=True)
 class SmokeResult:
-    """What a run did; `digest` is equal for equal seeds."""
+    """The statistics of a smoke run. Equal seeds give an equal `digest`."""
 
     seed: int
     digest: str
@@ -47,7 +47,7 @@ class SmokeResult:
     unknown: int
     refused: int
     crashes: int
-    snapshots: int = 0  # replicas that were installed from a received snapshot last
+    snapshots: int = 0  # replicas that were installed from a snapshot
 
 
 @dataclass(slots=True)
@@ -58,7 +58,7 @@ class _History(WrittenPoints):
 
 
 async def _write(world: World, rng: random.Random, history: _History, writer: int) -> None:
-    """Insert unique values until told to stop; note what became of each."""
+    """Insert unique values until `history.stop` is set, and record each outcome."""
     clients = [SimulatedClient(world, name, CLIENT_PORT) for name in NAMES]
     count = 0
     while not history.stop:
@@ -77,7 +77,9 @@ async def _write(world: World, rng: random.Random, history: _History, writer: in
 
 
 async def _harm(simulation: Simulation, rng: random.Random, absence_ms: float = 0.0) -> int:
-    """Crashes and broken links for a while; how many nodes crashed. One node is away for the first `absence_ms`."""
+    """Inject crashes and network faults, and return the number of crashes. One node is down for the first
+    `absence_ms`.
+    """
     crashes = 0
     back = simulation.now_ms + absence_ms
     end = back + FAULTS_MS
@@ -107,15 +109,15 @@ async def _harm(simulation: Simulation, rng: random.Random, absence_ms: float = 
 
 
 def _snapshots(simulation: Simulation) -> int:
-    """How many replicas live in the directory of a received snapshot: its name ends with 20 digits."""
+    """Count the replicas that were installed from a snapshot. Their directory names end with 20 digits."""
     names = [name for node in simulation.nodes.values() for name in node.disk.list("/data/data")]
     return sum(name[-20:].isdigit() for name in names)
 
 
 def run_smoke(seed: int, *, faults: bool = True, debug: bool = False, small_logs: bool = False) -> SmokeResult:
-    """One seed, from an empty disk to the verdict. Raises what is wrong.
+    """Simulate one seed from empty disks and verify the data. Raise an exception if a check fails.
 
-    With `small_logs` a node is away for so long that the others' logs do not hold what it lacks.
+    With `small_logs`, one node stays down until the others have compacted the entries that it lacks.
     """
     with Simulation(seed, debug=debug, skew_ms=200.0, drift=0.01) as simulation:
         rng = random.Random(f"smoke:{seed}")

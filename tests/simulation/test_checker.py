@@ -1,4 +1,4 @@
-"""The checker against every order there is, on tiny histories, and histories with a planted violation."""
+"""The linearizability checker, compared with a brute-force search and run on histories with known violations."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ WIDTH = 2
 
 
 def by_trying_all(operations: list[ClientOperation], width: int) -> bool:
-    """Every subset of the unknown ones, every order."""
+    """Decide linearizability by trying every order with every subset of the operations whose outcome is unknown."""
     answered = [one for one in operations if one.returned is not None]
     unknown = [one for one in operations if one.returned is None]
     for size in range(len(unknown) + 1):
@@ -69,7 +69,7 @@ ACTIONS: st.SearchStrategy[Action] = st.one_of(
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[ClientOperation]:
-    """Any actions at any times: most are wrong, by one operation or by many."""
+    """Generate short histories of arbitrary operations, most of which are not linearizable."""
     count = draw(st.integers(1, 6))
     moments = draw(st.permutations(range(2 * count)))
     found = []
@@ -88,7 +88,9 @@ def test_agrees_with_every_order_there_is(operations: list[ClientOperation]) -> 
 
 
 def atomic_history(rng: random.Random, count: int, width: int, known: float = 0.97) -> list[ClientOperation]:
-    """What five clients of a correct register see: each operation takes effect somewhere between call and answer."""
+    """Return a linearizable history of five clients. `known` is the share of writes and deletes with a known
+    outcome.
+    """
     state: CellValues = (None,) * width
     running: dict[str, tuple[int, Action | str, Action | None]] = {}
     found: list[ClientOperation] = []
@@ -114,11 +116,11 @@ def atomic_history(rng: random.Random, count: int, width: int, known: float = 0.
                 done = wanted
                 if rng.random() < known:
                     state = done.apply(state) or state
-                elif rng.random() < 0.5:  # its outcome stays unknown, with no effect
+                elif rng.random() < 0.5:  # unknown outcome, not applied
                     found.append(ClientOperation(client, invoked, None, done))
                     del running[client]
                     continue
-                else:  # its outcome stays unknown, with one
+                else:  # unknown outcome, applied
                     state = done.apply(state) or state
                     found.append(ClientOperation(client, invoked, None, done))
                     del running[client]
@@ -147,7 +149,7 @@ def seen(state: CellValues, wish: str, rng: random.Random) -> Action:
 
 @pytest.mark.slow(seconds=5)
 def test_agrees_on_what_is_almost_right() -> None:
-    """Histories of a register, many of their outcomes unknown, every second one with a read that is changed."""
+    """Many outcomes are unknown, and half of the histories have one altered read."""
     rng = random.Random(1)
     answers = []
     for _ in range(200):
@@ -194,10 +196,10 @@ WRITTEN = [ClientOperation("a", 1, 2, WriteCell(0, 1.0)), ClientOperation("b", 3
         ([ClientOperation("c", 5, 6, ReadCells(0, (2.0,)))], True),
         ([ClientOperation("c", 5, 6, ReadCells(0, (1.0,)))], False),  # stale
         ([ClientOperation("c", 5, 6, ReadCells(0, (None,)))], False),  # lost
-        ([ClientOperation("c", 5, 6, ReadCells(0, (9.0,)))], False),  # written by nobody, or refused
+        ([ClientOperation("c", 5, 6, ReadCells(0, (9.0,)))], False),  # never written, or rejected
         ([ClientOperation("c", 5, 6, ReadLast(-1, None))], False),
         ([ClientOperation("c", 5, 6, CountCells(0, 0, 0))], False),
-        # it reappears
+        # a deleted value reappears
         ([ClientOperation("c", 5, 6, DeleteCells(0, 0)), ClientOperation("c", 7, 8, ReadCells(0, (2.0,)))], False),
         ([ClientOperation("c", 5, None, DeleteCells(0, 0)), ClientOperation("c", 7, 8, ReadCells(0, (2.0,)))], True),
         (
@@ -217,7 +219,7 @@ WRITTEN = [ClientOperation("a", 1, 2, WriteCell(0, 1.0)), ClientOperation("b", 3
             ],
             False,
         ),
-        (  # and long after
+        (  # an unknown write may take effect much later
             [
                 ClientOperation("c", 5, None, WriteCell(0, 3.0)),
                 ClientOperation("d", 6, 7, ReadCells(0, (2.0,))),

@@ -1,4 +1,4 @@
-"""Continuous queries while nodes lose power, also two at once: one result for each window, none left out."""
+"""Continuous queries in a simulated cluster: failover, failing windows and the 0.13 syntax."""
 
 import asyncio
 
@@ -18,12 +18,12 @@ from iotdb_cluster.simulation.nodes import (
 from iotdb_cluster.simulation.world import Simulation
 
 LASTS_S = 60
-PER_S = 4  # points of the source
+PER_S = 4  # source points per second
 CREATE = "CREATE CQ c BEGIN SELECT count(v), sum(v) INTO root.out.d(n, s) FROM root.src.d GROUP BY(1s) END"
 
 
 async def fill(client: SimulatedClient, start: int, second: int) -> None:
-    """Points for the time to come, so that no window depends on when it is read."""
+    """Insert source points with future timestamps, so that no window depends on when it is computed."""
     for at in range(LASTS_S):
         step = second // PER_S
         rows = ", ".join(f"({start + at * second + part * step}, {at + part}.5)" for part in range(PER_S))
@@ -35,7 +35,7 @@ async def rows_of(client: SimulatedClient, sql: str) -> list[tuple[int, float, f
 
 
 async def until_written(client: SimulatedClient, moment: int) -> list[tuple[int, float, float]]:
-    """What the query has written, as soon as it has come to that moment."""
+    """Wait until the continuous query has written a row at or after `timestamp`, and return all its rows."""
     while True:
         try:
             rows = await rows_of(client, "SELECT n, s FROM root.out.d")
@@ -47,7 +47,7 @@ async def until_written(client: SimulatedClient, moment: int) -> list[tuple[int,
 
 
 def median_s(simulation: Simulation) -> int:
-    """What most clocks say, in whole seconds."""
+    """Return the median of the nodes' wall clocks, in whole seconds."""
     return sorted(node.clock.wall_ms() for node in simulation.nodes.values())[1] // 1_000
 
 
@@ -64,7 +64,7 @@ def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
         start = (median_s(simulation) - 2) * second
         simulation.run(fill(client, start, second))
         simulation.run(client.execute(CREATE))
-        for at, name in enumerate(NAMES * 2):  # one of them leads; every other time nobody does for some windows
+        for at, name in enumerate(NAMES * 2):  # every second round crashes a majority for several windows
             away = [name, NAMES[(at + 1) % 3]] if at % 2 else [name]
             simulation.run_until(2_500 + 130 * at)
             for one in away:
@@ -76,13 +76,13 @@ def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
         written = simulation.run(until_written(client, median_s(simulation) * second))
         first, last = written[0][0], written[-1][0]
         assert last - first >= 20 * second
-        assert last <= median_s(simulation) * second  # also where a leader's clock runs ahead
+        assert last <= median_s(simulation) * second  # even if a leader's clock is ahead
         asked = f"SELECT count(v), sum(v) FROM root.src.d GROUP BY([{first}, {last + second}), 1s)"
         assert written == simulation.run(rows_of(client, asked))
 
 
 def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A user who may not write yet: the windows until then have no result, and the later ones do."""
+    """Windows have no result until the query's owner is granted the privilege to write."""
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.continuous.CONTINUOUS_QUERIES_MAX", 1)
     with Simulation(7) as simulation:
         for name in NAMES:

@@ -29,7 +29,7 @@ TOTAL = "SELECT count(*) FROM root.** GROUP BY LEVEL = 0"
 
 
 class Fleet:
-    """A cluster, and `points` by (device, measurement, time) as they should be visible."""
+    """A simulated cluster with its expected points, keyed by (device, measurement, time)."""
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial

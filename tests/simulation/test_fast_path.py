@@ -1,4 +1,4 @@
-"""The short way of small queries: the same answers as the long one, and never those of a member that is cut off."""
+"""The local fast path and the result cache: results match the distributed path and are never stale."""
 
 import asyncio
 from typing import Any
@@ -49,7 +49,7 @@ OF_1_0 = [
 
 
 def cluster(simulation: Simulation, leader_lease: bool = False) -> list[SimulatedClient]:
-    """Three nodes, and a client of each."""
+    """Start three nodes and return a client for each."""
     for name in NAMES:
         simulation.add_node(name, node_main(node_settings(name, leader_lease=leader_lease)))
     world = simulation.world("client")
@@ -74,7 +74,7 @@ def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> Non
         return found
 
     monkeypatch.setattr(LocalQueries, "try_execute", watched)
-    monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)  # what took too long is tried again at once
+    monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)  # retry the fast path at once after a slow query
     with Simulation(11) as simulation:
         clients = cluster(simulation)
         world = simulation.world("client")
@@ -88,12 +88,13 @@ def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> Non
                     long_way = simulation.run(client.query(sql))
                     set_fast_path(monkeypatch, works=True)
                     short.clear()
-                    assert simulation.run(client.query(f"{sql} ")) == long_way, sql  # a text that is not remembered
+                    # the space bypasses the result cache
+                    assert simulation.run(client.query(f"{sql} ")) == long_way, sql
                     assert short == [True], sql
 
 
 async def insert(client: SimulatedClient, value: float) -> None:
-    """Until it is acknowledged."""
+    """Insert a value, retrying until the write is acknowledged."""
     while True:
         try:
             await client.execute(f"INSERT INTO root.a.d(time, s) VALUES (1, {value})")
@@ -126,16 +127,16 @@ def test_a_member_that_is_cut_off_gives_no_old_answer(
 ASKED = "SELECT count(s), sum(s), last_value(t) FROM root.*.d"
 CHANGES = [
     "INSERT INTO root.a.d(time, s) VALUES (1, 70.25)",
-    "INSERT INTO root.a.d(time, s) VALUES (99000000000, 1.25)",  # another unit
+    "INSERT INTO root.a.d(time, s) VALUES (99000000000, 1.25)",  # another shard
     "DELETE FROM root.b.d.s WHERE time < 3000",
     "DELETE TIMESERIES root.b.d.t",
-    "INSERT INTO root.c.d(time, s, t) VALUES (5, 2.5, 3)",  # another storage group
+    "INSERT INTO root.c.d(time, s, t) VALUES (5, 2.5, 3)",  # another database
     "SET TTL TO root.a 1000",
 ]
 
 
 def watch(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The ways in which queries are computed from then on."""
+    """Return a list that records the execution path of every later query."""
     found: list[str] = []
     run_inline, begin = SimulatedWorkers.inline, StatementReads.begin
 
@@ -167,18 +168,18 @@ def test_a_result_is_remembered_until_something_changes_it(monkeypatch: pytest.M
                 computed.clear()
                 answer = simulation.run(client.query(ASKED))
                 assert computed, change
-                assert answer == simulation.run(client.query(f"{ASKED} {' ' * number}")), change  # a text of its own
+                assert answer == simulation.run(client.query(f"{ASKED} {' ' * number}")), change  # a new cache key
                 assert answer not in before, change
                 computed.clear()
                 assert simulation.run(client.query(ASKED)) == answer
-                assert bool(computed) == ("TTL" in change), change  # with a TTL it depends on the moment
+                assert bool(computed) == ("TTL" in change), change  # with a TTL, the result depends on the time
             before.append(answer)
         simulation.run(clients[0].execute("UNSET TTL TO root.a"))
         simulation.run(clients[0].query(ASKED))
         computed.clear()
         simulation.run(clients[0].execute("FLUSH"))
         simulation.run(clients[0].query(ASKED))
-        assert not computed  # the points are the same, wherever they stand
+        assert not computed  # a flush does not change the points
         simulation.run(clients[1].execute("CLEAR CACHE"))
         simulation.run(clients[0].query(ASKED))
         assert computed
@@ -202,7 +203,7 @@ def test_remembered_results_have_a_bound() -> None:
     statement, dependencies = Statement(), Dependencies(1, (), (), ())
     for number in range(20):
         known.add(number, statement, dependencies, header, rows)
-        assert known.get(0) is not None  # used, it stays
+        assert known.get(0) is not None  # a recently used entry is not evicted
     assert 2 <= len(known) < 5
     assert known.bytes <= 10_000
     long = RowBatch(np.arange(5_000), [Column(DataType.INT64, np.arange(5_000))])

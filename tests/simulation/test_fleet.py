@@ -1,4 +1,4 @@
-"""Fleet data survives a slot move, a backup and a restore; the bounds on fleet counts are tight where they can be."""
+"""Data of many devices survives slot moves, backups and restores. Also tests the checker's bounds on counts."""
 
 import random
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ WEEK_MS = SETTINGS["partition_interval_ms"]
 
 @pytest.fixture
 def both_kinds_of_group() -> Iterator[None]:
-    """Use the simulation's thresholds, and check that the test wrote row groups and table groups."""
+    """Use the simulation's thresholds, and check that the test wrote row groups and multi-device groups."""
     with (
         small_groups(),
         patch.object(

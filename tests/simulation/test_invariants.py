@@ -1,4 +1,4 @@
-"""The invariants find what they are there for, on replicas made up for the purpose; and bits flip where they may."""
+"""The simulation's invariant checker, run on fake replicas, and its bit flip injection."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Log:
 
 
 class Machine:
-    """Its content is what was applied."""
+    """A fake state machine whose content is the concatenation of the applied payloads."""
 
     def __init__(self, content: str = "") -> None:
         self.data = self.store = self
@@ -73,7 +73,7 @@ class Replica:
 
 
 class World:
-    """Two nodes, a replica each."""
+    """An invariant checker with two fake nodes, each with one replica."""
 
     def __init__(self) -> None:
         self.a, self.b = Replica(), Replica(replica=8)
@@ -162,7 +162,7 @@ def test_a_log_that_does_not_match() -> None:
 
 
 def test_the_log_of_an_earlier_life_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that was started a moment ago is running, and what is known of it is still its earlier life."""
+    """Just after a restart, the checker still refers to the replicas of the previous process."""
 
     def gone(*_: Any) -> Entries:
         raise PowerCut
@@ -231,7 +231,9 @@ def test_committed_entries_that_a_restart_loses() -> None:
 
 
 def _come_back(content: str) -> World:
-    """A has applied twice `DIGEST_ENTRIES`; B comes back at entry 3 with this content, and catches up."""
+    """Let replica A apply `2 * DIGEST_ENTRIES` entries, then restart B at entry 3 with `content` and let it catch
+    up.
+    """
     world = World()
     run = entries(1, *[b"x"] * (2 * DIGEST_ENTRIES))
     world.a.machine.apply(run)
@@ -242,7 +244,7 @@ def _come_back(content: str) -> World:
 
 
 def test_content_is_compared_only_from_where_files_may_have_been_ahead() -> None:
-    assert _come_back("b'x'" * 3).invariants.compared == 4  # A at 23, 47 and where B meets it; B there only
+    assert _come_back("b'x'" * 3).invariants.compared == 4  # A at 23, 47 and 48; B only at 48
 
 
 def test_content_is_compared_where_a_replica_that_came_back_meets_the_others() -> None:
@@ -251,7 +253,7 @@ def test_content_is_compared_where_a_replica_that_came_back_meets_the_others() -
 
 
 def _fetch_ahead(content: str, last: bytes) -> World:
-    """B comes back at entry 3 where A is at 5, and gets a unit as of 9, where A is by then; it applies up to 9."""
+    """Restart replica B at entry 3, repair it with `content` as of entry 9, and let it apply up to that entry."""
     world = World()
     run = entries(1, *[b"x"] * 8, last)
     world.a.machine.apply(run.slice(1, 6))
@@ -260,13 +262,13 @@ def _fetch_ahead(content: str, last: bytes) -> World:
     world.a.machine.apply(run.slice(6, 10))
     inner = replica.machine.inner
     inner.content, inner.mirrors_finished = content, 1
-    inner.apply = lambda entries: [None] * len(entries)  # what the unit holds is passed over
+    inner.apply = lambda entries: [None] * len(entries)  # the repaired shard already has these entries
     replica.machine.apply(run.slice(4, 10))
     return world
 
 
 def test_content_is_compared_only_from_where_a_unit_that_was_fetched_anew_may_have_been_ahead() -> None:
-    assert _fetch_ahead("b'x'" * 8 + "b'y'", b"y").invariants.compared == 3  # A at 5 and 9, B at 9 alone
+    assert _fetch_ahead("b'x'" * 8 + "b'y'", b"y").invariants.compared == 3  # A at 5 and 9; B only at 9
 
 
 def test_content_is_compared_where_a_replica_meets_the_unit_that_it_fetched_anew() -> None:

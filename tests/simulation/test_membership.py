@@ -1,4 +1,4 @@
-"""Joins and leaves with crashes at any moment, simulated; `make sim-membership SEEDS=300` is the long form."""
+"""Simulated joins and removals with random crashes. `make sim-membership SEEDS=300` runs more seeds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The short form of `make powercut`: some of the first calls of a disk, power cut on one node, two, or all."""
+"""A sample of `make powercut`: one, two or all nodes lose power at a chosen disk call."""
 
 from __future__ import annotations
 

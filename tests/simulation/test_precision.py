@@ -1,4 +1,4 @@
-"""Seeds on nodes whose timestamps are in us or ns; `make sim PRECISION=us` and its like are the long forms."""
+"""Simulations with microsecond and nanosecond timestamps. `make sim PRECISION=us` runs more seeds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A part of the seeds that CI runs; see `seeds`."""
+"""The first quarter of the fault simulation seeds that CI runs."""
 
 from __future__ import annotations
 

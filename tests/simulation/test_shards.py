@@ -37,7 +37,7 @@ DEVICES = [f"root.f.d{number:02}" for number in range(24)]
 
 
 class Cluster:
-    """Simulated nodes, and in `points` what they should have, by device and time."""
+    """A simulated cluster with its expected points, keyed by (device, time)."""
 
     def __init__(self, simulation: Simulation, nodes: int, **settings: Any) -> None:
         self.simulation, self.settings = simulation, {"replication": 1, "shard_min_devices": 2, **settings}
@@ -127,7 +127,7 @@ class Cluster:
         return {group: sorted(key for _, key in machine.data.shards()) for group, machine in machines.items()}
 
     def check(self) -> None:
-        """Compare the result of each kind of request for points."""
+        """Compare raw, LAST and aggregation queries with the expected points."""
         points = sorted(self.points.items())
         rows = self.select("SELECT v FROM root.f.* ALIGN BY DEVICE")
         assert [((row["Device"].decode(), row["Time"]), row["v"]) for row in rows] == points

@@ -1,7 +1,7 @@
-"""Whole nodes in the simulated world: one seed twice, and seeds that once found a bug.
+"""Three-node smoke simulations, including seeds that have found bugs.
 
-Seed 1 found that directories were made without syncing their names: a node came back from a power cut with empty disks.
-Seed 9 found that a refusal hid an earlier attempt whose outcome was unknown: a refused write took effect.
+Seed 1 found that new directories were not synced, so a node had empty disks after a power cut. Seed 9 found that a
+rejection hid an earlier attempt with an unknown outcome, so a rejected write took effect.
 """
 
 import pytest

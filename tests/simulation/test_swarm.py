@@ -1,8 +1,6 @@
-"""Seeds of the swarm: what clients saw is linearizable, a healed majority lives, and what is planted is found.
+"""The randomized fault simulation itself: it is deterministic, uses every kind of fault, and detects planted bugs.
 
-An early plan's seed 1031 found that a coordinator without a replica of the group asked the same cut-off node first, at
-every call, until the call's time was up: `test_leader_hints.py` keeps that, since a change of the
-plan changes what a seed means.
+A change to the fault plan changes what a seed does, so a bug that a seed finds needs its own regression test.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ def test_a_seed_repeats_event_for_event() -> None:
 
 
 def test_the_first_run_of_a_process_does_not_build_a_parser(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That would draw random numbers for a worker, and so change the events of only that run."""
+    """Building a parser during a run would draw random numbers, so the first run of a process would differ."""
     current_parser.cache_clear()
     warm: list[bool] = []
     monkeypatch.setattr(Swarm, "_run", lambda *_: warm.extend(map(is_warm, DIALECTS)))
@@ -61,7 +59,7 @@ def test_a_disk_that_forgets_what_was_synced_is_found(monkeypatch: pytest.Monkey
 
 @pytest.mark.slow(seconds=8)
 def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A majority loses power when one of it has acknowledged what its log syncs a moment later."""
+    """A majority loses power after one of its nodes has acknowledged an entry that is not synced yet."""
     sync = SimulatedDisk.sync_data
 
     def late(self: SimulatedDisk, inode: Any, path: str) -> None:
@@ -73,7 +71,7 @@ def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(SimulatedDisk, "sync_data", late)
 
     def run_some() -> None:
-        for seed in range(20, 27):  # most have such a moment
+        for seed in range(20, 27):  # most seeds hit this window
             swarm = Swarm(seed)
             swarm.plan.kinds = ("power cut of a majority",)
             swarm.run()

@@ -1,4 +1,4 @@
-"""Virtual time, the network and whole nodes: everything is a function of the seed."""
+"""The simulator's virtual time, network and node life cycle."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PORT = 4000
 
 
 class Echo(asyncio.Protocol):
-    """Sends back what it gets, until the end."""
+    """A protocol that sends back all data that it receives."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
@@ -27,7 +27,7 @@ class Echo(asyncio.Protocol):
 
 
 class Collector(asyncio.Protocol):
-    """Keeps what it gets, and how it was told of the end."""
+    """A protocol that records received data, flow control calls and connection losses."""
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -212,7 +212,7 @@ def test_some_ports_are_blocked_and_blocks_are_counted() -> None:
             await asyncio.sleep(3)
             assert not protocol.data
             network.unblock("a", "client", [PORT])
-            network.unblock("a", "client", [PORT])  # means nothing
+            network.unblock("a", "client", [PORT])  # an extra unblock has no effect
             await asyncio.sleep(1)
             assert protocol.data == b"hello"
             network.slow_link("client", "a", (4_000.0, 5_000.0))
@@ -284,7 +284,7 @@ def test_breaking_connections_tells_both_ends() -> None:
             _, protocol = await connect(client, "a")
             await asyncio.sleep(0.1)
             simulation.network.drop_connections("a")
-            await asyncio.sleep(0)  # as asyncio does, it tells them at the loop's next turn
+            await asyncio.sleep(0)  # as in asyncio, the callbacks run in the next loop iteration
             assert isinstance(protocol.lost[0], ConnectionResetError)
             assert isinstance(ends[0].lost[0], ConnectionResetError)
             transport, protocol = await connect(client, "a")
@@ -343,7 +343,7 @@ def test_streams_api_and_a_protocols_mistake() -> None:
 
 
 async def counter(world: World) -> None:
-    """A node that counts on its disk, and does what it may not be able to do on its way out."""
+    """Run a node that increments a counter on disk. Its final write must never reach the disk after a crash."""
     world.files.make_directories("/data")
     world.files.sync_directory("/")
     file = world.files.open("/data/count", create=True)

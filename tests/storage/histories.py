@@ -1,10 +1,10 @@
-"""The store against a dict, the long form: random histories of writes, late rows, overwrites, deletions, expiry,
-flushes, compactions, restarts, copies, damage with repair, and power cuts at any call of the disk.
+"""Runs many random histories against the store and a dict: writes, late rows, overwrites, deletes, expiry, flushes,
+compactions, restarts, copies, corruption with repair, and power cuts at any disk call.
 
     python -m tests.storage.histories --n 20000 [--seed 1] [--jobs 2]
 
-Every second history is one of power cuts; two of four have several units, which share files. The last line is a JSON
-object.
+Half of the histories have power cuts, and half have several shards that share files. The last line of output is a JSON
+summary.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LIMIT_S = 7_200
 
 
 def run_one(seed: int, number: int) -> str:
-    """Carry out one history; what went wrong, or nothing."""
+    """Run one history and return a description of its failure, or an empty string."""
     rng = random.Random(f"{seed}:{number}")
     try:
         if number % 4 > 1:

@@ -92,7 +92,7 @@ class ScanCheck:
         assert sorted(untimed) == sorted((key[0], row[0] is None, repr(row[1:])) for key, row in expected.items())
 
     def check_totals(self, expected: Cells) -> None:
-        """The rows that are returned are right, and the totals of each device and window are those of all others."""
+        """Check that `summarize_shards` returns correct rows, and totals that cover exactly the remaining rows."""
         rng, times = self.rng, sorted({time for _, time in expected} - {self.low})
         starts = [self.low, *sorted(rng.sample(times, min(len(times), rng.choice([0, 0, 2]))))]
         ends = np.array([*(start - 1 for start in starts[1:]), self.high])

@@ -1,4 +1,4 @@
-"""A naive second store: a dict, and what compares the two."""
+"""A dict model of a shard, random data for it, and checks that compare a store with the model."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ Series = tuple[str, str, DataType]
 
 
 def bits(kind: DataType, value: Any) -> bytes:
-    """A value as comparable bytes."""
+    """Return the bytes of a value, for exact comparison."""
     if kind is DataType.TEXT:
         return bytes(value)
     return np.array([value], kind.dtype).tobytes()
@@ -90,7 +90,7 @@ def devices_of_rows(tablet: Tablet) -> list[str]:
 
 
 def random_devices(rng: random.Random, rows: int) -> str | Devices:
-    """One of the first two devices, which so get long histories, or any device for each row."""
+    """Return one of the first two devices, which thus get long histories, or a random device for each row."""
     if rng.random() < 0.6:
         return rng.choice(DEVICES[:2])
     names = rng.choices(DEVICES, k=rows)
@@ -101,7 +101,7 @@ def random_devices(rng: random.Random, rows: int) -> str | Devices:
 
 
 class Model:
-    """Points of one unit, the slow way."""
+    """The points of one shard in plain dicts."""
 
     def __init__(self) -> None:
         self.points: dict[Series, dict[int, Any]] = {}
@@ -130,7 +130,7 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
     blocks: list[Block] = []
     for _ in range(rng.choice([1, 1, 2])):
         names = rng.sample(["a", "b", "c", "d", "e", "f"], rng.randint(1, 4))
-        if rng.random() < 0.5:  # shapes that come again and again: rows of equal times meet before they are sorted
+        if rng.random() < 0.5:  # recurring shapes, so that rows with equal times share an unsorted buffer
             names = [["a"], ["b", "c"], ["e", "f"]][rng.randrange(3)]
         # each name has its own type nearly always, so that devices have columns of every type
         kinds = [KINDS["abcdef".index(name)] if rng.random() < 0.9 else rng.choice(KINDS) for name in names]
@@ -180,7 +180,7 @@ def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: 
 
 
 def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
-    """Every way to read gives what the model holds."""
+    """Check every read method of a shard reader against the model."""
     assert reader.series() == model.series()
     check_devices([reader], model.points, rng)
     for (device, name, kind), points in model.points.items():
@@ -198,7 +198,7 @@ def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
                     assert values.dtype == kind.dtype
                     assert values.flags.c_contiguous
                 got += zip(times.tolist(), [bits(kind, value) for value in values.tolist()], strict=True)
-            # float NaN payloads pass through Python floats unchanged for the ones that are used here
+            # The NaN values used here keep their payload as Python floats.
             assert got == (want if ascending else want[::-1])
         check_points(reader, (device, name, kind), points, rng)
         check_windows(reader, (device, name, kind), points, rng)
@@ -281,7 +281,7 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
 
 
 def check_devices(readers: Sequence[ShardReader], points: dict[Series, dict[int, Any]], rng: random.Random) -> None:
-    """The multi-device reads of some units give the points of these units."""
+    """Check the digest and the multi-device reads of some shards against their expected points."""
     assert digest_of(readers) == expected_digest(points)
     keys = sorted({series[1:] for series in points}) or [("a", DataType.BOOLEAN)]
     names = sorted({"root.sg.none", *(series[0] for series in points)})
@@ -350,7 +350,10 @@ def check_scan(
 
 
 def expected_digest(points: dict[Series, dict[int, Any]]) -> int:
-    """Backups record this digest, and nodes of different releases compare it: its definition is fixed."""
+    """Compute the content digest of points independently.
+
+    Its definition is fixed, because backups record it and nodes of different releases compare it.
+    """
     total = blake2b(digest_size=8)
     for (device, name, kind), series in sorted(points.items()):
         if series:
@@ -366,7 +369,7 @@ def expected_digest(points: dict[Series, dict[int, Any]]) -> int:
 
 @contextmanager
 def tiny_pages() -> Iterator[None]:
-    """Pages of 8 rows (12 compacted) and statistics blocks of 2, so that small tables have many of both.
+    """Shrink pages to 8 rows (12 if compacted) and statistics blocks to 2, so that small data has many of both.
 
     Other limits shrink too, so that a few rows take every path and files have both kinds of groups.
     """

@@ -1,4 +1,4 @@
-"""Decoded pages that are remembered."""
+"""The caches of decoded pages and file metadata."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_window_that_is_asked_for_again_reads_no_file(monkeypatch: pytest.Monk
     ask()
     monkeypatch.setattr(disk, "read_data", None)
     ask()
-    # what is remembered goes unseen where a delete has hidden it since
+    # A later delete also hides cached points.
     store.delete(U, 1, 2, r"root\.sg\.d\.a", low, high)
     with store.reader(U) as reader:
         assert list(reader.read(*SERIES, low, high)) == []

@@ -1,4 +1,4 @@
-"""The viewer of chunk files, and that reads touch only what they need."""
+"""The chunk file viewer, and the amount of a file that reads access."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_reads_touch_only_the_pages_they_need(monkeypatch: pytest.MonkeyPatch) -
     series = ("root.sg.d", "s1", DataType.DOUBLE)
     store.close()
     reopened = Store.open(disk, "/s")
-    assert sum(read) < 4_096  # the manifest alone: no chunk file is looked into
+    assert sum(read) < 4_096  # only the manifest is read
     with reopened.reader(U) as reader:
         read.clear()
         whole = np.array([-(1 << 63)]), np.array([(1 << 63) - 1])

@@ -1,4 +1,4 @@
-"""Pages of every type to bytes and back, sums, rounding."""
+"""Page codecs of every data type, exact sums, value bounds and rounding."""
 
 from __future__ import annotations
 
@@ -203,7 +203,7 @@ def test_rounding() -> None:
     assert round_values(doubles, 0).tolist()[1:3] == [-1.0, 3.0]
     assert round_values(doubles, 2).tolist()[5:8] == [1e300, np.inf, -np.inf]
     assert np.isnan(round_values(np.array([np.nan]), 2))[0]
-    assert round_values(np.array([225.285, -225.285]), 2).tolist() == [225.29, -225.28]  # as stored by the original
+    assert round_values(np.array([225.285, -225.285]), 2).tolist() == [225.29, -225.28]  # as in IoTDB
     floats = round_values(np.array([20.716, 3.14159], np.float32), 2)
     assert floats.dtype == np.float32
     assert np.allclose(floats, [20.72, 3.14], atol=1e-5)

@@ -1,4 +1,4 @@
-"""Chunk files and manifests as bytes; large tables; statistics against numpy; units that come and go."""
+"""Chunk files and manifests: statistics, large data, corruption, dropped shards and compaction."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_statistics_of_large_series_equal_numpy() -> None:
             store_model.flush(store)
     store.delete(U, 1, 8, r"root\.sg\.d0\.a", 20_000, 20_100)
     store.delete(U, 1, 9, r"root\.sg\.d0\.a", 12_000, 12_100)
-    for name, kind in PLAIN_SERIES:  # blocks answer by themselves, but for those that a delete or another file touches
+    for name, kind in PLAIN_SERIES:  # block statistics apply, except near a delete or another file
         check_windows(store, U, name, kind, np.array([0, 50_000]), np.array([49_999, 200_000]))
     store.write(U, 1, 10, [tablet([5, 50_000, 12_050], 10)])
     for step, width in ((1000, 1000), (50_000, 50_000), (4096, 3000), (77, 60), (200_000, 200_000)):
@@ -159,7 +159,7 @@ def test_large_texts() -> None:
 
 
 def _damaged_store(disk: SimulatedDisk) -> tuple[int, str]:
-    """Two units; returns the digest of U and the path of its directory."""
+    """Write two shards for a corruption test. Return the digest and directory of the first."""
     with store_model.tiny_pages():
         store = Store.open(disk, "/s")
         shape = shape_of(("a", "t", "f"), (D, DataType.TEXT, DataType.BOOLEAN))
@@ -204,7 +204,7 @@ def test_every_flipped_bit_is_noticed(name: str) -> None:
                 assert U in store.corrupt
                 with pytest.raises(SystemFault):
                     store.reader(U)
-            store.digest(V)  # the other unit serves
+            store.digest(V)  # the other shard is still readable
             store.close()
             file = disk.open(path)
             file.truncate(0)
@@ -228,12 +228,12 @@ def test_a_missing_cut_or_strange_file_is_noticed() -> None:
         with pytest.raises(CorruptData):
             store.digest(U)
         assert list(store.corrupt) == [U]
-        store.write(U, 1, 9, [tablet([1])])  # it goes on applying, and is not flushed over the damage
+        store.write(U, 1, 9, [tablet([1])])  # writes are applied, but not flushed over the corrupt files
         assert store.seal() == [] or all(job.shard != U for job in store.seal())
         store.drop_shard(U)
         assert store.shards() == [V]
         assert store.corrupt == {}
-        assert Store.open(disk, "/s").shards() == [U, V]  # as far as is durable
+        assert Store.open(disk, "/s").shards() == [U, V]  # the drop is not durable yet
         store.persist_drops()
         assert Store.open(disk, "/s").shards() == [V]
 
@@ -322,7 +322,7 @@ def test_compaction_folds_tombstones_and_joins_files() -> None:
 def test_positions_must_not_go_back() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_shard(U, (1, 4))
-    store.write(U, 1, 4, [tablet([1])])  # at or below the opening: passed over
+    store.write(U, 1, 4, [tablet([1])])  # ignored, since it is not after the opening
     assert store.oldest_unflushed(U) is None
     store.write(U, 1, 9, [tablet([1])])
     assert store.oldest_unflushed(U) == 9
@@ -333,7 +333,7 @@ def test_positions_must_not_go_back() -> None:
 
 
 def test_deletions_are_folded_in_when_the_unit_rests() -> None:
-    """A few deletions do not make a file be rewritten at once; a unit that is left alone gives the space back."""
+    """A few deletes do not cause an immediate rewrite of the file."""
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_shard(U, (1, 0))
     store.write(U, 1, 1, [tablet(range(5_000))])
@@ -343,7 +343,7 @@ def test_deletions_are_folded_in_when_the_unit_rests() -> None:
     assert store.pick_compaction(0.0) is None
     store_model.flush(store)
     assert store.pick_compaction(1_000.0) is None
-    assert store.pick_compaction(50_000.0) is None  # the rest began with the look before
+    assert store.pick_compaction(50_000.0) is None  # the idle period began at the previous call
     store.delete(U, 1, 3, r".*", 0, 5)
     store_model.flush(store)
     assert store.pick_compaction(62_000.0) is None
@@ -369,7 +369,7 @@ def test_files_that_have_expired_go_without_being_read() -> None:
     assert store.is_expiry_worthwhile(U, 51)
     assert store.is_expiry_worthwhile(U, 110)
     store.expire(U, 1, 10, 110)
-    store.expire(U, 1, 11, 120)  # reaches further: the one before is not needed any more
+    store.expire(U, 1, 11, 120)  # supersedes the previous expiry
     assert not store.is_expiry_worthwhile(U, 120)
     store_model.flush(store)
     reads = disk.reads
@@ -383,7 +383,7 @@ def test_files_that_have_expired_go_without_being_read() -> None:
     assert points(store, U, "a", D)[0].tolist() == list(range(120, 300))
     store = Store.open(disk, "/s")
     assert points(store, U, "a", D)[0].tolist() == list(range(120, 300))
-    store.expire(U, 1, 12, 50)  # hides nothing: the unit stays clean
+    store.expire(U, 1, 12, 50)  # hides nothing: the shard stays clean
     assert store.oldest_unflushed(U) is None
 
 
@@ -438,7 +438,7 @@ def test_a_record_that_was_torn_to_its_mark_and_zeros_is_the_end(length: int) ->
 
 
 def test_a_unit_is_looked_at_by_compaction_only_after_it_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node has thousands of units of thin data, and asks every other second."""
+    """A node may have thousands of sparse shards, and looks for compactions every two seconds."""
     looked: list[ShardId] = []
 
     def noted(unit: Any, *others: Any) -> Any:
@@ -462,5 +462,5 @@ def test_a_unit_is_looked_at_by_compaction_only_after_it_has_changed(monkeypatch
     assert store.pick_compaction(2e9) is not None
     store.request_merge(MergeRequest.FULL)
     looked.clear()
-    assert store.pick_compaction(2e9) is None  # V is being compacted
+    assert store.pick_compaction(2e9) is None  # the other shard is being compacted
     assert looked == [U]

@@ -1,4 +1,4 @@
-"""How many devices are laid out in memtables and files. The model tests compare their points with a dict."""
+"""The layout of data from many devices in memtables and files. The model tests check the points themselves."""
 
 from __future__ import annotations
 

@@ -129,7 +129,7 @@ def test_an_answer_from_memory_touches_no_file(monkeypatch: pytest.MonkeyPatch) 
         assert latest_of(reader, SERIES[0], MIN) == (4_999, 4_999.0)
     late = Tablet("root.sg.d0", shape, np.array([17, 6_000, 40]), [Column.of(DataType.DOUBLE, [1.0, 2.0, 3.0])])
     store.write(U, 1, 2, [late])
-    # what is asked again comes from memory alone, the new writes included
+    # A repeated lookup uses only memory, and includes the new writes.
     monkeypatch.setattr(disk, "read_data", None)
     with store.reader(U) as reader:
         assert latest_of(reader, SERIES[0], MIN) == (6_000, 2.0)

@@ -26,14 +26,14 @@ steps = st.lists(st.tuples(st.sampled_from(OPS), st.integers(0, 1 << 32)), min_s
 
 
 class Log:
-    """The log of a group: what was applied, to be applied again after a restart."""
+    """A group's log, whose entries are replayed after a restart."""
 
     def __init__(self) -> None:
         self.entries: list[tuple[int, int, str, Any]] = [(1, 1, "open", None)]
         self.epoch, self.index = 1, 1
 
     def add(self, kind: str, content: Any, rng: random.Random) -> tuple[int, int, str, Any]:
-        if rng.random() < 0.1:  # the slot came back: epochs only grow, indexes start anew
+        if rng.random() < 0.1:  # the slot moved away and back: the epoch grows and indexes restart
             self.epoch, self.index = self.epoch + 1, 0
         self.index += 1
         entry = (self.epoch, self.index, kind, content)
@@ -42,7 +42,7 @@ class Log:
 
 
 def open_store(disk: SimulatedDisk, shared: bool = False) -> Store:
-    """`shared`: what is flushed goes to a shared file wherever it may, though there is one unit."""
+    """Open the test store. With `shared`, flushes use shared files even for a single shard."""
     store = Store.open(disk, "/data/store", OPTIONS)
     store.shared_shards_min = int(shared)
     return store
@@ -71,7 +71,7 @@ def apply_to_model(model: store_model.Model, entry: tuple[int, int, str, Any]) -
 
 
 def copied_digest(disk: SimulatedDisk, copied: PinnedShard, directory: str, log: Log) -> int:
-    """Copy a pinned unit into another store and apply the whole log there."""
+    """Copy a pinned shard into another store, apply the whole log there, and return the digest."""
     disk.make_directories(f"{directory}/{copied.name}")
     contents = {"manifest": copied.manifest}
     for info in copied.files:
@@ -89,16 +89,16 @@ def copied_digest(disk: SimulatedDisk, copied: PinnedShard, directory: str, log:
 
 
 def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Model, rng: random.Random) -> Store:
-    """A file of the unit is damaged: the unit is made anew from another replica, which may be ahead; the store goes on.
+    """Mark the shard as corrupt, repair it from another replica that may be ahead, and return the store.
 
-    What is written while it is away stays; in half of the cases the store was restarted before, or is cut in between.
+    Writes continue during the repair, and the store may restart before or during it.
     """
     store.mark_corrupt(U, "planted")
     store.persist_corruption()
     if rng.random() < 0.5:
         store.close()
         store = open_store(disk, bool(store.shared_shards_min))
-        if disk.exists("/data/store/7.-2.1"):  # else nothing was in files, and the whole log makes the unit
+        if disk.exists("/data/store/7.-2.1"):  # otherwise nothing was flushed, and the log rebuilds the shard
             assert U in store.corrupt or U not in store.shards() or not store.files_of(U)
         for entry in log.entries:
             apply(store, entry)
@@ -137,7 +137,7 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
     pinned.release()
     other.close()
     disk.remove_tree("/data/other")
-    if rng.random() < 0.3:  # the process ends before it knows
+    if rng.random() < 0.3:  # crash before `finish_repair`
         store.close()
         store = open_store(disk, bool(store.shared_shards_min))
         assert not store.corrupt
@@ -172,7 +172,7 @@ def separated(store: Store) -> None:
 
 
 def run_history(script: list[tuple[str, int]], seed: int) -> None:
-    """Carry out a script on a store and on a dict, and compare them wherever the script says so."""
+    """Run a script on a store and on the model, and compare them at each check."""
     disk = SimulatedDisk(random.Random(seed))
     log = Log()
     model = store_model.Model()
@@ -229,7 +229,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
                     store_model.check_reader(reader, model, rng)
                 pinned = store.reader(U)
                 old.append((pinned, pinned.digest(), argument))
-        for pinned, digest, _ in old:  # what was read once reads the same, whatever was written and removed since
+        for pinned, digest, _ in old:  # an open reader is unaffected by later changes
             assert pinned.digest() == digest
             pinned.close()
         with store.reader(U) as reader:
@@ -239,7 +239,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
         assert store.memory_bytes() == 0
         assert store.oldest_unflushed(U) is None
         assert store.digest(U) == digest
-        for number, copied in enumerate(copies):  # its files stayed, and with the log behind them make the same unit
+        for number, copied in enumerate(copies):  # the pinned files and the rest of the log give the same shard
             assert copied_digest(disk, copied, f"/data/copy{number}", log) == digest
         assert store.idle
         store.collect_garbage()
@@ -256,7 +256,7 @@ def test_store_equals_dict(script: list[tuple[str, int]], seed: int) -> None:
 
 
 def random_script(rng: random.Random) -> list[tuple[str, int]]:
-    """Longer than what hypothesis likes to draw."""
+    """Return a random script of store operations, on average longer than those that Hypothesis generates."""
     return [(rng.choice(OPS), rng.getrandbits(32)) for _ in range(rng.randint(1, STEPS_MAX))]
 
 
@@ -268,7 +268,7 @@ def test_random_history_equals_dict(seed: int) -> None:
 
 
 def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: store_model.Model) -> None:
-    """Work until the power goes; the log has every entry that was applied."""
+    """Recover the store from the log, check it, and run random operations that a power cut may interrupt."""
     store = open_store(disk, rng.random() < 0.5)
     assert not store.corrupt
     for entry in log.entries:
@@ -288,7 +288,7 @@ def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: sto
 
 
 def run_power_cuts(seed: int) -> None:
-    """Cut the power again and again, at any call of the disk: what the log holds makes the content that it must be."""
+    """Cut the power repeatedly at random disk calls, and check that log replay restores the content."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     log = Log()
@@ -313,7 +313,7 @@ def test_power_cut_loses_nothing_flushed(seed: int) -> None:
 @pytest.mark.slow(seconds=34)
 @pytest.mark.parametrize("seed", range(40))
 def test_failing_disk_is_loud_and_mends(seed: int) -> None:
-    """A call that fails gives SystemFault; the job is given up, and the next one brings the same content."""
+    """A failed disk call raises SystemFault and aborts the job. A later job writes the same content."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     log = Log()
@@ -351,7 +351,7 @@ def test_failing_disk_is_loud_and_mends(seed: int) -> None:
 
 
 def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
-    """Nothing of the unit is here that the expiry could hide; the copy that is on its way has it."""
+    """The expired points exist only in the copy that is being fetched."""
     disk = SimulatedDisk(random.Random(1))
     log = Log()
     rng = random.Random(1)
@@ -401,7 +401,7 @@ def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new
 
 @pytest.mark.parametrize("when", ["before it is opened", "before it takes its place"])
 def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(when: str) -> None:
-    """The slot moved away and back while the unit was fetched: what was written since is not in the copy."""
+    """The slot moves away and back during the repair, so the fetched copy lacks the newer writes."""
     disk = SimulatedDisk(random.Random(1))
     store, other = (Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other"))
     for one in (store, other):
@@ -436,4 +436,4 @@ def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(when: str) -> 
     store.persist_drops()
     store.collect_garbage()
     reopened = Store.open(disk, "/data/store", OPTIONS)
-    assert reopened.shards() == []  # neither the old one nor its copy: the log makes the new one again
+    assert reopened.shards() == []  # neither the old shard nor its copy; log replay recreates the new one

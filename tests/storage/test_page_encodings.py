@@ -1,4 +1,4 @@
-"""Each form of a page: where it is chosen, that it comes back bit for bit, and that what is cut or odd is refused."""
+"""Page encodings: when each is chosen, exact round trips, and rejection of corrupt pages."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_jitter_around_a_regular_time_and_a_line_that_is_too_steep() -> None:
 def test_decimals(kind: DataType, decimals: int) -> None:
     generator = np.random.default_rng(decimals)
     values = np.cumsum(generator.normal(size=5_000)).round(decimals).astype(kind.dtype)
-    # whole numbers and 7 digits of a float are no sparser than what pcodec finds by itself
+    # For integers and 7-digit floats, pcodec alone may be just as compact.
     wanted = {Codec.DECIMAL} if 0 < decimals < 7 else {Codec.DECIMAL, Codec.PCO}
     for level in LEVELS:
         assert back(kind, values, level) in wanted
@@ -164,7 +164,7 @@ def test_a_column_that_changes_its_nature_is_looked_at_anew() -> None:
 
 @pytest.mark.parametrize("level", [4, 8])
 def test_columns_of_one_name_take_over_what_suits_them_all_only_where_they_are_alike(level: int) -> None:
-    """Devices have the same measurements, as a rule of one kind; where not, each column gets what suits it."""
+    """Columns with the same measurement name share hints, but each must still get a suitable encoding."""
     generator = np.random.default_rng(1)
     walk = 20 + np.cumsum(generator.normal(size=10_240))
     kinds = [walk, walk.round(2), walk.round(1), generator.normal(size=10_240), np.repeat(walk[:20], 512), walk * 1e-3]
@@ -178,7 +178,7 @@ def test_columns_of_one_name_take_over_what_suits_them_all_only_where_they_are_a
 
 
 def test_cut_and_changed_pages_are_refused_or_give_as_many_cells() -> None:
-    """The checksum comes first; but whatever passes must never read out of bounds or give another number of cells."""
+    """Checksums catch most corruption, but a page that passes must never be read out of bounds."""
     generator = np.random.default_rng(9)
     words = TextColumn.of([[b"on", b"off", b"standby"][at] for at in generator.integers(0, 3, 400)])
     pages: list[tuple[DataType, Any]] = [

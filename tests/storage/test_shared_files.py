@@ -1,4 +1,4 @@
-"""Units of thin data that share files, against a dict for each: whatever happens to some of them, or to the disk."""
+"""Sparse shards that share files, compared with one dict per shard under random operations and disk faults."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from iotdb_cluster.storage import ShardId, Store, StoreOptions, statistics_of
 from tests.storage import store_model
 
 MANIFESTS = ("manifest", "manifest.copy")
-WIDTH = 100  # of a time partition
+WIDTH = 100  # the length of a time partition
 GROUPS, PARTITIONS = 2, 8
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=1, cache_bytes_max=20_000)
 SHAPES = [
@@ -37,7 +37,7 @@ def open_store(disk: SimulatedDisk, path: str = "/data/store") -> Store:
 
 
 def blocks_of(rng: random.Random, unit: ShardId) -> list[Block]:
-    """A few rows of some devices, in the unit's own times."""
+    """Return a few random rows within the shard's time partition."""
     found: list[Block] = []
     for device in rng.sample(range(3), rng.randint(1, 3)):
         shape, count = rng.choice(SHAPES), rng.choice([1, 2, 7])
@@ -57,14 +57,14 @@ def blocks_of(rng: random.Random, unit: ShardId) -> list[Block]:
 
 
 class History:
-    """A log, what it makes of each unit, and the store that it is applied to."""
+    """A store, the log applied to it, and a model of each shard."""
 
     def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
         self.disk, self.rng = disk, rng
         self.log: list[Entry] = []
         self.models: dict[ShardId, Any] = {}
         self.now_ms = 0.0
-        self.shared = 0  # units that were seen with a part of a shared file
+        self.shared = 0  # shards that were seen with a part of a shared file
         self.store = open_store(disk)
 
     def add(self, unit: ShardId, kind: str, content: Any = None) -> None:
@@ -87,7 +87,7 @@ class History:
             store.open_shard(unit, (1, index))
         elif kind == "drop":
             store.drop_shard(unit, (1, index))
-        elif unit not in store.shards():  # it was dropped later on, durably
+        elif unit not in store.shards():  # a later drop is already durable
             return
         elif kind == "write":
             store.write(unit, 1, index, content)
@@ -95,7 +95,7 @@ class History:
             store.delete(unit, 1, index, *content)
 
     def write_some(self) -> None:
-        """Entries for many units, as an import of old data makes them."""
+        """Write to many shards, as an import of historical data does."""
         for group in self.rng.sample(range(GROUPS), self.rng.randint(1, GROUPS)):
             for partition in self.rng.sample(range(PARTITIONS), self.rng.randint(2, PARTITIONS)):
                 unit = ShardId(group, partition)
@@ -104,7 +104,7 @@ class History:
                 self.add(unit, "write", blocks_of(self.rng, unit))
 
     def step(self) -> None:
-        """Anything, once."""
+        """Perform one random operation."""
         op = self.rng.choice(
             ["write", "write", "flush", "flush", "compact", "delete", "drop", "separate", "rest", "restart"]
         )
@@ -139,7 +139,7 @@ class History:
         assert not self.store.uses_shared_files(unit)
 
     def rest(self) -> None:
-        """Nothing happens for a long time, so that what is dear is done, too."""
+        """Let a long idle time pass, and run the compactions that wait for it."""
         for _ in range(2):
             self.now_ms += 1e9
             while (job := self.store.pick_compaction(self.now_ms)) is not None:
@@ -167,7 +167,7 @@ class History:
         self.check_statistics(store)
 
     def check_statistics(self, store: Store) -> None:
-        """Of several series over all units of a storage group at once."""
+        """Check the statistics of several series across all shards of each database."""
         for group in range(GROUPS):
             units = [unit for unit in store.shards() if unit.database_id == group]
             series = [(f"root.sg{group}.d{at}", "a", DataType.DOUBLE) for at in range(3)]
@@ -193,7 +193,7 @@ class History:
 
 
 def run_history(seed: int) -> None:
-    """Anything may happen to the units; `histories.py` has more of them."""
+    """Run random operations on shards with shared files, and check their content and the files on disk."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     with store_model.tiny_pages():
@@ -217,7 +217,7 @@ def run_history(seed: int) -> None:
 
 
 def run_power_cuts(seed: int) -> None:
-    """The same with power cuts."""
+    """Run random operations with power cuts on shards with shared files, and check each recovery."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     with store_model.tiny_pages():
@@ -258,7 +258,7 @@ def test_a_copy_of_a_store_has_its_shared_files(seed: int) -> None:
             history.step()
         store_model.flush(history.store)
         copy = copy_of(history.store, len(history.log), 1, [])
-        history.step()  # what is pinned stays, whatever becomes of the store
+        history.step()  # pinned files survive any operation
         history.check()
         log, models = list(history.log), dict(history.models)
         for file in copy.files:
@@ -276,7 +276,7 @@ def test_a_copy_of_a_store_has_its_shared_files(seed: int) -> None:
 
 
 def test_thin_units_with_files_of_their_own_come_to_share_them() -> None:
-    """As the first release left them."""
+    """The first release gave every shard its own files."""
     disk = SimulatedDisk(random.Random(5))
     history = History(disk, random.Random(5))
     history.store.shared_shards_min = 0
@@ -376,7 +376,7 @@ def test_units_that_a_damaged_manifest_of_all_has_lost_are_known_to_be_damaged()
     history.store.close()
     for name in MANIFESTS:
         disk.flip(f"/data/store/shared/{name}", 60)
-    for _ in range(2):  # a restart knows it, too
+    for _ in range(2):  # also after a restart
         store = open_store(disk)
         store.restore(dict.fromkeys(units, 0))
         assert (set(store.corrupt), store.shards()) == (set(units), units)

@@ -1,4 +1,4 @@
-"""Statistics of several series over several units at once, against a dict."""
+"""Statistics of several series across several shards, compared with a dict."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, to_
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from tests.storage import store_model
 
-SPAN = 100  # times of a unit
+SPAN = 100  # the time range of one shard
 UNITS = [ShardId(1, number) for number in range(4)]
 SERIES = [
     ("root.sg.d0", "a", DataType.DOUBLE),
@@ -32,7 +32,7 @@ OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=1)
 
 
 def windows(rng: random.Random) -> tuple[Any, Any]:
-    """Of all times, of months, of gaps, and some that are empty."""
+    """Return random window starts and ends: all time, or regular windows with gaps and some empty ones."""
     if rng.random() < 0.3:
         return np.array([-(1 << 63)]), np.array([(1 << 63) - 1])
     step = rng.choice([7, 60, SPAN, 2 * SPAN])
@@ -62,7 +62,7 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
 def check(rng: random.Random, store: Store, points: dict[Any, dict[int, float]]) -> None:
     starts, ends = windows(rng)
     readers = [store.reader(unit) for unit in UNITS]
-    for _ in range(rng.choice([1, 2])):  # the second time from what is remembered
+    for _ in range(rng.choice([1, 2])):  # the second call uses the caches
         found = statistics_of(readers, SERIES, starts, ends)
     for reader in readers:
         reader.close()

@@ -1,4 +1,4 @@
-"""Selecting cells of a text column gives the same texts by each method of copying."""
+"""Selecting rows of a text column gives the same strings with each method of copying."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ MIN, MAX = -(1 << 63), (1 << 63) - 1
 
 
 def verify(reader: ShardReader, rows: int) -> int:
-    """A snapshot taken after so many rows has just these, with the values that they got last."""
+    """Check that a reader has exactly the first `rows` rows, with their final values."""
     with reader:
         for _ in range(2):
             seen = 0
@@ -95,7 +95,7 @@ def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
 
 
 def test_who_settles_waits_for_who_is_at_it() -> None:
-    """A checkpoint that knows of a drop is published behind it: that must be durable by then, whoever made it so."""
+    """A checkpoint is published after this call, so the drop must be durable even if another thread is writing it."""
     removing, go_on = threading.Event(), threading.Event()
 
     class Slow(SimulatedDisk):
