@@ -92,7 +92,7 @@ def parse_arguments(words: Sequence[str]) -> NodeArguments:
             arguments.joins = True
         elif word == "--replace":
             value = rest.pop(0) if rest else ""
-            if not value.isdigit() or not int(value):
+            if not value.isdecimal() or not int(value):
                 raise BadConfiguration(
                     f"--replace needs the identifier of the dead member, not {value!r}\n{_synopsis()}"
                 )

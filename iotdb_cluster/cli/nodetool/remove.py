@@ -68,7 +68,7 @@ def _parse(argv: Sequence[str]) -> _Arguments:
             raise BadConfiguration(f"{argument} is not an option of this command\n{usage()}")
         else:
             positional.append(argument)
-    if len(positional) == 2 and positional[1].isdigit():
+    if len(positional) == 2 and positional[1].isdecimal():
         parsed.target = format_host_ports(normalize_host(positional[0]), int(positional[1]))
     elif len(positional) == 1:
         parsed.target = positional[0]

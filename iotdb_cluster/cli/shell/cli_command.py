@@ -114,7 +114,7 @@ def _set_option(parsed: ShellArguments, option: str, value: str) -> None:
             raise BadUsage(f"-format {value}: expected one of {', '.join(FORMATS)}")
         parsed.style = value
     elif option == "-p":
-        if not value.isdigit() or not 0 < int(value) < 65_536:
+        if not value.isdecimal() or not 0 < int(value) < 65_536:
             raise BadUsage(f"-p {value}: expected a port from 1 to 65535")
         parsed.port = int(value)
     else:

@@ -73,7 +73,7 @@ def resolve_column(text: str, names: Sequence[str], option: str) -> int:
         search_name = text.lower() if spellings is not names and spellings is not plain else text
         if search_name in spellings:
             return list(spellings).index(search_name)
-    if text.isdigit() and 0 < int(text) <= len(names):
+    if text.isdecimal() and 0 < int(text) <= len(names):
         return int(text) - 1
     raise DataFileError(f"{option} {text}: the columns are {', '.join(name or '(no name)' for name in names)}")
 

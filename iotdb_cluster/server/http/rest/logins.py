@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -35,7 +34,7 @@ def _parse_basic(authorization: str) -> tuple[str, str]:
     scheme, _, encoded = authorization.strip().rpartition(" ")  # Apache IoTDB also accepts the header without a scheme
     try:
         user, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
-    except (binascii.Error, UnicodeDecodeError):
+    except ValueError:  # not ASCII, not base64 or not UTF-8
         colon = ""
     if scheme.strip().lower() not in ("basic", "") or not colon:
         text = "Illegal format of authorization header: it must be Basic and USER:PASSWORD in base64"
