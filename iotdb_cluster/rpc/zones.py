@@ -37,7 +37,7 @@ def _offset_text(seconds: int) -> str:
 
 def is_offset(text: str) -> bool:
     """Return whether the zone is an offset, which needs no zone database."""
-    return text[:1] in ("Z", "+", "-") or _PREFIXED.fullmatch(text) is not None
+    return text == "Z" or text[:1] in ("+", "-") or _PREFIXED.fullmatch(text) is not None
 
 
 def canonical_zone(text: str) -> str:

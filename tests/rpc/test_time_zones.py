@@ -40,6 +40,5 @@ def test_no_zones(text: str) -> None:
 
 
 def test_what_needs_no_file() -> None:
-    assert [is_offset(text) for text in ("Z", "+08:00", "UTC", "GMT+8", "Asia/Shanghai", "")] == [True] * 4 + [
-        False
-    ] * 2
+    assert all(map(is_offset, ("Z", "+08:00", "UTC", "GMT+8")))
+    assert not any(map(is_offset, ("Asia/Shanghai", "Zulu", "")))
