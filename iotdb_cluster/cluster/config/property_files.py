@@ -127,7 +127,7 @@ def parse_properties(text: str) -> list[tuple[int, str, str]]:
         index += 1
         if line.startswith(("#", "!")):  # a comment never continues, even if it ends like C:\data\
             continue
-        while line.endswith("\\") and not line.endswith("\\\\") and index < len(lines):
+        while (len(line) - len(line.rstrip("\\"))) % 2 and index < len(lines):  # ends with an unescaped backslash
             line = line[:-1] + lines[index].strip()
             index += 1
         if not line:
