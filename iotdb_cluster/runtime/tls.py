@@ -85,7 +85,7 @@ class TlsServer:
         self._factory = factory
         self._tls = tls
         self._loop = asyncio.get_running_loop()
-        self._handshakes: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}  # the oldest first
         self._failure_logged_s = -FAILURE_LOG_INTERVAL_S
         self._listen()
 
@@ -113,8 +113,13 @@ class TlsServer:
         if len(self._handshakes) >= TLS_HANDSHAKES_MAX:  # a legitimate handshake takes only milliseconds
             next(iter(self._handshakes)).cancel()
         task = self._loop.create_task(self._handshake(connection, address[0]))
-        self._handshakes[task] = None
-        task.add_done_callback(self._handshakes.pop)
+        self._handshakes[task] = connection
+        task.add_done_callback(self._end_handshake)
+
+    def _end_handshake(self, task: asyncio.Task[None]) -> None:
+        connection = self._handshakes.pop(task)
+        if task.cancelled():  # a task that is cancelled before its first step cannot close the socket itself
+            connection.close()
 
     async def _handshake(self, connection: socket.socket, host: str) -> None:
         limit_s = TLS_HANDSHAKE_MS_MAX / 1000
