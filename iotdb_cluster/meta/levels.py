@@ -21,6 +21,7 @@ class Features(NamedTuple):
     """Flags for the features that the previous release lacks. Use one only if every affected node supports it."""
 
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
+    atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     cleanup: bool  # removal of empty shards, devices without points and dropped columns
     exempt_partitions: bool  # a full database still accepts current and restored partitions
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol

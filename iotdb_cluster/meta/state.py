@@ -380,6 +380,8 @@ class MetaState:
             self._ttls.set(path, ttl_ms)
             return
         if ttl_ms is None:  # without these rules, the TTL of an ancestor path might apply
+            if self.features.atomic_ttl_rules:
+                self._ttls.require_capacity(path, path + SUBTREE_SUFFIX)
             self._ttls.set(path, None)
             self._ttls.set(path + SUBTREE_SUFFIX, None)
         else:

@@ -118,12 +118,17 @@ class TtlRules:
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
-    def set(self, path: str, ttl_ms: int | None) -> None:
-        if path not in self._rules and len(self._rules) >= TTL_RULES_MAX:
+    def require_capacity(self, *paths: str) -> None:
+        """Raise CallerError if adding rules for these paths would exceed the limit."""
+        added = sum(path not in self._rules for path in paths)
+        if added and len(self._rules) + added > TTL_RULES_MAX:
             raise CallerError(
                 Status.METADATA_ERROR,
                 f"the limit of {TTL_RULES_MAX} TTL rules is reached: remove some with UNSET TTL first",
             )
+
+    def set(self, path: str, ttl_ms: int | None) -> None:
+        self.require_capacity(path)
         self._rules[path] = ttl_ms
 
     def remove(self, *paths: str) -> bool:
