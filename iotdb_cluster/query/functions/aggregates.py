@@ -112,7 +112,11 @@ def _mean(state: Partials) -> Array:
 
 
 def _extreme(state: Partials) -> Array:
-    low, high = np.asarray(state.low), np.asarray(state.high)
+    return greater_magnitude(np.asarray(state.low), np.asarray(state.high))
+
+
+def greater_magnitude(low: Array, high: Array) -> Array:
+    """Return, for each minimum and maximum, the one that is farther from zero; the maximum if they tie."""
     if low.dtype.kind == "i":
         # Negated, not absolute: the lowest integer has no positive counterpart.
         return np.where((low < 0) & ((high < 0) | (low < -high)), low, high)

@@ -10,6 +10,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.expressions.values import DOUBLE, ValueKind, doubles, invalid_query
+from iotdb_cluster.query.functions.aggregates import greater_magnitude
 from iotdb_cluster.query.functions.definitions import (
     NUMBER,
     SAME_TYPE,
@@ -211,7 +212,7 @@ def _bucket_values(times: Int64Array, column: Column, size: int, aggregation: st
             results = (np.maximum if aggregation == "max" else np.minimum).reduceat(numbers, begin)
         case "extreme":
             high, low = np.maximum.reduceat(numbers, begin), np.minimum.reduceat(numbers, begin)
-            results = np.where(np.abs(low) > np.abs(high), low, high)
+            results = greater_magnitude(low, high)
         case "variance":
             means = np.add.reduceat(numbers, begin) / counts
             results = np.add.reduceat((numbers - np.repeat(means, counts)) ** 2, begin) / counts
