@@ -38,6 +38,8 @@ def decode_bytes(codec: int, version: int, data: bytes, size: int) -> bytes:
                 raise CorruptData(f"an lz4 page declares more than {size} bytes")
             return bytes(lz4.block.decompress(data))
         if codec == Codec.ZSTD:
+            if zstandard.frame_content_size(data) > size:  # a declared size overrides `max_output_size`
+                raise CorruptData(f"a zstd page declares more than {size} bytes")
             return zstandard.ZstdDecompressor().decompress(data, max_output_size=size)
     except (lz4.block.LZ4BlockError, zstandard.ZstdError) as error:
         raise CorruptData(f"a page of {len(data)} bytes cannot be decoded: {error}") from error
