@@ -341,14 +341,14 @@ class PrivilegeChange(Statement, frozen=True):
 
 
 class ChangePrivileges(Statement, frozen=True):
-    """A GRANT or REVOKE in the form of current clients. `with_grant_option` lets the holder pass the privileges on."""
+    """A GRANT or REVOKE in the form of current clients. `option` lets the holder pass the privileges on."""
 
     grant: bool
     is_role: bool
     name: str
     privileges: tuple[str, ...]
     paths: tuple[str, ...]
-    with_grant_option: bool = False
+    option: bool = False  # the audit log prints this name
 
     @property
     def operation(self) -> str:

@@ -114,7 +114,7 @@ class AccountStatements:
         def command(request: RequestId) -> bytes:
             holder = (change.name, change.is_role, privileges, change.paths)
             if change.grant:
-                return commands.grant_grouped(request, *holder, change.with_grant_option)
+                return commands.grant_grouped(request, *holder, change.option)
             return commands.revoke_grouped(request, *holder)
 
         await self._propose(command, deadline)
