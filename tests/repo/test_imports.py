@@ -77,10 +77,10 @@ CLUSTER_LAYERS: dict[str, set[str]] = {
     "maintenance": {"config", "log", "multiraft", "transport", "replicas", "serving"},
     "coordinator": {"config", "transport", "replicas", "maintenance"},
     "membership": {"config", "log", "multiraft", "transport", "replicas"},
-    "migration": {"config", "log", "multiraft", "transport", "replicas", "maintenance"},
+    "slot_moves": {"config", "log", "multiraft", "transport", "replicas", "maintenance"},
     "operations": {
         *("config", "log", "multiraft", "transport", "replicas", "maintenance"),
-        *("coordinator", "membership", "migration"),
+        *("coordinator", "membership", "slot_moves"),
     },
 }
 SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
@@ -231,7 +231,7 @@ def is_harmless(path: Path, name: str) -> bool:
     if name == "threading":
         used = {name_of(node) for node in nodes_of(path) if isinstance(node, ast.Attribute)}
         return {member for member in used if member.startswith("threading.")} <= {"threading.Lock", "threading.RLock"}
-    return name == "pathlib" and module_name(path) == "rpc.idl"
+    return name == "pathlib" and module_name(path) == "rpc.codec.idl"
 
 
 def test_state_machines_and_planners_are_synchronous() -> None:

@@ -226,10 +226,10 @@ def test_cut_at_every_byte() -> None:
 
 
 @settings(max_examples=500, deadline=None)
-@given(places=st.lists(st.tuples(st.integers(0, len(GOOD_VALUES) - 1), st.integers(0, 255)), min_size=1, max_size=4))
-def test_changed_bytes_give_other_cells_or_a_refusal(places: list[tuple[int, int]]) -> None:
+@given(changes=st.lists(st.tuples(st.integers(0, len(GOOD_VALUES) - 1), st.integers(0, 255)), min_size=1, max_size=4))
+def test_changed_bytes_give_other_cells_or_a_refusal(changes: list[tuple[int, int]]) -> None:
     values = bytearray(GOOD_VALUES)
-    for at, byte in places:
+    for at, byte in changes:
         values[at] = byte
     refusal(GOOD_TIMES, bytes(values))
 
@@ -304,9 +304,9 @@ def test_a_platform_without_wasmtime() -> None:
 import sys
 sys.modules["wasmtime"] = None
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc.tsfile_columns import decoded
+from iotdb_cluster.rpc.ingest.tsfile_columns import decode_columns
 try:
-    decoded(1, b"", b"", b"", 0)
+    decode_columns(1, b"", b"", b"", 0)
 except CallerError as error:
     print(error.message)
 """
@@ -319,10 +319,10 @@ def test_too_little_address_space() -> None:
     program = """
 import resource
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc.tsfile_columns import decoded
+from iotdb_cluster.rpc.ingest.tsfile_columns import decode_columns
 resource.setrlimit(resource.RLIMIT_AS, (2 << 30, -1))
 try:
-    decoded(1, bytes([8, 0]), bytes(8), b"", 100)
+    decode_columns(1, bytes([8, 0]), bytes(8), b"", 100)
 except CallerError as error:
     print(error.message)
 """

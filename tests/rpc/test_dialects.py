@@ -51,7 +51,7 @@ def test_no_failure_is_a_success_to_any_client() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "codes"),
+    ("login", "codes"),
     [
         ({}, (601, 401, 506, 318, 400)),
         ({"version": "V_0_13"}, (601, 401, 506, 318, 411)),
@@ -61,9 +61,9 @@ def test_no_failure_is_a_success_to_any_client() -> None:
     ids=["0.12", "0.13", "1.0", "not known yet"],
 )
 async def test_the_numbers_are_those_of_the_clients_release(
-    served: Served, wire: Wire, told: dict[str, str], codes: tuple[int, ...]
+    served: Served, wire: Wire, login: dict[str, str], codes: tuple[int, ...]
 ) -> None:
-    client = await connect(served, wire, **told)
+    client = await connect(served, wire, **login)
     not_login, parse, several, parameter, execute = codes
     batch = await client.call("executeBatchStatement", idl().TSExecuteBatchStatementReq(client.session, ["a", "bad"]))
     assert (batch.code, [part.code for part in batch.subStatus]) == (several, [200, parse])
@@ -82,9 +82,9 @@ async def test_the_numbers_are_those_of_the_clients_release(
     refused = await client.call("deleteTimeseries", client.session, ["root..x"])
     assert (refused.code, refused.message) == (execute, "EXECUTE_STATEMENT_ERROR")
     served.handler.fail = None
-    if told:
+    if login:
         other = await served.connect(wire, login=False)
-        wrong = await other.open(password="x", **told)
+        wrong = await other.open(password="x", **login)
         assert wrong.status.code == (801 if not_login == 802 else 600)
 
 
@@ -352,16 +352,16 @@ async def test_string_records_of_one_device(served: Served, wire: Wire) -> None:
     assert (await client.call("insertStringRecordsOfOneDevice", short)).code == 303
 
 
-@pytest.mark.parametrize("told", [{"version": "V_1_0"}, {}], ids=["1.0", "0.12"])
+@pytest.mark.parametrize("login", [{"version": "V_1_0"}, {}], ids=["1.0", "0.12"])
 async def test_what_is_not_supported_says_so_in_its_own_result(
-    served: Served, wire: Wire, told: dict[str, str]
+    served: Served, wire: Wire, login: dict[str, str]
 ) -> None:
-    client = await connect(served, wire, **told)
+    client = await connect(served, wire, **login)
     for name in sorted(NOT_SUPPORTED):
         await client.send(wire.head(1, name, 7) + b"\0")  # no arguments
         answer = client.unpack(name, await client.receive())
         status = getattr(answer, "status", answer)
-        assert (status.code, status.message) == (300 if told else 703, f"{name} is not supported by this server")
+        assert (status.code, status.message) == (300 if login else 703, f"{name} is not supported by this server")
 
 
 def packed_template(name: str, aligned: bool, *columns: tuple[str, int, int, int], prefix: str = "") -> bytes:

@@ -151,26 +151,26 @@ def check_tablet(found: Any, tablet: Any) -> None:
 
 
 @settings(max_examples=150, deadline=None)
-@given(found=st.lists(tablets(), min_size=1, max_size=3), wire=wires)
-def test_tablets(found: list[Any], wire: Wire) -> None:
-    packed = [pack_tablet(tablet) for tablet in found]
+@given(specs=st.lists(tablets(), min_size=1, max_size=3), wire=wires)
+def test_tablets(specs: list[Any], wire: Wire) -> None:
+    packed = [pack_tablet(tablet) for tablet in specs]
     c = idl()
-    one = c.TSInsertTabletReq(3, found[0][0], found[0][1], *packed[0], found[0][2], len(found[0][3]))
+    one = c.TSInsertTabletReq(3, specs[0][0], specs[0][1], *packed[0], specs[0][2], len(specs[0][3]))
     insert = send(wire, "insertTablet", one)
     assert (insert.errors, insert.block_items) == ({}, [0])
-    check_tablet(insert.blocks[0], found[0])
+    check_tablet(insert.blocks[0], specs[0])
     many = c.TSInsertTabletsReq(
         3,
-        [tablet[0] for tablet in found],
-        [tablet[1] for tablet in found],
+        [tablet[0] for tablet in specs],
+        [tablet[1] for tablet in specs],
         [data for data, _ in packed],
         [stamps for _, stamps in packed],
-        [tablet[2] for tablet in found],
-        [len(tablet[3]) for tablet in found],
+        [tablet[2] for tablet in specs],
+        [len(tablet[3]) for tablet in specs],
     )
     insert = send(wire, "insertTablets", many)
-    assert (insert.errors, insert.block_items) == ({}, list(range(len(found))))
-    for block, tablet in zip(insert.blocks, found, strict=True):
+    assert (insert.errors, insert.block_items) == ({}, list(range(len(specs))))
+    for block, tablet in zip(insert.blocks, specs, strict=True):
         check_tablet(block, tablet)
 
 

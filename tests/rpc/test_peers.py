@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import errno
 import logging
+import socket
 import struct
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
@@ -101,7 +103,7 @@ Pair = tuple[Node, PeerClient]
 
 async def until(condition: Any) -> None:
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - nothing else tells
+        while not condition():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.002)
 
 
@@ -219,7 +221,8 @@ async def test_nobody_there(peer: Pair) -> None:
         assert not isinstance(caught.value, OutcomeUnknown)
 
 
-async def test_names_that_do_not_resolve(world: World) -> None:
+async def test_names_that_do_not_resolve(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror(socket.EAI_NONAME, "unknown name")))
     client = PeerClient(world, "no-such-host.invalid", 1, ME)
     with pytest.raises(CallerError) as caught:
         await client.call("echo", b"", 5000)
@@ -469,12 +472,12 @@ def test_garbage_between_nodes(data: bytes) -> None:
         return
 
 
-@given(batch=st.binary(max_size=20), at=st.integers(4, 60), byte=st.integers(0, 255), more=st.binary(max_size=3))
-def test_the_quick_way_reads_what_the_other_does(batch: bytes, at: int, byte: int, more: bytes) -> None:
+@given(batch=st.binary(max_size=20), offset=st.integers(4, 60), byte=st.integers(0, 255), more=st.binary(max_size=3))
+def test_the_quick_way_reads_what_the_other_does(batch: bytes, offset: int, byte: int, more: bytes) -> None:
     whole = make_frame(*messages.raft_parts(batch))
     assert messages.match_raft(whole) == batch
     frame = bytearray(whole + more)
-    frame[min(at, len(frame) - 1)] = byte
+    frame[min(offset, len(frame) - 1)] = byte
     quick = messages.match_raft(frame)
     if quick is not None:
         message = BINARY.message(frame, 4)
@@ -501,17 +504,17 @@ def test_the_bytes_are_those_of_the_idl() -> None:
     method=st.text(max_size=8),
     body=st.binary(max_size=20),
     seqid=st.integers(0, 2**32 - 1),
-    damage=st.tuples(st.integers(4, 90), st.integers(0, 2), st.binary(max_size=2)),
+    mutation=st.tuples(st.integers(4, 90), st.integers(0, 2), st.binary(max_size=2)),
 )
 def test_the_fast_decoders_agree_with_the_general_ones(
-    method: str, body: bytes, seqid: int, damage: tuple[int, int, bytes]
+    method: str, body: bytes, seqid: int, mutation: tuple[int, int, bytes]
 ) -> None:
     call = make_frame(*messages.call_parts(method, [body], seqid))
     head = BINARY.message(call, 4)
     response = make_frame(*messages.success_parts(head, [body]))
     assert messages.match_call(call) == (head, method, body)
     assert messages.match_success(response) == (seqid, body)
-    start, removed, inserted = damage
+    start, removed, inserted = mutation
     for frame in (call, response):
         damaged = frame[:start] + inserted + frame[start + removed :]
         if (fast_call := messages.match_call(damaged)) is not None:

@@ -80,16 +80,16 @@ def test_not_aligned(rows: RowBatch) -> None:
 
 
 @settings(max_examples=200, deadline=None)
-@given(rows=batches(), room=st.integers(0, 400), count=st.integers(1, 30))
-def test_split_rows(rows: RowBatch, room: int, count: int) -> None:
+@given(rows=batches(), bytes_max=st.integers(0, 400), count=st.integers(1, 30))
+def test_split_rows(rows: RowBatch, bytes_max: int, count: int) -> None:
     seen: list[Any] = []
     rest: RowBatch | None = rows
     while rest is not None:
-        first, rest = split_rows(rest, count, room)
+        first, rest = split_rows(rest, count, bytes_max)
         packed = pack_aligned(first)
         size = sum(map(len, [packed.time, *packed.values, *packed.bitmaps]))
         assert len(first) <= count
-        assert size <= room or len(first) <= 1
+        assert size <= bytes_max or len(first) <= 1
         if len(rows):
             assert len(first) >= 1
         seen += zip(first.times.tolist(), *(column.tolist() for column in first.columns), strict=True)
@@ -109,13 +109,13 @@ def test_room_is_used() -> None:
 
 
 @settings(max_examples=100, deadline=None)
-@given(rows=batches(), room=st.integers(0, 300), count=st.integers(1, 30))
-def test_split_columns(rows: RowBatch, room: int, count: int) -> None:
+@given(rows=batches(), bytes_max=st.integers(0, 300), count=st.integers(1, 30))
+def test_split_columns(rows: RowBatch, bytes_max: int, count: int) -> None:
     series = [(rows.times[i:], column[i:]) for i, column in enumerate(rows.columns)]
     seen: list[list[Any]] = [[] for _ in series]
     rest: Any = series
     while rest is not None:
-        first, rest = split_columns(rest, count, room)
+        first, rest = split_columns(rest, count, bytes_max)
         assert len(first) == len(series)
         for i, (times, column) in enumerate(first):
             assert len(times) <= count

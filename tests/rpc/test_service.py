@@ -558,7 +558,7 @@ async def test_what_is_no_message_ends_only_its_connection(served: Served, junk:
 async def test_arguments_that_are_none_are_told(served: Served, wire: Wire) -> None:
     client = await served.connect(wire)
     for name in ("insertRecord", "executeStatement", "insertTablet"):
-        whole = message(wire, name, *([] if name == "x" else [None]))
+        whole = message(wire, name, None)
         await client.send(whole)
         with pytest.raises(TApplicationException) as caught:
             client.unpack(name, await client.receive())

@@ -104,7 +104,7 @@ def test_memory_is_divided_down_to_what_a_node_needs(total: int, shares: tuple[i
 
 
 @pytest.mark.parametrize(
-    ("keys", "joins", "founders", "local"),
+    ("keys", "joins", "initial_members", "local"),
     [
         ({}, False, [1, 2, 3, 4], 4),
         ({"cluster_rpc_ip": "db1", "seed_nodes": "db1:9003"}, False, [1, 2, 3, 4], 4),
@@ -113,11 +113,13 @@ def test_memory_is_divided_down_to_what_a_node_needs(total: int, shares: tuple[i
         (THREE_MACHINES, True, [], 0),
     ],
 )
-def test_initial_members(tmp_path: Path, keys: dict[str, str], joins: bool, founders: list[int], local: int) -> None:
+def test_initial_members(
+    tmp_path: Path, keys: dict[str, str], joins: bool, initial_members: list[int], local: int
+) -> None:
     ProcessInventory(configured(tmp_path)).choose_initial_members(6)  # an earlier attempt that formed no cluster
     inventory = ProcessInventory(replace(configured(tmp_path, **keys), joins=joins))
     inventory.choose_initial_members(4)
-    assert [number for number in range(1, 7) if not inventory.needs_admission(number)] == founders
+    assert [number for number in range(1, 7) if not inventory.needs_admission(number)] == initial_members
     assert inventory.local_initial_members() == local
 
 

@@ -63,7 +63,7 @@ def test_what_a_series_is_declared_as() -> None:
     assert one("CREATE TIMESERIES root.a.b.s INT32", V0_13) == CreateTimeseries(
         "root.a.b.s", DataType.INT32, Encoding.RLE, Compressor.SNAPPY
     )
-    wanted = CreateTimeseries(
+    expected = CreateTimeseries(
         "root.a.b.with",
         DataType.FLOAT,
         Encoding.RLE,
@@ -78,7 +78,7 @@ def test_what_a_series_is_declared_as() -> None:
         "WITH DATATYPE=FLOAT, ENCODING=RLE COMPRESSION=gzip, MAX_POINT_NUMBER=3",
         "float encoding=rle compressor=GZIP max_point_number=3",
     ):
-        assert one(f"CREATE TIMESERIES root.a.b.with(tags) {form} {rest}") == wanted
+        assert one(f"CREATE TIMESERIES root.a.b.with(tags) {form} {rest}") == expected
 
 
 def test_aligned_series_are_created_together() -> None:
@@ -101,7 +101,7 @@ def test_a_series_is_altered() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "wanted"),
+    ("text", "expected"),
     [
         ("CREATE DATABASE nosuch", 700),
         ("CREATE DATABASE root.a WITH SCHEMA_REPLICATION_FACTOR=1", 700),
@@ -121,8 +121,8 @@ def test_a_series_is_altered() -> None:
         ("DELETE FROM root.a.d.s WHERE time > 3 AND time < 2", 305),
     ],
 )
-def test_refusals_have_the_codes_of_a_real_server(text: str, wanted: int) -> None:
-    assert code(text) == wanted
+def test_refusals_have_the_codes_of_a_real_server(text: str, expected: int) -> None:
+    assert code(text) == expected
 
 
 def test_names_of_digits_are_nodes_for_release_0_13() -> None:
@@ -181,11 +181,11 @@ LEAST, MOST = -(2**63), 2**63 - 1
         ("time > 9 AND time < 3", ()),
     ],
 )
-@pytest.mark.parametrize("question", ["SHOW TIMESERIES", "COUNT TIMESERIES", "SHOW DEVICES", "COUNT DEVICES"])
+@pytest.mark.parametrize("command", ["SHOW TIMESERIES", "COUNT TIMESERIES", "SHOW DEVICES", "COUNT DEVICES"])
 def test_series_and_devices_are_chosen_by_the_times_of_their_points(
-    question: str, condition: str, times: tuple[tuple[int, int], ...]
+    command: str, condition: str, times: tuple[tuple[int, int], ...]
 ) -> None:
-    assert getattr(read(f"{question} root.a.** WHERE {condition}"), "times", None) == times
+    assert getattr(read(f"{command} root.a.** WHERE {condition}"), "times", None) == times
 
 
 @pytest.mark.parametrize(

@@ -168,7 +168,7 @@ def test_an_update_that_fails_for_one_device_changes_none(sql: SqlSession) -> No
 
 @pytest.mark.parametrize("statement", [INCREMENT, DELETE_RANGES], ids=["update", "delete"])
 def test_a_statement_on_a_dropped_table_gets_a_final_error(trial: Trial, sql: SqlSession, statement: str) -> None:
-    with followed_by(trial, StatementQueue, "_planned", "DROP TABLE m", delay_ms=200):
+    with followed_by(trial, StatementQueue, "_plan_steps", "DROP TABLE m", delay_ms=200):
         assert sql.code(statement) == 550
 
 

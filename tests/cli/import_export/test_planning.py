@@ -88,7 +88,7 @@ TOWNS = "day,town,a\n2021-01-01,Rome,1\n2021-01-01,Oslo,2\n2021-01-02,Rome,3\n20
 
 
 @pytest.mark.parametrize(
-    ("content", "settles"),
+    ("content", "hint"),
     [
         ("time,a\n3/4/2021,1\n5/4/2021,2\n", "--time-format day-first or month-first"),
         ("time;a\n2021-01-01;1.234\n2021-01-02;2.345\n", "--decimal"),
@@ -104,10 +104,10 @@ TOWNS = "day,town,a\n2021-01-01,Rome,1\n2021-01-01,Oslo,2\n2021-01-02,Rome,3\n20
         ("Time,root.a.b.c\n", "No records!"),
     ],
 )  # fmt: skip
-def test_what_can_be_read_in_two_ways_is_asked_for(tmp_path: Path, content: str | bytes, settles: str) -> None:
+def test_what_can_be_read_in_two_ways_is_asked_for(tmp_path: Path, content: str | bytes, hint: str) -> None:
     with pytest.raises(DataFileError) as question:
         read(tmp_path, content)
-    assert settles in str(question.value)
+    assert hint in str(question.value)
     assert "\n" not in str(question.value)
 
 

@@ -111,7 +111,7 @@ def test_the_shell_reports_a_failure_after_the_first_page(node: LoopbackNode) ->
         return ""
 
     output, errors = io.StringIO(), io.StringIO()
-    options = {"dialect": CURRENT_DIALECT, "fallback": False, "page_rows": 4_000, "ask": kill, "tables": True}
+    options = {"dialect": CURRENT_DIALECT, "fallback": False, "page_rows": 4_000, "prompt": kill, "tables": True}
     with closing(Shell(lambda _: connect(node.client_port, tables=True), output, errors, **options)) as shell:
         assert not shell.run("SELECT a.n FROM d.t a, d.t b")
     assert "was killed" in errors.getvalue()

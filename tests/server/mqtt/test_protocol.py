@@ -221,8 +221,8 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
 
     clients = SimpleNamespace(
         handler=SimpleNamespace(insert_published=insert_published),
-        counted=lambda _method, _session, work: work,
-        unexpected=lambda error, _: repr(error),
+        track_call=lambda _method, _session, work: work,
+        report_unexpected=lambda error, _: repr(error),
         published=PublishedMessages(),
     )
     ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)

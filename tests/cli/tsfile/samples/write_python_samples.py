@@ -56,7 +56,7 @@ def write(sample: str) -> None:
                 for name, value in {"site": site(row), **fields(row, sample)}.items():
                     if value is not None:
                         tablet.add_value_by_name(name, index, value)
-            writer.write_multi_device_groups(tablet)
+            writer.write_table(tablet)
             writer.flush()
 
 
