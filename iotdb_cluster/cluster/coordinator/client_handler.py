@@ -178,6 +178,7 @@ class CoordinatorHandler:
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
+        session.require_open()
         errors = await self._writes.write_strings(session, rows, aligned, self._deadline())
         if any(errors):
             if len(rows) == 1 and kind is InsertKind.STRING_RECORD and errors[0] is not None:
