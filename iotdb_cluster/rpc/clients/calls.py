@@ -96,6 +96,10 @@ class CallContext(Protocol):
         """Bind the current call to a query, so that cancelling the query ends the call."""
         ...
 
+    def record_failure(self, session: Session, method: str, error: CallerError) -> None:
+        """Record an error in the metrics and the audit log. A method calls this if it returns an error as a status."""
+        ...
+
     async def canonical_zone(self, text: str) -> str:
         """Return the canonical name of a time zone. Raises ValueError if there is no such zone."""
         ...

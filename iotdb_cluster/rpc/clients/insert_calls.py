@@ -70,21 +70,23 @@ async def write(caller: CallContext, insert: InsertCall) -> Any:
             redirect = await caller.handler.insert(session, insert.blocks, kind, aligned=insert.aligned)
         except CallerError as error:
             if kind in (InsertKind.RECORD, InsertKind.TABLET) or (single and not error.parts):
-                return status_of(unambiguous_error(error, session), session.dialect)
+                return _report_failure(caller, session, kind, unambiguous_error(error, session))
             _assign_errors(error, insert.block_items, errors)
     if insert.rows:
         try:
             redirect = await caller.handler.insert_text(session, insert.rows, kind, aligned=insert.aligned)
         except CallerError as error:
             if single and not error.parts:
-                return status_of(unambiguous_error(error, session), session.dialect)
+                return _report_failure(caller, session, kind, unambiguous_error(error, session))
             _assign_errors(error, insert.row_items, errors)
     if not errors:
         return redirect if kind.one_device else None
     if kind in (InsertKind.RECORD, InsertKind.TABLET, InsertKind.STRING_RECORD):
-        return status_of(unambiguous_error(errors[min(errors)], session), session.dialect)
+        return _report_failure(caller, session, kind, unambiguous_error(errors[min(errors)], session))
+    failures = [errors[i] for i in sorted(errors)]
+    caller.record_failure(session, kind.value, CallerError(Status.MULTIPLE_ERROR, "some items failed", failures))
     if kind is InsertKind.RECORDS_OF_ONE_DEVICE:  # as in IoTDB 0.12, the response lists only the failures
-        return multiple_error_status([errors[i] for i in sorted(errors)], session.dialect, insert.count)
+        return multiple_error_status(failures, session.dialect, insert.count)
     return multiple_error_status([errors.get(i) for i in range(insert.count)], session.dialect)
 
 
@@ -111,8 +113,14 @@ async def _write_with_single_error(caller: CallContext, session: Session, insert
             record_failure(error, insert.row_items)
     failure = most_severe(failures[item] for item in sorted(failures))
     if failure is not None:
-        return status_of(failure, session.dialect)
+        return _report_failure(caller, session, insert.kind, failure)
     return redirect if insert.kind.one_device else None
+
+
+def _report_failure(caller: CallContext, session: Session, kind: InsertKind, error: CallerError) -> Any:
+    """Record a failed insert and return its TSStatus."""
+    caller.record_failure(session, kind.value, error)
+    return status_of(error, session.dialect)
 
 
 def _assign_errors(error: CallerError, items: Sequence[int], errors: dict[int, CallerError]) -> None:
@@ -120,5 +128,5 @@ def _assign_errors(error: CallerError, items: Sequence[int], errors: dict[int, C
     if not error.parts:
         errors.update(dict.fromkeys(items, error))
         return
-    check(len(error.parts) == len(items), "%d outcomes of %d parts of an insert", len(error.parts), len(items))
+    check(len(error.parts) == len(items), "%d results for %d parts of an insert", len(error.parts), len(items))
     errors.update({item: part for item, part in zip(items, error.parts, strict=True) if part is not None})

@@ -146,8 +146,14 @@ class _Connection(FramedConnection):
         self._query_id = self._service.next_query_id()
         return self._query_id
 
+    def first_session(self) -> Session | None:
+        return next((login.session for login in self.logins.values()), None)
+
     def bind_query(self, query_id: int) -> None:
         self._query_id = query_id
+
+    def record_failure(self, session: Session, method: str, error: CallerError) -> None:
+        self._service.record_failure(session, method, error)
 
     async def canonical_zone(self, text: str) -> str:
         return await self._service.canonical_zone(text)
@@ -311,7 +317,7 @@ class ClientService:
         on_failure: Callable[[Session, str, CallerError], None] = lambda *_: None,
         buffer_bytes: int = RECEIVE_BYTES_MAX,
     ) -> None:
-        """Create the service. `on_failure(session, method, error)` is called when a call raises CallerError."""
+        """Create the service. `on_failure(session, method, error)` is called when a call fails with CallerError."""
         self.limits = ClientLimits(connections_max, frame_bytes_max)
         self._first_query_id = first_query_id
         self.world = world
@@ -479,7 +485,7 @@ class ClientService:
             if response is None or isinstance(response, Redirect):  # a successful insert of strings
                 return status_reply(wire, message, response)
         except CallerError as error:
-            self._record_failure(connection, message.name, error)
+            self.record_failure(connection.first_session(), message.name, error)
             return _failure_reply(wire, message, method, request, status_of(error, connection.dialect(request)))
         except Exception as error:
             self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
@@ -517,7 +523,7 @@ class ClientService:
                 await self.world.workers.run(insert.deferred_work, pool=Pool.SHORT)
             response = await write(connection, insert)
         except CallerError as error:
-            self._record_failure(connection, message.name, error)
+            self.record_failure(connection.first_session(), message.name, error)
             response = status_of(error, connection.dialect(insert))
         except Exception as error:
             self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
@@ -529,11 +535,11 @@ class ClientService:
             return status_reply(wire, message, response, with_part=with_part)
         return reply(wire, message, response)
 
-    def _record_failure(self, connection: _Connection, method: str, error: CallerError) -> None:
+    def record_failure(self, session: Session | None, method: str, error: CallerError) -> None:
+        """Count a failed call, and pass it to `on_failure` if the client has a session."""
         self.call_stats.of(method).record_failure(error.code)
-        for login in connection.logins.values():
-            self._on_failure(login.session, method, error)
-            return
+        if session is not None:
+            self._on_failure(session, method, error)
 
     def report_unexpected(self, error: Exception, operation: str) -> str:
         """Log an exception that is not the caller's fault, and return the message for the client."""

@@ -189,8 +189,10 @@ async def cancel_operation(caller: CallContext, req: Any) -> Any:
 async def execute_batch(caller: CallContext, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
     parts = await caller.handler.execute_batch(session, req.statements)
-    check(len(parts) == len(req.statements), "%d outcomes of %d statements", len(parts), len(req.statements))
+    check(len(parts) == len(req.statements), "%d results for %d statements", len(parts), len(req.statements))
     if any(part is not None for part in parts):
+        error = CallerError(Status.MULTIPLE_ERROR, "some statements failed", parts)
+        caller.record_failure(session, "executeBatchStatement", error)
         return multiple_error_status(parts, session.dialect)
     return status(Status.SUCCESS, "Execute batch statements successfully")
 
