@@ -130,8 +130,8 @@ class ClientCursor:
             self._width,
         )
         cost = packing_cost(rows.columns)
-        rows, self._rows = await run_by_cost(self._workers, cost, split_rows, rows, count, capacity)
-        return await run_by_cost(self._workers, cost, pack, rows)
+        page, self._rows = await run_by_cost(self._workers, cost, split_rows, rows, count, capacity)
+        return await run_by_cost(self._workers, cost, pack, page)
 
     async def _next_columns(self, count: int, capacity: int) -> tuple[Any, bool]:
         series = self._series
@@ -148,8 +148,8 @@ class ClientCursor:
             return idl.TSQueryNonAlignDataSet(empty, empty), False
         check(len(series) == self._width, "a result set gave %d series, its header has %d", len(series), self._width)
         cost = packing_cost([column for _, column in series])
-        series, self._series = await run_by_cost(self._workers, cost, split_columns, series, count, capacity)
-        packed = await run_by_cost(self._workers, cost, pack_columns, series)
+        page, self._series = await run_by_cost(self._workers, cost, split_columns, series, count, capacity)
+        packed = await run_by_cost(self._workers, cost, pack_columns, page)
         return idl.TSQueryNonAlignDataSet(packed.times, packed.values), True
 
     async def close(self) -> None:
