@@ -57,9 +57,7 @@ from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, ShardId, StoreOptions
-
-_BEFORE_ALL: Position = (0, 0)
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, Position, ShardId, StoreOptions
 
 
 def _sharing_key(shard_id: ShardId) -> tuple[int, int]:
@@ -157,7 +155,7 @@ class Store:
         corruption = self.shared.corruption
         for shard_id, generation in generations.items():
             if self._reach_generation(shard_id, generation) is None:
-                self.open_shard(shard_id, _BEFORE_ALL, generation)
+                self.open_shard(shard_id, NO_POSITION, generation)
                 if corruption:
                     self.mark_corrupt(shard_id, corruption)
         if corruption:
@@ -737,9 +735,7 @@ class Store:
 
         Parts of shared files (`FileInfo.part_of`) are only usable in a copy of the whole store; see `separate`.
         """
-        shard = self._shard(shard_id)
-        if shard_id in self.corrupt:
-            raise CorruptData(self.corrupt[shard_id])
+        shard = self._intact_shard(shard_id)
         infos = {parse_chunk_name(file.info.name) or 0: file.info for file in shard.files}
         durable = [tombstone for tombstone in shard.tombstones if tombstone.position <= shard.flushed]
         tombstones = active_tombstones(durable, infos.values())

@@ -10,6 +10,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 
 Position: TypeAlias = tuple[int, int]  # (slot epoch, log index)
+NO_POSITION: Position = (0, 0)  # sorts before the position of every entry
 Point: TypeAlias = tuple[int, Any]  # (time, value): bool, int, float (float32 widened), or bytes for TEXT
 
 

@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.transport.messages import FetchRound
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data.moves import SlotRuns
 from iotdb_cluster.storage import FileInfo, MoveStage, StagedShard
+from iotdb_cluster.storage.types import NO_POSITION
 
 logger = logging.getLogger("iotdb_cluster.cluster.migration.target")
 
@@ -27,7 +28,6 @@ FETCH_WAIT_MS = 500  # a poll returns the current progress if the round is not d
 OPEN_MS = 30_000
 ROUND_MS = 100
 SWEEP_MS = 2_000
-_NO_POSITION = (0, 0)
 ROUND_IDLE_MS_MAX = 30_000  # a round that was not polled for this long is stopped
 ROUND_FAILURES = (CallerError, OSError, SystemFault)
 
@@ -257,7 +257,7 @@ def _missing_files(
         stage.make_shard_directory(name)
     for file in files:
         name = names[file.shard_index]
-        info = FileInfo(file.name, "", file.size, file.crc32c, _NO_POSITION, _NO_POSITION, _NO_POSITION, 0, 0)
+        info = FileInfo(file.name, "", file.size, file.crc32c, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0)
         if _file_key(names, file) not in staged.files and stage.has_file(name, info):
             staged.files.add(_file_key(names, file))
         if _file_key(names, file) not in staged.files:

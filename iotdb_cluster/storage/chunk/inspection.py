@@ -21,9 +21,8 @@ from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.disk.durable import open_file
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, from_bits
-from iotdb_cluster.storage.types import FileInfo
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo
 
-NO_POSITION = (0, 0)
 SUM_TOLERANCE = 2.0**-70  # per value, relative to the largest
 
 

@@ -30,13 +30,12 @@ from iotdb_cluster.storage.disk.filenames import (
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.disk.mirrored_records import MirroredRecordFile
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
-from iotdb_cluster.storage.types import FileInfo
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo
 
 logger = logging.getLogger(__name__)
 
 VERSION = 1
 HEADER = struct.pack("<8sHxx", b"ITSHARED", VERSION)
-_NO_POSITION = (0, 0)
 
 
 class SharedFiles:
@@ -169,7 +168,7 @@ class SharedFiles:
             shared = self._shared.get(number)
             if shared is None:
                 whole = FileInfo(
-                    chunk_name(number), info.path, size, info.crc32c, _NO_POSITION, _NO_POSITION, _NO_POSITION, 0, 0
+                    chunk_name(number), info.path, size, info.crc32c, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0
                 )
                 with open_file(self._files, info.path) as file:
                     whole.check_size(file.size())
