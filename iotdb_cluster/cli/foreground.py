@@ -24,9 +24,9 @@ with --processes it adds a whole machine."""
 
 def usage() -> str:
     """Return the help text of `iotdb node`."""
-    from iotdb_cluster.server.arguments import usage as whole
+    from iotdb_cluster.server.arguments import usage as node_usage
 
-    return whole()
+    return node_usage()
 
 
 def node(argv: Sequence[str]) -> int:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-from datetime import datetime, tzinfo
+from datetime import datetime
 from pathlib import Path
 
-from iotdb_cluster.rpc.zones import canonical_zone, zone_info
+from iotdb_cluster.rpc.zones import canonical_zone
 
 
 def machine_zone() -> str:
@@ -28,8 +28,3 @@ def _zone_from_localtime() -> str:
 def _zone_from_timezone_file() -> str:
     file = Path("/etc/timezone")
     return file.read_text().strip() if file.exists() else ""
-
-
-def zone_of(name: str) -> tzinfo:
-    """Return the time zone with this name. Raises ValueError if there is none."""
-    return zone_info(name)

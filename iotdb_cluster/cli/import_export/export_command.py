@@ -21,8 +21,9 @@ from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
-from iotdb_cluster.server.local_zone import machine_zone, zone_of
+from iotdb_cluster.server.local_zone import machine_zone
 
 FETCH_ROWS = 50_000
 TIMEOUT_MS = 24 * 3_600_000  # large exports can run for hours
@@ -118,7 +119,7 @@ def export_command(
 
     try:
         zone_name = zone or machine_zone()
-        output_zone = zone_of(zone_name)
+        output_zone = zone_info(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
     session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect or "0.12"]

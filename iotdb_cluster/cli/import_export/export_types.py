@@ -24,8 +24,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.outcomes import outcome_of_code
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import ROOT, join_path, split_path
-from iotdb_cluster.server.local_zone import zone_of
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Path
 from iotdb_cluster.sql.ast.queries import Query
@@ -75,7 +75,7 @@ def current_pages(
 def parsed_select(statement: str, connection: ServerConnection) -> Query | None:
     """Return the statement as a SELECT of the 0.12 dialect, if it is one."""
     context = ParseContext(
-        zone_of(connection.zone()), time.time_ns() // 1_000_000, connection.properties.timestampPrecision
+        zone_info(connection.zone()), time.time_ns() // 1_000_000, connection.properties.timestampPrecision
     )
     try:
         parsed = parse(statement, context)

@@ -16,8 +16,9 @@ from iotdb_cluster.cli.import_export.connection_options import connection_option
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, RetriesExhausted
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
-from iotdb_cluster.server.local_zone import machine_zone, zone_of
+from iotdb_cluster.server.local_zone import machine_zone
 
 RESUME_HINT = "run the same command again to resume"
 
@@ -134,7 +135,7 @@ def import_command(
         )
     zone_name = zone or machine_zone()
     try:
-        default_zone = zone_of(zone_name)
+        default_zone = zone_info(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
     connect = connector(host, port, user, password, compact, zone_name, CURRENT_DIALECT)
@@ -183,7 +184,7 @@ def import_path(
         return import_files(
             connect,
             [path],
-            Options(zone=zone_of(zone), zone_name=zone, precision=precision),
+            Options(zone=zone_info(zone), zone_name=zone, precision=precision),
             ImportReporter(print_lines),
             quiet=True,
         )

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.records import plain_strings
-from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, trim_cells, try_cast
+from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask, trim_cells, try_cast
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
@@ -191,7 +191,7 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         values, valid = _convert_unit(
             np.array(pc.cast(pc.fill_null(column, 0), pa.int64())), column.type.unit, rule.precision
         )
-        return (_to_utc(values, rule) if column.type.tz is None else values), valid & _bools(pc.is_valid(column))
+        return (_to_utc(values, rule) if column.type.tz is None else values), valid & to_mask(pc.is_valid(column))
     column = plain_strings(column)
     if rule.pattern:
         parsed = pc.strptime(trim_cells(column), rule.pattern, "us", error_is_null=True)
@@ -202,15 +202,15 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     cells = trim_cells(column)
     times = np.zeros(len(cells), np.int64)
     valid = np.zeros(len(cells), np.bool_)
-    is_number = _bools(pc.match_substring_regex(cells, _NUMBER))
+    is_number = to_mask(pc.match_substring_regex(cells, _NUMBER))
     if rule.compact:
-        is_compact = _bools(pc.match_substring_regex(cells, _COMPACT))
+        is_compact = to_mask(pc.match_substring_regex(cells, _COMPACT))
         is_number &= ~is_compact
         _assign(
             times, valid, is_compact, _from_calendar_fields(_extract_groups(_filter(cells, is_compact), _COMPACT), rule)
         )
     _assign(times, valid, is_number, _parse_numbers(_filter(cells, is_number), rule))
-    rest = ~is_number & ~valid & _bools(pc.is_valid(cells))
+    rest = ~is_number & ~valid & to_mask(pc.is_valid(cells))
     _assign(times, valid, rest, _parse_dates(_filter(cells, rest), rule))
     return times, valid
 
@@ -221,10 +221,6 @@ def _filter(cells: Any, mask: BoolArray) -> Any:
 
 def _assign(times: Int64Array, valid: BoolArray, mask: BoolArray, parsed: tuple[Int64Array, BoolArray]) -> None:
     times[mask], valid[mask] = parsed
-
-
-def _bools(column: Any) -> BoolArray:
-    return np.asarray(pc.fill_null(column, False).to_numpy(zero_copy_only=False), np.bool_).copy()
 
 
 def _try_parse_uniform(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
@@ -287,7 +283,7 @@ def _parse_numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         integers = pc.utf8_slice_codeunits(pc.utf8_rpad(_filter(digits, rows), point, "0"), 0, point)
         unsigned = np.array(pc.cast(integers, pa.uint64()))
         values[rows], valid[rows] = unsigned.astype(np.int64), unsigned <= INT64_MAX
-    return np.where(_bools(pc.equal(parts["sign"], "-")), -values, values), valid
+    return np.where(to_mask(pc.equal(parts["sign"], "-")), -values, values), valid
 
 
 def _extract_groups(cells: Any, pattern: str) -> Fields:
@@ -310,7 +306,7 @@ def _parse_dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         if not remaining.any():
             break
         fields = _extract_groups(_filter(cells, remaining), pattern)
-        matches = _bools(pc.is_valid(fields["y"]))
+        matches = to_mask(pc.is_valid(fields["y"]))
         if not matches.any():
             continue
         if "a" in fields:
@@ -326,7 +322,7 @@ def _parse_dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
 def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     """Compute timestamps from calendar fields such as year, month and day. Also return a validity mask."""
     year = _to_integers(parts["y"])
-    is_two_digit = _bools(pc.equal(pc.utf8_length(parts["y"]), 2))
+    is_two_digit = to_mask(pc.equal(pc.utf8_length(parts["y"]), 2))
     year = np.where(is_two_digit, np.where(year < 69, year + 2000, year + 1900), year)
     if "q" in parts:
         parts = parts | {"m": pc.cast(pa.array(3 * _to_integers(parts["q"], 1) - 2), pa.string())}
@@ -350,9 +346,9 @@ def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, Bo
         valid &= (days >= _days_since_epoch(year, month, day)) & (days < _days_since_epoch(year + 1, month, day))
     if "p" in parts:
         meridiem = pc.utf8_lower(pc.fill_null(parts["p"], ""))
-        has_meridiem = _bools(pc.not_equal(meridiem, ""))
+        has_meridiem = to_mask(pc.not_equal(meridiem, ""))
         valid &= ~has_meridiem | ((hour >= 1) & (hour <= 12))
-        hour = np.where(has_meridiem, hour % 12 + 12 * _bools(pc.equal(meridiem, "p")), hour)
+        hour = np.where(has_meridiem, hour % 12 + 12 * to_mask(pc.equal(meridiem, "p")), hour)
     valid &= ((hour < 24) | ((hour == 24) & (minute == 0) & (second == 0))) & (minute < 60) & (second <= 60)
     seconds = days * _DAY + hour * 3600 + minute * 60 + second
     ticks_per_second = PER_SECOND[rule.precision]
