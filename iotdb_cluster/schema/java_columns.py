@@ -7,9 +7,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, TextColumn, Values, concat_values, offsets_of
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.schema.javatext import java_text
-
-_PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # Java writes numbers between them without an exponent
+from iotdb_cluster.schema.javatext import PLAIN_MAX, PLAIN_MIN, java_text
 
 
 def split_terminated(data: bytes, terminator: bytes) -> TextColumn:
@@ -30,7 +28,7 @@ def java_column(values: Values, kind: DataType) -> TextColumn:
         return _as_json(values)
     numbers = printed_floats(values) if kind is DataType.FLOAT else values
     sizes = np.abs(numbers)
-    plain = ((sizes >= _PLAIN_MIN) & (sizes < _PLAIN_MAX)) | (sizes == 0)
+    plain = ((sizes >= PLAIN_MIN) & (sizes < PLAIN_MAX)) | (sizes == 0)
     if plain.all():
         return _as_json(numbers)
     scientific = ~plain & np.isfinite(sizes) & (sizes >= np.finfo(values.dtype).smallest_normal)

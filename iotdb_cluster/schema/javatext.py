@@ -14,7 +14,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 
-_PLAIN_MIN, _PLAIN_MAX = 1e-3, 1e7  # Java writes numbers in this range without an exponent
+PLAIN_MIN, PLAIN_MAX = 1e-3, 1e7  # Java writes numbers in this range without an exponent
 
 
 def java_text(value: Any, kind: DataType) -> str:
@@ -27,7 +27,7 @@ def java_text(value: Any, kind: DataType) -> str:
         return _format_float(np.float32(value))
     if kind is DataType.DOUBLE:
         # Python writes these with the same digits, and without an exponent.
-        return repr(float(value)) if _PLAIN_MIN <= abs(value) < _PLAIN_MAX else _format_float(np.float64(value))
+        return repr(float(value)) if PLAIN_MIN <= abs(value) < PLAIN_MAX else _format_float(np.float64(value))
     return str(int(value))
 
 
@@ -41,7 +41,7 @@ def _format_float(value: np.float32 | np.float64) -> str:
         return "NaN"
     if np.isinf(value):
         return "Infinity" if value > 0 else "-Infinity"
-    if value == 0 or _PLAIN_MIN <= abs(float(value)) < _PLAIN_MAX:
+    if value == 0 or PLAIN_MIN <= abs(float(value)) < PLAIN_MAX:
         return np.format_float_positional(value, unique=True, trim="0")
     sign = "-" if np.signbit(value) else ""
     # The shortest digits that read back as the value; the exponent is that of d.ddd.

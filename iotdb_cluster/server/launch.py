@@ -16,13 +16,12 @@ from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server import stop_signals
 from iotdb_cluster.server.arguments import NodeArguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, REFUSED
+from iotdb_cluster.server.findings import BACKLOG_RECOMMENDED
 from iotdb_cluster.server.homes import lock_pid_file, log_directory, pid_path, running_node
 from iotdb_cluster.server.logs import start_logging
 from iotdb_cluster.server.open_files import raise_file_limit
 
 logger = logging.getLogger("iotdb_cluster.node")
-
-BACKLOG_RECOMMENDED = 1_024
 
 
 def run_in_home(arguments: NodeArguments, loaded: LoadedSettings, run: Callable[[], int], process: int = 0) -> int:

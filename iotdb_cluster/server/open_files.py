@@ -9,10 +9,10 @@ import sys
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.server.findings import OPEN_FILES_RECOMMENDED
 
 logger = logging.getLogger(__name__)
 
-OPEN_FILES_RECOMMENDED = 65_535
 # Lower than CLIENT_DESCRIPTORS_PART, so that an administrator can still connect by Thrift.
 CONNECTIONS_FRACTION = 5 / 8
 GUARANTEED_FRACTION = 1 / 64  # for each port, however many connections the others have
