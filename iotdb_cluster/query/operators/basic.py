@@ -203,6 +203,33 @@ class Union(_Join):
             yield from operator.close()
 
 
+class Chained(Operator):
+    """Concatenates the rows of operators that are created lazily, each when the previous one has ended."""
+
+    def __init__(self, types: Sequence[DataType], operators: Iterable[Operator]) -> None:
+        self.types = tuple(types)
+        self._rest = iter(operators)
+        self._current: Operator | None = None
+
+    def pull(self) -> Steps[RowBatch | None]:
+        while True:
+            if self._current is None:
+                self._current = next(self._rest, None)
+                if self._current is None:
+                    return None
+            rows = yield from self._current.pull()
+            if rows is not None:
+                return rows
+            yield from self._current.close()
+            self._current = None
+
+    def close(self) -> Steps[None]:
+        self._rest = iter(())
+        current, self._current = self._current, None
+        if current is not None:
+            yield from current.close()
+
+
 class Chain(Operator):
     """Concatenates the rows of several operators that have the same columns."""
 

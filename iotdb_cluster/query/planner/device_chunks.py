@@ -23,7 +23,14 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, first_devices
 from iotdb_cluster.query.expressions.values import compute_all
 from iotdb_cluster.query.intervals import describe_intervals
-from iotdb_cluster.query.operators.basic import Limit, Operator, SingleSourceOperator, describe_work, rows_for_width
+from iotdb_cluster.query.operators.basic import (
+    Chained,
+    Limit,
+    Operator,
+    SingleSourceOperator,
+    describe_work,
+    rows_for_width,
+)
 from iotdb_cluster.query.operators.joining import drop_empty_rows, scatter
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.operators.states import STATES_MAX
@@ -37,7 +44,7 @@ from iotdb_cluster.query.planner.device_plans import (
 )
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, FleetMatch, format_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
-from iotdb_cluster.query.planner.parts import Chained, PartLayout, rows_of_part
+from iotdb_cluster.query.planner.parts import PartLayout, rows_of_part
 from iotdb_cluster.query.planner.plain_select import is_aggregation
 from iotdb_cluster.query.requests import CloseScan, Needs, Pull, Request, Scan, ScanStream, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible

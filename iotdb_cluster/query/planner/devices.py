@@ -16,7 +16,7 @@ from iotdb_cluster.query.aggregation.windows import has_distinct_times, windows_
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.expressions.values import TEXT, ValueKind, invalid_query
-from iotdb_cluster.query.operators.basic import Operator, Pick, WithoutNull
+from iotdb_cluster.query.operators.basic import Chained, Operator, Pick, WithoutNull
 from iotdb_cluster.query.operators.fill import FillValue, apply_fill, reread_all
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
@@ -33,7 +33,6 @@ from iotdb_cluster.query.planner.device_plans import (
 )
 from iotdb_cluster.query.planner.matching import FleetMatch, globs_of, sort_by_from_prefix
 from iotdb_cluster.query.planner.parts import (
-    Chained,
     ColumnKey,
     PartLayout,
     ResultPart,

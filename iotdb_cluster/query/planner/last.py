@@ -12,13 +12,12 @@ from msgspec import structs
 from iotdb_cluster.common.limits import INT64_MAX, MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.expressions.values import invalid_query
-from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.basic import Chained, Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.operators.sources import InIntervals
 from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, header_of
 from iotdb_cluster.query.planner.last_rows import FleetSeries, LastRows, ListedSeries, can_read_items_together
 from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern, interleaves, sort_by_from_prefix
-from iotdb_cluster.query.planner.parts import Chained
 from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.select_list import apply_slimit, listed_series
 from iotdb_cluster.query.planner.series import apply_limit, rows_needed, series_finder

@@ -16,7 +16,7 @@ from iotdb_cluster.query.aggregation.windows import WholeWindow, Windows, has_di
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.expressions.values import TEXT, CompiledValue, ValueKind, invalid_query
 from iotdb_cluster.query.functions.aggregates import AggregateCall
-from iotdb_cluster.query.operators.basic import Memory, Operator, SlicingOperator, rows_for_width
+from iotdb_cluster.query.operators.basic import Chained, Memory, Operator, SlicingOperator, rows_for_width
 from iotdb_cluster.query.operators.output import Calculate
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.operators.states import STATES_MAX, StateReader, windows_per_run
@@ -156,33 +156,6 @@ def rows_of_part(
         condition = replace(condition, intervals=intersect([condition.intervals, (span,)]))
         source = raw_rows(query, values, condition, CompiledOrdering(descending))
     return _Placed(source, part.labels, layout.types, positions)
-
-
-class Chained(Operator):
-    """Concatenates the rows of operators that are created lazily, each when the previous one has ended."""
-
-    def __init__(self, types: Sequence[DataType], operators: Iterable[Operator]) -> None:
-        self.types = tuple(types)
-        self._rest = iter(operators)
-        self._current: Operator | None = None
-
-    def pull(self) -> Steps[RowBatch | None]:
-        while True:
-            if self._current is None:
-                self._current = next(self._rest, None)
-                if self._current is None:
-                    return None
-            rows = yield from self._current.pull()
-            if rows is not None:
-                return rows
-            yield from self._current.close()
-            self._current = None
-
-    def close(self) -> Steps[None]:
-        self._rest = iter(())
-        current, self._current = self._current, None
-        if current is not None:
-            yield from current.close()
 
 
 class _Placed(SlicingOperator):

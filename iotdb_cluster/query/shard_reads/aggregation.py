@@ -21,11 +21,11 @@ from iotdb_cluster.query.shard_reads.rows import (
     computed_columns,
     groups_of,
     part_rows,
-    reads_time,
     round_rows,
     slice_bytes,
 )
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import (
     DeviceTotals,
     ScanCounters,

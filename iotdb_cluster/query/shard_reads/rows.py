@@ -22,7 +22,7 @@ from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.value_bounds import value_bounds
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.sql.ast.expressions import Expression, TimeOperand, children_of
+from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.sql.intervals import Intervals, intersect
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_devices, scan_shards
 from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
@@ -38,10 +38,6 @@ def columns_of(part: DevicePart) -> list[tuple[str, DataType]]:
 def groups_of(part: DevicePart) -> Int64Array:
     """Return the aggregation group of each device of a part."""
     return np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
-
-
-def reads_time(node: Expression) -> bool:
-    return isinstance(node, TimeOperand) or any(map(reads_time, children_of(node)))
 
 
 def part_rows(

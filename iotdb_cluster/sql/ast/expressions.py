@@ -157,3 +157,8 @@ def has_paths(node: Expression) -> bool:
     if type(node) in (Constant, TimeOperand):
         return False
     return isinstance(node, Path) or any(map(has_paths, children_of(node)))
+
+
+def reads_time(node: Expression) -> bool:
+    """Return whether an expression refers to the time column."""
+    return isinstance(node, TimeOperand) or any(map(reads_time, children_of(node)))

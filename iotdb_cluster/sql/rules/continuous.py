@@ -11,7 +11,14 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import CONTINUOUS_CHARS_MAX, CONTINUOUS_EVERY_MS_MIN, INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, TimeOperand, children_of
+from iotdb_cluster.sql.ast.expressions import (
+    Binary,
+    Constant,
+    ConstantKind,
+    Expression,
+    TimeOperand,
+    reads_time,
+)
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import (
     CreateContinuousQuery,
@@ -112,12 +119,8 @@ def _check_query(query: Query) -> None:
         raise _continuous_query_error("last clauses are not supported.")
     if isinstance(grouping, GroupByTime) and (grouping.start, grouping.end) != ANY_WINDOW:
         raise _continuous_query_error("Specifying time range in GROUP BY TIME clause is prohibited.")
-    if query.where is not None and _uses_time(query.where):
+    if query.where is not None and reads_time(query.where):
         raise _continuous_query_error("Specifying time filters in the query body is prohibited.")
-
-
-def _uses_time(node: Expression) -> bool:
-    return isinstance(node, TimeOperand) or any(map(_uses_time, children_of(node)))
 
 
 def within_window(query: Query, window: tuple[int, int]) -> Query:
