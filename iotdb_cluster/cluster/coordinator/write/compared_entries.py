@@ -8,8 +8,8 @@ from functools import partial
 import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SlotLocation
-from iotdb_cluster.cluster.coordinator.write.parts import WritePart
-from iotdb_cluster.cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback, PartOutcomes
+from iotdb_cluster.cluster.coordinator.write.parts import PartOutcomes, WritePart
+from iotdb_cluster.cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import TypeAlias
 
 import numpy as np
 
@@ -127,3 +128,6 @@ def split_into_waves(parts: Sequence[WritePart]) -> Iterator[list[WritePart]]:
         remaining_bytes -= part.bytes
     if wave:
         yield wave
+
+
+PartOutcomes: TypeAlias = list[tuple[WritePart, CallerError | None]]  # each part with its error or None

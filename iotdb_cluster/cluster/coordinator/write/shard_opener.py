@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
-from iotdb_cluster.cluster.coordinator.write.parts import WritePart
+from iotdb_cluster.cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts, split_by_bucket, unenrolled_devices
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
@@ -31,7 +31,6 @@ _UNDIVIDED_SLOT = -1  # replaces the slot of a shard that is the only one of its
 
 ShardRef: TypeAlias = tuple[DatabaseRef, int]  # database and shard key
 LocatedParts: TypeAlias = list[tuple[WritePart, SlotLocation]]
-FailedParts: TypeAlias = list[tuple[WritePart, CallerError | None]]
 _Outcomes: TypeAlias = dict[ShardRef, Any]  # the response to each shard's entry, or its CallerError
 
 
@@ -69,7 +68,7 @@ class ShardOpener:
     def _location(self, database: DatabaseRef, key: int, slot: int) -> SlotLocation:
         return self._catalog.location_of(slot) if key_bucket(key) else self._catalog.partition_location(database, key)
 
-    async def locate(self, parts: Sequence[WritePart], deadline: Deadline) -> tuple[LocatedParts, FailedParts]:
+    async def locate(self, parts: Sequence[WritePart], deadline: Deadline) -> tuple[LocatedParts, PartOutcomes]:
         """Split per-partition parts by shard and open those shards. Return the located parts and the failed ones."""
         for part in parts:
             cached = self._open.get((part.database.id, part.partition))
@@ -105,13 +104,13 @@ class ShardOpener:
 
     async def _split(
         self, parts: Sequence[WritePart], listed: _Outcomes, deadline: Deadline
-    ) -> tuple[list[WritePart], FailedParts]:
+    ) -> tuple[list[WritePart], PartOutcomes]:
         """Split parts by bucket, and return the resulting and the failed parts.
 
         Partitions whose layout or roster is not cached are first listed at the schema slot, and added to `listed`.
         """
         done: list[WritePart] = []
-        failed: FailedParts = []
+        failed: PartOutcomes = []
         while True:
             waiting = []
             for part in parts:

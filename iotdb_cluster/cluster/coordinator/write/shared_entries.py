@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SlotLocation
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, StartPolicy, WriteSize
-from iotdb_cluster.cluster.coordinator.write.parts import WritePart
+from iotdb_cluster.cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
 from iotdb_cluster.common.blocks import Block
@@ -27,7 +27,6 @@ WAITING_BYTES_MAX = 512 * KIB  # limit for the points that share an entry; a lar
 SINGLE_NODE_BYTES_MAX = 64 * KIB  # limit for a call on a single node, where an entry costs no messages
 WAITING_BLOCKS_MAX = 1_000  # limit for the blocks that share an entry, which is applied without yielding
 LocatedParts: TypeAlias = Sequence[tuple[WritePart, SlotLocation]]
-PartOutcomes: TypeAlias = list[tuple[WritePart, CallerError | None]]  # each part with its error or None
 OpenShardCallback: TypeAlias = Callable[[WritePart, Deadline], Awaitable[None]]
 
 
