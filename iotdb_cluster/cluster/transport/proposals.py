@@ -205,9 +205,8 @@ class Proposals:
             if step is RetryStep.RESEND:  # the leader search has already run until the deadline
                 break
             if step is RetryStep.REPLAN and opening and doubt.is_set:
-                step = (
-                    RetryStep.WAIT
-                )  # an earlier attempt may be in the group's log, so only the group can finally refuse the entry
+                # An earlier attempt may be in the group's log, so only the group can finally refuse the entry.
+                step = RetryStep.WAIT
             if type(refusal) is CallerError and refusal.code == Status.TIME_OUT:
                 refusal = OutcomeUnknown(refusal.message)
         return refusal
