@@ -17,10 +17,7 @@ from typing import Any, TypeAlias, TypeVar, overload
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.value_types import ClientType as ClientType
-from iotdb_cluster.common.value_types import Compressor as Compressor
-from iotdb_cluster.common.value_types import DataType as DataType
-from iotdb_cluster.common.value_types import Encoding as Encoding
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 Array: TypeAlias = npt.NDArray[Any]
 Int64Array: TypeAlias = npt.NDArray[np.int64]
@@ -318,10 +315,3 @@ def concat_rows(parts: Sequence[RowBatch]) -> RowBatch:
         return parts[0]
     columns = [concat_columns(cells) for cells in zip(*(part.columns for part in parts), strict=True)]
     return RowBatch(np.concatenate([part.times for part in parts]), columns)
-
-
-def __getattr__(name: str) -> Any:
-    """Forward to `blocks` until the last importers are ported."""
-    if name.startswith("__"):
-        raise AttributeError(name)
-    return getattr(__import__("iotdb_cluster.common.blocks", fromlist=[name]), name)

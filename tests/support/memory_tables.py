@@ -11,8 +11,9 @@ from itertools import islice
 
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import ClientType, TextColumn, decode_blobs
+from iotdb_cluster.common.columns import TextColumn, decode_blobs
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE

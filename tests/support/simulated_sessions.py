@@ -8,8 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.columns import ClientType, Column, Tablet, client_shape
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Completion, Session
