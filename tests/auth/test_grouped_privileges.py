@@ -1,4 +1,4 @@
-"""Privileges of later releases: a grant of either form holds for operations of both; against sets of covered paths."""
+"""The privileges of IoTDB 1.0+, and how they interact with those of 0.12."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_grants_of_0_12_are_seen_listed_and_revoked_by_later_clients() -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     before = auth.dump()
-    assert "later" not in before  # earlier programs read it
+    assert "later" not in before  # older releases must be able to read it
     auth.grant_user("user", [Privilege.READ_TIMESERIES], "root.a")
     auth.grant_user("user", [Privilege.ALL], "root.b")
     assert auth.readable("user", schema=False) == ("root.a", "root.a.**", "root.b", "root.b.**")
@@ -78,7 +78,7 @@ def test_a_grant_of_a_role_ends_with_the_role() -> None:
     assert not auth.may_grant("user", [READ], ["root.**"])
     auth.grant_grouped("user", False, [GroupedPrivilege.WRITE_DATA], ["root.b.**"], True)
     assert auth.may_grant("user", [GroupedPrivilege.WRITE_DATA], ["root.b.d"])
-    assert not auth.may_grant("user", [READ], ["root.b.d"])  # who may write may read, and no more
+    assert not auth.may_grant("user", [READ], ["root.b.d"])  # WRITE_DATA implies reading, but not granting READ_DATA
     auth.drop_role("role")
     auth.create_role("role")
     auth.grant_role("role", "user")

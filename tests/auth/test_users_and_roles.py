@@ -1,4 +1,4 @@
-"""Users, roles and privileges: the recorded session of the original, and rules against a naive model."""
+"""Users, roles and privileges, compared with a recorded IoTDB session and with a naive model."""
 
 from __future__ import annotations
 
@@ -170,7 +170,7 @@ PRIVILEGES = st.sampled_from([READ, INSERT, Privilege.CREATE_USER, Privilege.LIS
 
 
 class AuthMachine(RuleBasedStateMachine):
-    """A set of facts beside the state: (kind, holder, ...) tuples."""
+    """Applies random commands to an `AuthState` and to a set of (kind, holder, ...) facts, and compares them."""
 
     def __init__(self) -> None:
         super().__init__()

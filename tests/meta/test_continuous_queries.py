@@ -42,7 +42,7 @@ def test_late_windows_are_skipped_where_the_query_says_so(meta: Meta) -> None:
 
 
 def test_late_reports_change_nothing(meta: Meta) -> None:
-    """Of a former leader, and of a former query of that name."""
+    """The reports come from a former leader, or belong to a dropped query with the same name."""
     create(meta)
     (first,) = meta.state.continuous.all()
     meta.do(commands.end_window, "c", first.id, 130)
@@ -63,7 +63,7 @@ def test_names(meta: Meta) -> None:
 
 
 def test_snapshots(meta: Meta) -> None:
-    """Those without continuous queries are as those of a release that has none."""
+    """A snapshot without continuous queries keeps the format of older releases."""
     before = meta.state.dump()
     assert b"continuous" not in before
     create(meta)
@@ -74,7 +74,7 @@ def test_snapshots(meta: Meta) -> None:
 
 @given(st.integers(1, 50), st.integers(-100, 100), st.lists(st.integers(0, 60), max_size=20), st.booleans())
 def test_each_window_once(every: int, done: int, steps: list[int], skips: bool) -> None:
-    """Against a list of all moments: whenever somebody looks, the next is due, or the last that has come."""
+    """The oldest pending window is due, or the newest one if the query skips overdue windows."""
     meta, now = Meta.founded(), done
     create(meta, every=every, done=done, skips=int(skips))
     last = done

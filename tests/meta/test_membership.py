@@ -1,4 +1,4 @@
-"""The commands of membership: what they decide, what they refuse and with which words."""
+"""The meta group's membership commands: their effects, rejections and error messages."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def replica_of(meta: Meta, number: int, node: int) -> int:
 
 
 def test_members_do_not_change_while_older_programs_run_beside_newer_ones(meta: Meta) -> None:
-    """What a change puts into the logs of groups the older ones may not know; the dead do not count."""
+    """An older release may not understand the log entries of a change."""
     for node in (1, 2, 3):
         meta.do(commands.register_node, node, 70 + node, 1, address(node), 1)
     settings = {**AGREED, "default_replica_num": meta.state.replication}
@@ -309,7 +309,7 @@ def test_rebalance(meta: Meta) -> None:
 
 
 def test_a_shift_is_planned_again(meta: Meta) -> None:
-    """The node that a shift waits for dies: the target changes, and a report about the old one counts no more."""
+    """A later report about the old target configuration is rejected."""
     meta.join(4)
     meta.do(commands.create_group, 4)
     old = replica_of(meta, 3, 2)
@@ -357,11 +357,11 @@ def test_force_group_below_a_majority_loses() -> None:
     group = meta.state.group(1)
     assert group is not None
     assert [replica.node for replica in group.replicas] == [3]
-    assert meta.do(commands.set_replication, 3)["change"]  # the number is the same, and group 1 lacks replicas
+    assert meta.do(commands.set_replication, 3)["change"]  # the factor is unchanged, but group 1 lacks replicas
 
 
 def test_a_force_raises_epochs_and_ends_moves() -> None:
-    """So that nothing of an earlier generation passes for what is written from now on."""
+    """New epochs keep data of the earlier generation from being mistaken for new writes."""
     meta = Meta.founded(3, replication=2)
     state = meta.state
     mine, other = state.table.slots_of(2), state.table.slots_of(1)
@@ -428,7 +428,7 @@ def test_a_machine_that_had_the_only_copy_is_replaced_when_its_loss_is_accepted(
     assert {state.table.owner(slot) for slot in mine} == {(1, 2), (3, 2)}
     assert [(loss.node, loss.groups, loss.slots) for loss in state.losses] == [(2, (2,), len(mine))]
     assert MetaState.load(state.dump()).losses == state.losses
-    again = meta.do(commands.join_node, *fields, True)  # the answer was lost on its way
+    again = meta.do(commands.join_node, *fields, True)  # a retry after a lost response
     assert again == {key: value for key, value in answer.items() if key not in ("lost", "dropped")}
     assert len(state.losses) == 1
 
@@ -444,7 +444,7 @@ def test_the_meta_group_was_forced() -> None:
     meta = Meta.founded(2, replication=2)
     state = meta.state
     meta.refuses("no member of the meta group survives", commands.force_group, 0, 2, [1, 2], True)
-    for _ in range(2):  # who leads next may report it again
+    for _ in range(2):  # the next leader may repeat the command
         assert meta.do(commands.force_group, 0, 3, [2], True) == {"survivors": [1]}
     record, node = state.meta_group, state.node(2)
     assert record is not None
@@ -456,7 +456,7 @@ def test_the_meta_group_was_forced() -> None:
     assert not state.is_excluded(1)
     meta.refuses("recovered by force-meta without it", commands.register_node, 2, 7, 9, address(2), 1)
     meta.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, False)
-    meta.do(commands.leave_node, 2, False)  # below the replication number: it is gone in any case
+    meta.do(commands.leave_node, 2, False)  # allowed below the replication factor, since the node is dead
     known = MetaState.load(state.dump()).node(2)
     assert known is not None
     assert known.dead
@@ -477,7 +477,7 @@ def test_who_was_leaving_when_the_meta_group_went_on_without_it_is_given_up_with
 
 
 def test_who_was_leaving_and_is_the_last_one_left_stays() -> None:
-    """Else nothing could be given up for anybody, and nobody could join: the leave would wait for ever."""
+    """Otherwise no node could take over slots or join, and the removal would never finish."""
     meta = Meta.founded(3, replication=1)
     meta.do(commands.leave_node, 1, False)
     meta.do(commands.force_group, META_GROUP, 2, [2, 3], True)
@@ -490,7 +490,7 @@ def test_who_was_leaving_and_is_the_last_one_left_stays() -> None:
 
 
 def test_a_change_ends_though_the_dead_are_not_removed_yet() -> None:
-    """A newcomer that dies before it heads a group, and the meta group is forced without it."""
+    """A joining node dies before it heads a group, and the meta group is recovered without it."""
     meta = Meta.founded(2, replication=1)
     meta.join(3)
     meta.do(commands.force_group, META_GROUP, 2, [2, 3], True)
@@ -502,7 +502,7 @@ def test_a_change_ends_though_the_dead_are_not_removed_yet() -> None:
 
 
 def test_force_group_while_it_shifts() -> None:
-    """Survivors must meet every majority of what was and of what is to be."""
+    """The survivors must intersect every majority of both the old and the new configuration."""
     meta = Meta.founded(4, replication=2)
     meta.do(commands.leave_node, 2, False)
     gone = replica_of(meta, 1, 2)
@@ -519,7 +519,7 @@ def test_force_group_while_it_shifts() -> None:
 
 
 def test_a_snapshot_of_version_1_is_loaded() -> None:
-    """What the first release wrote: replica ids from the number after the founders, voters as booleans."""
+    """The first release numbered replicas right after the initial members, and stored roles as booleans."""
     meta = Meta()
     payload = commands.bootstrap(
         {"cluster_name": "c", "replication": 3, "partition_interval_ms": 604_800_000},
@@ -544,7 +544,7 @@ def test_a_snapshot_of_version_1_is_loaded() -> None:
     assert loaded.groups[0].initial_members == tuple(range(9, 12))
     assert loaded.meta_group is not None
     assert loaded.meta_group.replicas[-1].role is ReplicaRole.LEARNER
-    # Nodes that join are numbered behind the replicas, so that no number means two things.
+    # New nodes are numbered after the replicas, so that ids stay unique.
     meta.state = loaded
     assert meta.join(9)["node"] == 33
     assert meta.do(commands.create_group, 33) is None

@@ -27,7 +27,9 @@ def meta() -> Meta:
 
 
 def test_a_ttl_that_had_no_effect_gets_one_when_it_is_set_again() -> None:
-    """Release 0.1 took timestamps in us for ms: what it founded has no unit of its intervals."""
+    """Release 0.1 treated microsecond timestamps as milliseconds, and its clusters store no unit for their
+    intervals.
+    """
     meta, hour = MetaState(), 3_600_000
     meta.cluster.settings = {"timestamp_precision": "us"}
     assert (meta.ttl_as_set(hour), meta.effective_ttl(hour)) == (hour, None)
@@ -131,7 +133,7 @@ def test_refused_registrations(meta: Meta) -> None:
     assert meta.state.members_changed == meta.state.applied
 
 
-# --- storage groups ---------------------------------------------------------------------------------------------------
+# --- databases --------------------------------------------------------------------------------------------------------
 
 
 def test_storage_groups(meta: Meta) -> None:
@@ -197,7 +199,7 @@ def test_drop_takes_two_steps(meta: Meta) -> None:
     assert meta.state.database_of("root.a.x.d") is None
     again = meta.do(commands.create_database, "root.a.x")["id"]
     assert again > first
-    # A second drop of one that is going joins the first.
+    # A second drop of the same database joins the first.
     assert meta.do(commands.drop_databases, ["root.a.y"])["ids"] == [second]
 
 
@@ -349,7 +351,7 @@ REQUESTS = st.builds(
 def test_apply_is_deterministic_and_snapshots_are_whole(
     steps: list[tuple[RequestId, tuple[Any, ...]]], cut: int
 ) -> None:
-    """One state applies everything; another is restored from a snapshot on the way. Same answers, same bytes."""
+    """One state applies every command, and another is restored from a snapshot midway. Results and dumps must match."""
     left, right = MetaState(), MetaState()
     payloads = [bootstrap(), *(command(request, *fields) for request, (command, *fields) in steps)]
     for index, payload in enumerate(payloads, 1):
@@ -364,5 +366,5 @@ def test_apply_is_deterministic_and_snapshots_are_whole(
 
 
 def shown(state: MetaState) -> tuple[Any, ...]:
-    """What commands change, without the window."""
+    """Return the parts of the meta state that commands change, without the request window."""
     return (state.nodes, state.groups, state.level, state.databases(dropping=True), state.auth.dump())

@@ -15,7 +15,7 @@ DEVICES = [".".join(("root.db", *nodes)) for depth in range(4) for nodes in iter
 
 
 def nearest_ttl(rules: dict[str, int | None], own: int | None, device: str) -> int | None:
-    """An independent reading: the device's own rule, or else the longest `**` prefix."""
+    """Return a device's expected TTL: that of its own rule, or else of the longest matching `**` rule."""
     known = {**({} if own is None else {"root.db": own, "root.db.**": own}), **rules}
     if device in known:
         return known[device]

@@ -1,4 +1,4 @@
-"""TTLs of paths: the nearest rule counts, against all rules sorted by how near they are; commands and snapshots."""
+"""TTL rules on paths: precedence, limits, commands and snapshots."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TTLS = st.none() | st.integers(0, 9)
 
 
 def nearest(rules: dict[str, int | None], device: str, own: int | None) -> int | None:
-    """The rule whose path is the longest of those that cover the device."""
+    """Return the TTL of the most specific rule that covers a device."""
     known = ({"root.a": own, "root.a.**": own} if own is not None else {}) | rules
     fits = {
         path: ttl

@@ -1,7 +1,7 @@
-"""Random histories of membership: real commands on a real meta state, against a model of who is up and who has what.
+"""Random membership histories on a real meta state, with a model of which nodes are up and which hold the data.
 
-Nodes die and come back, operators change their minds, the conductor does the steps in any order, some of them in part,
-some twice. After each command the invariants are looked at with plain computations of their own.
+Nodes fail and return, operators issue new commands, and the conductor performs steps in any order, partially or twice.
+The invariants are checked independently after each command.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.partition.view import ClusterView
 from tests.support.meta_model import AGREED, Meta, address
 
-STEPS_MAX = 6_000  # of one change
-PATIENCE = 150  # turns after which the operator helps
+STEPS_MAX = 6_000  # per membership change
+PATIENCE = 150  # turns after which the operator intervenes
 JSON_EVERY = 10  # commands between two comparisons with a state that was loaded from a snapshot
 
 
 def fewest_moves(counts: dict[int, int], groups: list[int]) -> int:
-    """How many slots must move until `groups` have all of them, even within 1: every choice is tried."""
+    """Return the fewest slot moves that spread all slots evenly over `groups`, by exhaustive search."""
     low, rest = divmod(sum(counts.values()), len(groups))
     return min(
         sum(max(0, count - (low + (group in above) if group in groups else 0)) for group, count in counts.items())
@@ -32,7 +32,7 @@ def fewest_moves(counts: dict[int, int], groups: list[int]) -> int:
 
 
 class History:
-    """One history; `run` plays it and raises AssertionError where an invariant breaks."""
+    """A random membership history. `run` executes it and raises AssertionError if an invariant fails."""
 
     def __init__(self, seed: int, slots: int) -> None:
         self.random = random = Random(seed)
@@ -45,9 +45,9 @@ class History:
         self.epochs = [1] * slots
         self.places = self.nodes  # addresses in use so far
         self.old: list[tuple[Any, ...]] = []  # commands that a conductor of an earlier view may still propose
-        self.bound: int | None = None  # moves that are needed since the last decision about members
+        self.bound: int | None = None  # slot moves needed since the last membership decision
         self.moved = 0
-        self.before: set[int] = set()  # moves that had begun then
+        self.before: set[int] = set()  # moves that were in progress at that decision
         self.changes = 0
 
     @property
@@ -74,7 +74,7 @@ class History:
         return True
 
     def follow(self) -> None:
-        """Who has the data of each group: replicas that a settled group has, and that could follow."""
+        """Update which replicas hold each group's data, assuming that live members of a settled group catch up."""
         for group in self.state.groups:
             ids = {replica.id for replica in group.replicas}
             holders = self.holders.setdefault(group.id, set(ids))
@@ -89,7 +89,7 @@ class History:
 
     @staticmethod
     def present(group: GroupRecord) -> list[set[int]]:
-        """The configurations of this generation: after a force meta remembers those of the one before for a while."""
+        """Return the configurations of a group's current generation, without those from before a forced recovery."""
         known = {replica.id for replica in group.replicas}
         return [set(members) for members in group.configurations if set(members) <= known]
 
@@ -127,7 +127,7 @@ class History:
             self.same_everywhere()
 
     def same_everywhere(self) -> None:
-        """Another node, which has a snapshot, or heard of things in another order, has the same plan."""
+        """Check that the plan is the same after loading a snapshot and reordering its records."""
         mine = plan.next_steps(self.view())
         assert plan.next_steps(self.view()) == mine
         other = MetaState.load(self.state.dump())
@@ -143,7 +143,7 @@ class History:
     # --- the operator -------------------------------------------------------------------------------------------------
 
     def decided(self) -> None:
-        """Members were decided about: from now on so many moves are needed."""
+        """Recompute the number of slot moves that are needed after a membership decision."""
         owners = list(self.owners)
         staying = [node.id for node in self.state.nodes if node.stays]
         for move in self.state.moves:
@@ -171,7 +171,7 @@ class History:
                 assert self.do(commands.join_node, *fields)["node"] == self.state.nodes[-1].id
 
     def may_lose(self, node: int) -> bool:
-        """Without this node's copies nothing is lost, and every group can go on: it may be given up as dead."""
+        """Return whether a node can be declared dead without losing data or blocking a group."""
         dead = {one.id for one in self.state.nodes if one.dead} | {node}
         for group in (*self.state.groups, self.state.meta_group):
             assert group is not None
@@ -182,7 +182,7 @@ class History:
         return self.may_fall(node)
 
     def may_fall(self, node: int) -> bool:
-        """With this node down too, the meta group has a majority, and somebody who is up has each group's data."""
+        """Return whether the meta group keeps its majority, and every group a live copy, if this node goes down too."""
         meta = self.state.meta_group
         assert meta is not None
         down = self.down | {node}
@@ -205,7 +205,7 @@ class History:
             self.follow()
 
     def kill(self) -> None:
-        """One more node goes down, unless the data of a group, or the meta group, went down with it."""
+        """Take a random node down, unless that would lose a group's last live copy or the meta group's majority."""
         node = self.random.choice(self.state.nodes).id
         if self.may_fall(node):
             self.down.add(node)
@@ -244,7 +244,7 @@ class History:
     def refuses_another(self) -> None:
         before = self.state.cluster.dump()
         settings = {**AGREED, "default_replica_num": self.state.replication}
-        if self.state.level < LEVEL:  # since then, joins may share a change
+        if self.state.level < LEVEL:  # from this level on, joins may share a change
             self.meta.refuses("has not finished", commands.join_node, address(99), 99, 1, 1, settings, 0)
         self.meta.refuses("has not finished", commands.set_replication, 5)
         self.meta.refuses("has not finished", commands.rebalance, [])
@@ -253,14 +253,14 @@ class History:
     # --- the conductor ------------------------------------------------------------------------------------------------
 
     def begin(self, step: plan.Step) -> bool:
-        """Propose the step, perhaps a part of it, perhaps twice; False where it waits for somebody."""
+        """Propose a step, sometimes partially or twice. Return False if it must wait for a node."""
         command = self.command(step)
         if command is None:
             return False
         if self.random.random() < 0.2:
             self.old.append(command)
         assert self.tried(*command), step
-        if isinstance(step, plan.ForceGroup):  # moves of the group have ended where they began
+        if isinstance(step, plan.ForceGroup):  # the group's moves were cancelled
             self.decided()
         if self.random.random() < 0.1:
             self.tried(*command)
@@ -297,7 +297,7 @@ class History:
                 return (commands.finish_change, change)
 
     def complete(self) -> bool:
-        """Something that is under way ends, where those that it needs are up; whether there was something."""
+        """Complete a random replica change or slot move, if one can finish. Return whether one did."""
         ready: list[tuple[Any, ...]] = []
         for group in self.state.groups:
             target_up = all(one.node not in self.down for one in group.target if one.role is ReplicaRole.JOINING)
@@ -319,13 +319,13 @@ class History:
             assert move is not None
             if command[2] == "receiver" and move.id not in self.before:
                 self.moved += len(move.slots)
-            # Of what had begun before the last decision another end was counted on: so count anew.
+            # Recount if a move from before the last decision ends differently than assumed.
             node = self.state.node(move.target)
             expected = "receiver" if node is not None and node.stays else "giver"
             again = self.bound is not None and move.id in self.before and command[2] != expected
         else:
             shifting = self.state.group(command[1])
-            assert shifting is not None  # and that it is shaped was committed by those of the target: they have all
+            assert shifting is not None  # the target members committed the change, so they have all the data
             self.holders[shifting.id] |= {one.id for one in shifting.target if one.node not in self.down}
         self.do(*command)
         if again:
@@ -333,7 +333,7 @@ class History:
         return True
 
     def turn(self) -> None:
-        """One turn of the conductor, or of those that carry out what it began."""
+        """Begin a planned step or complete a running one."""
         steps = plan.next_steps(self.view())
         begun = bool(steps) and self.random.random() < 0.6 and self.begin(self.random.choice(steps))
         if not begun and not self.complete() and (not steps or self.random.random() < 0.1):
@@ -342,7 +342,7 @@ class History:
             self.finished()
 
     def stuck(self) -> None:
-        """Nothing can be done: it is paused, or waits for a node that is down. The operator helps."""
+        """Act as the operator for a blocked change: resume it, or restart or remove a node that is down."""
         change = self.state.change
         assert change is not None
         if change.paused:
@@ -352,7 +352,7 @@ class History:
         waits = plan.waiting_for(self.view()) or plan.next_steps(self.view())
         assert back or waits, f"nothing to do and nobody down: {self.view()}"
         if not back:
-            return  # chance kept a move from ending
+            return  # a move happened not to finish in this turn
         node = self.random.choice(sorted(back))
         self.down.discard(node)
         if self.may_lose(node) and self.random.random() < 0.6:
@@ -360,7 +360,7 @@ class History:
         self.follow()
 
     def settle(self) -> None:
-        """The change ends, whatever happens."""
+        """Run the current membership change to its end, and fail if it never ends."""
         for turn in range(STEPS_MAX):
             if self.state.change is None:
                 return
@@ -369,7 +369,7 @@ class History:
             self.turn()
         raise AssertionError(f"the change does not end: {plan.waiting_for(self.view())} {plan.next_steps(self.view())}")
 
-    # --- all of it ----------------------------------------------------------------------------------------------------
+    # --- running a history --------------------------------------------------------------------------------------------
 
     def run(self) -> None:
         for _ in range(self.random.randint(2, 6)):
@@ -386,12 +386,12 @@ class History:
         self.settle()
 
     def late(self) -> None:
-        """A command of an earlier view arrives: it does no harm, though it may cost moves."""
+        """Apply a delayed command of an outdated plan. It must be safe, but may cause extra moves."""
         if self.tried(*self.old.pop(self.random.randrange(len(self.old)))) and self.state.moves:
             self.bound = None
 
     def finished(self) -> None:
-        """After a change everything is as the ring says."""
+        """Check the groups, replicas and slot counts after a membership change has finished."""
         state = self.state
         assert plan.next_steps(self.view()) == []
         self.changes += 1
@@ -418,7 +418,7 @@ class History:
 
 
 class SpreadHistory(History):
-    """A history whose nodes share hosts, after an upgrade to the level that knows them."""
+    """A history whose nodes share hosts, at a cluster level that supports failure domains."""
 
     def __init__(self, seed: int, slots: int) -> None:
         super().__init__(seed, slots)

@@ -1,4 +1,4 @@
-"""10,000 random histories (a few hundred here): what plans do to a real meta state, see `histories.py`."""
+"""Runs the random membership histories of `histories.py`. `--histories` sets their number."""
 
 from __future__ import annotations
 

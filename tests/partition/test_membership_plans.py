@@ -1,4 +1,4 @@
-"""Plans of membership as pure functions: what they say in plain cases, and their properties."""
+"""The membership planner: the plans for simple cases, and properties of all plans."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SLOTS = 60
 
 
 def groups_of(ring: Ring, replication: int) -> tuple[GroupView, ...]:
-    """As the ring says; replica ids are 100 * header + node."""
+    """Return the groups that a ring defines. A replica's id is 100 * header + node."""
     members = {header: ring.members(header, replication) for header in ring.nodes}
     return tuple(
         GroupView(header, 1, tuple(ReplicaView(100 * header + node, node) for node in nodes))
@@ -46,7 +46,7 @@ def groups_of(ring: Ring, replication: int) -> tuple[GroupView, ...]:
 
 
 def formed(nodes: int, replication: int, slots: int = SLOTS) -> ClusterView:
-    """A cluster as it is after its founding."""
+    """Return the view of a newly bootstrapped cluster."""
     ring = Ring(range(1, nodes + 1))
     owners = tuple(1 + slot * nodes // slots for slot in range(slots))
     voters, learners = ring.nodes[:7], ring.nodes[7:]
@@ -56,12 +56,12 @@ def formed(nodes: int, replication: int, slots: int = SLOTS) -> ClusterView:
 
 
 def joining(view: ClusterView, node: int) -> ClusterView:
-    """As if this node had just been admitted."""
+    """Return the view with `node` added as a joining member."""
     return replace(view, nodes=(*view.nodes, MemberView(node, joining=True)), change=view.change or 1)
 
 
 def leaving(view: ClusterView, node: int, *, dead: bool = False) -> ClusterView:
-    """As if this member had just been told to leave."""
+    """Return the view with `node` marked as leaving."""
     nodes = tuple(replace(one, stays=False, dead=dead) if one.id == node else one for one in view.nodes)
     return replace(view, nodes=nodes, change=view.change or 1)
 
@@ -125,7 +125,6 @@ def test_a_node_leaves() -> None:
 
 @pytest.mark.parametrize("replication", [1, 2])
 def test_a_live_node_leaves_with_few_copies(replication: int) -> None:
-    """The only copy moves; nothing is forced."""
     plan = complete_plan(leaving(formed(3, replication), 2))
     assert "ForceGroup" not in kinds(plan)
     assert sum(len(step.slots) for step in plan if isinstance(step, MoveSlots)) == 20
@@ -157,7 +156,7 @@ def test_a_machine_is_replaced() -> None:
 
 
 def test_a_dead_node_that_is_yet_to_be_removed_gets_nothing() -> None:
-    """The meta group was forced without nodes 1 and 3; node 1 is being removed: no group goes to node 3 meanwhile."""
+    """The meta group was recovered without nodes 1 and 3, and only node 1 is being removed."""
     view = formed(4, 2)
     view = replace(view, nodes=tuple(replace(node, dead=node.id == 3) for node in view.nodes), meta_voters=(2, 4))
     plan = complete_plan(leaving(view, 1, dead=True))
@@ -258,7 +257,7 @@ def test_slots_become_even_by_the_fewest_moves(owners: list[int], groups: set[in
 @given(OWNERS, GROUPS, st.data())
 @settings(max_examples=400, deadline=None)
 def test_what_is_left_of_a_plan_is_the_plan(owners: list[int], groups: set[int], data: st.DataObject) -> None:
-    """After any part of the moves the answer is the rest of them, so nothing ever moves to and fro."""
+    """This ensures that no slot moves back and forth."""
     moves = even_moves(owners, groups)
     done = {
         pair: tuple(slot for slot in slots if data.draw(st.booleans(), label=str(slot)))
@@ -306,7 +305,6 @@ def test_moves_by_load(owners: list[int], data: st.DataObject) -> None:
 
 
 def test_moves_by_load_are_few() -> None:
-    """One heavy slot among light ones: it goes, not the hundred that would weigh as much."""
     owners = [1] * 50 + [2] * 50
     weights = [1] * 100
     weights[7] = weights[8] = 1_000
@@ -325,7 +323,6 @@ def test_slots_need_a_group() -> None:
 @given(st.integers(1, 9), st.integers(1, 4), st.data())
 @settings(max_examples=200, deadline=None)
 def test_a_whole_plan_ends_as_the_ring_says(nodes: int, replication: int, data: st.DataObject) -> None:
-    """Joins and leaves one after another; each step of the plan is one of the next steps when its turn comes."""
     view = formed(nodes, replication)
     highest = nodes
     for _ in range(data.draw(st.integers(1, 3))):

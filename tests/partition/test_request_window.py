@@ -12,7 +12,7 @@ from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, RequestId, R
 
 
 class Model:
-    """Everything ever applied, and the newest start and low of each node."""
+    """A model of the request window: all applied requests, and each node's newest start and low-water mark."""
 
     def __init__(self) -> None:
         self.applied: set[tuple[int, int, int]] = set()

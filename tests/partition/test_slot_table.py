@@ -29,14 +29,14 @@ def test_slot_is_the_documented_hash(path: str, partition: int) -> None:
 
 
 def test_slots_are_pinned() -> None:
-    """Stored data lies where these say: a change of any of them loses it."""
+    """Stored data is located by these numbers, so a change would lose it."""
     assert [slot_of("root.sg", partition) for partition in (0, 1, -1, 2_000)] == [5806, 6449, 4281, 7132]
     assert slot_of("root.汉字", 7) == 6263
 
 
 def test_slots_spread_evenly() -> None:
     counts = Counter(slot_of(f"root.sg{group}", partition) for group in range(100) for partition in range(500))
-    # 50,000 balls in 10,000 bins, five each on average: a fair hash leaves under 1 in 100 empty and no pile.
+    # With five keys per slot on average, a fair hash leaves under 1 % of the slots empty and overloads none.
     assert len(counts) > 9_800
     assert max(counts.values()) < 25
     by_owner = Counter(slot * 3 // SLOTS for slot in counts.elements())
@@ -60,7 +60,7 @@ def test_other_storage_groups_are_hashed(name: str) -> None:
 
 
 def test_numbered_storage_groups_spread_within_a_run() -> None:
-    """However many there are, each tenth of all slots has its part: so nodes that join get theirs."""
+    """This ensures that a joining node receives its share of them."""
     slots = SlotMap(SlotStrategy.ROUND_ROBIN, 2)
     for count in (40, 100, 1_000, 20_000):
         tenths = Counter(slots.schema_slot_of(f"root.sg_{number}") * 10 // SLOTS for number in range(count))

@@ -60,7 +60,7 @@ class Writes:
             self._commit.finish(joined)
 
     async def clients(self, count: int, writes: int) -> None:
-        """Each client sends its next write shortly after the end of the previous one."""
+        """Run `count` clients, each of which sends its next write shortly after the previous one finishes."""
 
         async def client(number: int) -> None:
             for _ in range(writes):

@@ -1,4 +1,4 @@
-"""A node's port is its own, also when the system gave it to a connection while the node was down."""
+"""A node can listen on its port even if the kernel assigned it to an outgoing connection while the node was down."""
 
 from __future__ import annotations
 

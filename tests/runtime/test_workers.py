@@ -1,4 +1,4 @@
-"""Worker threads: what takes long stops nothing else, and ends soon after nobody waits for it any more."""
+"""Worker threads: long tasks block no other work, and end soon after they are cancelled."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool, Workers, real_world
 
 BUSY = 3 * LONG_THREADS_FIRST
-PATIENCE_S = 10  # of a busy machine; without the pools all of these would wait for ever
+PATIENCE_S = 10  # generous for a busy machine; a failure would wait forever
 
 
 @pytest_asyncio.fixture
@@ -28,7 +28,7 @@ async def workers() -> AsyncIterator[Workers]:
 
 
 class Computation:
-    """Computes until it is interrupted."""
+    """A worker task that counts steps until it is interrupted."""
 
     def __init__(self) -> None:
         self.steps = 0
@@ -77,7 +77,7 @@ async def test_no_pool_waits_for_another(workers: Workers) -> None:
             late = asyncio.create_task(workers.run(threading.get_ident, pool=pool))
             await asyncio.sleep(0.01)
             assert not late.done()
-            late.cancel()  # it has not begun, so nobody waits for it
+            late.cancel()  # it has not started, so the cancellation is immediate
             await asyncio.wait([late], timeout=PATIENCE_S)
             assert late.cancelled()
             gate.set()
