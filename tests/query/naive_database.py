@@ -81,10 +81,10 @@ class NaiveReader:
                 ],
             )
 
-    def parts(self) -> None:
+    def shared_parts(self) -> None:
         return None
 
-    def wholes(self, series: Sequence[Any]) -> list[None]:
+    def series_totals(self, series: Sequence[Any]) -> list[None]:
         return [None] * len(series)
 
     def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:

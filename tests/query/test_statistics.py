@@ -34,11 +34,11 @@ TYPES = {
     "n": DataType.INT64,
 }
 SMALL_LIMITS = {
-    "chunk.layout.TABLE_PAGE_ROWS": 24,
-    "chunk.rewrite.SHORT_ROWS": 30,
-    "chunk.table_statistics.TOTALS_DEVICE_ROWS_MIN": 1,
-    "chunk.table_statistics.TOTALS_GROUP_ROWS_MIN": 1,
-    "chunk.table_statistics.TOTALS_SHARE_MAX": 100,
+    "chunk.layout.MULTI_DEVICE_PAGE_ROWS": 24,
+    "maintenance.rewrite.SHORT_ROWS": 30,
+    "chunk.multi_device_statistics.TOTALS_DEVICE_ROWS_MIN": 1,
+    "chunk.multi_device_statistics.TOTALS_GROUP_ROWS_MIN": 1,
+    "chunk.multi_device_statistics.TOTALS_SHARE_MAX": 100,
 }
 
 

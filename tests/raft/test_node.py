@@ -124,7 +124,7 @@ def test_a_cut_off_leader_confirms_no_read() -> None:
 @pytest.mark.parametrize("voters", [2, 3, 4, 5])
 def test_a_voter_that_asks_for_a_read_confirms_its_leader(voters: int) -> None:
     """If the voter and the leader form a majority, no heartbeat is needed."""
-    group = Group(voters, askers_confirm=True)
+    group = Group(voters, requester_confirms_reads=True)
     group.elect()
     group.cut = lambda message: message.type is MessageType.HEARTBEAT
     group.nodes[2].read_index(b"read")
@@ -133,7 +133,7 @@ def test_a_voter_that_asks_for_a_read_confirms_its_leader(voters: int) -> None:
 
 
 def test_an_asker_that_has_elected_another_leader_takes_no_answer_of_the_old_one() -> None:
-    group = Group(3, askers_confirm=True)
+    group = Group(3, requester_confirms_reads=True)
     old = group.elect()
     asked: list[Message] = []
     group.cut = lambda message: message.type is MessageType.READ_INDEX and not asked.append(message)

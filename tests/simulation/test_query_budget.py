@@ -109,7 +109,7 @@ def test_freed_memory_is_returned_to_the_system(nodes: Cluster, monkeypatch: pyt
     monkeypatch.setattr("iotdb_cluster.query.budget.DROP_BYTES", 3 * MIB)
     trims: list[int] = []
     coordinator = next(node for node in nodes.contexts if node.settings.address.host == NAMES[0])
-    vars(coordinator.world)["give_back"] = lambda: trims.append(1)
+    vars(coordinator.world)["release_memory"] = lambda: trims.append(1)
     nodes.all_rows("SELECT count(v) FROM root.a.d")
     assert (nodes.reserved(), trims) == (0, [])
     nodes.all_rows(SORTED)

@@ -27,33 +27,33 @@ KINDS = list(DataType)
 FLOATS = [0.0, -0.0, 1.5, -2.25, 0.1, float("nan"), float("inf"), float("-inf"), 1e300, 5e-324, 1e-3, 123456.789]
 DEVICES = ["root.sg.d0", "root.sg.d1", "root.sg.d10", "root.sg.d1.x"]
 TINY_LIMITS = {
-    "chunk.layout.TABLE_PAGE_ROWS": 5,
-    "chunk.table_writer.PAGE_BYTES_MAX": 200,
-    "chunk.table_statistics.TOTALS_DEVICE_ROWS_MIN": 2,
-    "chunk.table_statistics.TOTALS_GROUP_ROWS_MIN": 16,
-    "chunk.table_statistics.TOTALS_SHARE_MAX": 100,
-    "chunk.table_reader.ROWS_PER_STEP": 7,
+    "chunk.layout.MULTI_DEVICE_PAGE_ROWS": 5,
+    "chunk.multi_device_writer.PAGE_BYTES_MAX": 200,
+    "chunk.multi_device_statistics.TOTALS_DEVICE_ROWS_MIN": 2,
+    "chunk.multi_device_statistics.TOTALS_GROUP_ROWS_MIN": 16,
+    "chunk.multi_device_statistics.TOTALS_SHARE_MAX": 100,
+    "chunk.multi_device_reader.ROWS_PER_STEP": 7,
     "codecs.numbers.LINE_CELLS_MIN": 2,
-    "overlap.COMPARED_ROWS_PER_STEP": 10,
-    "shard_scan.SMALL_PIECE_CELLS": 20,
-    "shard_scan.PAGE_CACHE_BYTES": 600,
-    "chunk.writer.TABLE_ROWS_MAX": 20,
-    "chunk.rewrite.SHORT_ROWS": 12,
-    "chunk.rewrite.FEW_DEVICES": 2,
-    "chunk.rewrite.LONG_ROWS": 30,
-    "inventory.GROUP_SLICE_CELLS": 90,
-    "chunk.grouping.SMALL_GROUP_DEVICES": 2,
-    "latest.tables.SLICE_CELLS": 20,
-    "digest.DEVICES_PER_STEP": 3,
-    "device_names.NAMES_PER_STEP": 2,
-    "device_names.SAMPLES_PER_STEP": 2,
-    "buffers.PACKED_BYTES_MAX": 100,
+    "read.overlap.COMPARED_ROWS_PER_STEP": 10,
+    "read.shard_scan.SMALL_PIECE_CELLS": 20,
+    "read.shard_scan.PAGE_CACHE_BYTES": 600,
+    "chunk.writer.MULTI_DEVICE_ROWS_MAX": 20,
+    "maintenance.rewrite.SHORT_ROWS": 12,
+    "maintenance.rewrite.FEW_DEVICES": 2,
+    "maintenance.rewrite.LONG_ROWS": 30,
+    "read.inventory.GROUP_SLICE_CELLS": 90,
+    "rows.grouping.SMALL_GROUP_DEVICES": 2,
+    "latest.multi_device.SLICE_CELLS": 20,
+    "read.digest.DEVICES_PER_STEP": 3,
+    "rows.device_names.NAMES_PER_STEP": 2,
+    "rows.device_names.SAMPLES_PER_STEP": 2,
+    "memory.buffers.PACKED_BYTES_MAX": 100,
     "chunk.index.INLINE_DEVICES_MAX": 3,
-    "device_table.SORTED_RUNS_MAX": 2,
-    "memtable.OWN_BUFFER_ROWS_MIN": 10,
-    "memtable.OWN_BUFFERS_MAX": 3,
-    "buffers.JOINED_ROWS_MAX": 50,
-    "buffers.PICK_COST_ROWS": 2,
+    "rows.device_set.SORTED_RUNS_MAX": 2,
+    "memory.memtable.OWN_BUFFER_ROWS_MIN": 10,
+    "memory.memtable.OWN_BUFFERS_MAX": 3,
+    "memory.buffers.MERGED_ROWS_MAX": 50,
+    "memory.buffers.EXTRACTION_COST_ROWS": 2,
 }
 Series = tuple[str, str, DataType]
 
@@ -375,12 +375,12 @@ def tiny_pages() -> Iterator[None]:
     """
     base = "iotdb_cluster.storage."
     with ExitStack() as stack:
-        for module in ("chunk.writer", "merge", "jobs"):
+        for module in ("chunk.writer", "rows.merge", "maintenance.jobs"):
             stack.enter_context(patch(f"{base}{module}.PAGE_ROWS", 8))
-        stack.enter_context(patch(f"{base}jobs.COMPACTED_PAGE_ROWS", 12))
+        stack.enter_context(patch(f"{base}maintenance.jobs.COMPACTED_PAGE_ROWS", 12))
         stack.enter_context(patch(f"{base}chunk.writer.STATISTICS_ROWS", 2))
         stack.enter_context(patch(f"{base}chunk.writer.GROUP_ROWS_MAX", 24))
-        stack.enter_context(patch(f"{base}statistics.segments.PACKED_BLOCKS_MIN", 5))
+        stack.enter_context(patch(f"{base}statistics.blocks.PACKED_BLOCKS_MIN", 5))
         for name, value in TINY_LIMITS.items():
             stack.enter_context(patch(base + name, value))
         yield

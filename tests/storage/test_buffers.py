@@ -9,7 +9,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.memory.memtable import Memtable
 
 
-@pytest.mark.parametrize("failing", ["common.columns.Rows.to_tablet", "storage.runs.Run.of"])
+@pytest.mark.parametrize("failing", ["common.blocks.RowBlock.to_tablet", "storage.memory.runs.SortedRun.of"])
 def test_a_sort_that_runs_out_of_memory_loses_no_rows(failing: str, monkeypatch: pytest.MonkeyPatch) -> None:
     memtable, shape = Memtable(), shape_of(("s",), (DataType.TEXT,))
 

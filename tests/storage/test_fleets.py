@@ -112,7 +112,7 @@ def test_long_strings_make_slices_short(fleet: Fleet) -> None:
             slices = list(scan_devices([reader], names(100), [("t", DataType.TEXT)], MIN, MAX, slice_cells=1 << 17))
         assert sum(map(len, slices)) == 100
         assert max(rows.columns[0].values.nbytes for rows in slices) <= 1.1 * (8 << 17)
-        fleet.tools.flush(fleet.store)
+        store_model.flush(fleet.store)
 
 
 @pytest.mark.parametrize("seed", range(4))

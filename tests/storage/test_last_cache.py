@@ -167,7 +167,7 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
         return [time for _, (time, _) in sorted(points.items())]
 
     visits, has_device = set(), search.has_device
-    monkeypatch.setattr(search, "has_device", lambda shard, name: visits.add(shard.unit) or has_device(shard, name))
+    monkeypatch.setattr(search, "has_device", lambda shard, name: visits.add(shard.shard) or has_device(shard, name))
     for shard in shards:
         store.open_shard(shard, (1, 0))
         insert(devices[0], 100 * shard.shard_key, 1)
