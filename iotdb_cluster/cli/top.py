@@ -248,7 +248,9 @@ def _run_display(sampler: ClusterSampler, order: str, interval_s: float) -> None
 @click.command(context_settings={"help_option_names": ["--help"]})
 @click.option("-h", "--host", default="127.0.0.1", show_default=True)
 @click.option("-p", "--port", type=int, default=31999, show_default=True, help="The nodetool port of any node.")
-@click.option("--interval", type=click.FloatRange(0.2, 60), default=2.0, show_default=True, help="Seconds.")
+@click.option(
+    "--interval", type=click.FloatRange(0.2, 60), default=2.0, show_default=True, help="Seconds between updates."
+)
 @click.option("--sort", type=click.Choice(list(ORDERS)), default="node", show_default=True)
 @click.option("--json", "as_json", is_flag=True, help="Print one sample as JSON and exit.")
 @tls_options

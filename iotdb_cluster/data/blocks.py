@@ -333,12 +333,12 @@ def _decode_tablet(
 
 def _decode_text(payload: bytes, offset: int, rows: int) -> tuple[TextColumn, int]:
     if offset + 4 * rows > len(payload):
-        raise CorruptData(f"an insert is truncated within the lengths of {rows} texts")
+        raise CorruptData(f"an insert is truncated within the lengths of {rows} strings")
     offsets = offsets_of(np.frombuffer(payload, _LENGTH_WIRE, rows, offset))
     offset += 4 * rows
     size = int(offsets[-1])
     if offset + size > len(payload):
-        raise CorruptData(f"an insert is truncated within {rows} texts of {size} bytes")
+        raise CorruptData(f"an insert is truncated within {rows} strings of {size} bytes")
     return TextColumn(offsets, memoryview(payload)[offset : offset + size]), offset + size
 
 
@@ -367,10 +367,10 @@ def _check_rows(decoded_shape: _DecodedShape, block: RowBlock) -> None:
         strings = block.all_strings()
         if strings.offsets[-1] != len(block.strings):
             raise CorruptData(
-                f"the texts of {device} should have {strings.offsets[-1]} bytes, not {len(block.strings)}"
+                f"the strings of {device} should have {strings.offsets[-1]} bytes, not {len(block.strings)}"
             )
         if fault := strings.utf8_error():
-            raise CorruptData(f"a text of {device} is not UTF-8: {fault}")
+            raise CorruptData(f"a string of {device} is not UTF-8: {fault}")
 
 
 def _check_cells(block: Tablet) -> None:
@@ -380,6 +380,6 @@ def _check_cells(block: Tablet) -> None:
         if isinstance(cells, TextColumn):
             fault = cells.utf8_error()
             if fault:
-                raise CorruptData(f"a text of {name} is not UTF-8: {fault}")
+                raise CorruptData(f"a string of {name} is not UTF-8: {fault}")
         elif column.type is DataType.BOOLEAN and len(cells) and int(np.max(cells.view(np.uint8))) > 1:
             raise CorruptData(f"a value of {name} is neither true nor false")

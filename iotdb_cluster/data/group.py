@@ -162,7 +162,7 @@ def check_floor(shard: ShardState, header: EntryHeader) -> None:
     """Raise StaleSchema if the request's series were resolved under a schema epoch below the shard's floor."""
     if header.schema_epoch < shard.floor:
         raise StaleSchema(
-            f"the series were resolved under schema epoch {header.schema_epoch}, but partition {header.shard_key} of "
+            f"the series were resolved under schema epoch {header.schema_epoch}, but shard {header.shard_key} of "
             f"storage group {header.database_id} requires {shard.floor}"
         )
 

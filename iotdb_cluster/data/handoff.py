@@ -176,7 +176,7 @@ class Handoff:
             and imported.export == body.export
             and (imported.parts, imported.slots) != (body.parts, body.slots)
         ):
-            text = f"export {body.export} of move {body.move} comes with other slots or another number of parts"
+            text = f"export {body.export} of move {body.move} has different slots or a different number of parts"
             raise CallerError(Status.INTERNAL_SERVER_ERROR, text)
 
     def import_part(self, state: DataGroupState, index: int, body: ImportPart) -> None:
@@ -282,7 +282,7 @@ class Handoff:
             if database_id not in state.dropped:
                 check(
                     database_id not in state.databases,
-                    "move %d brings schema %d, which already exists here",
+                    "move %d imports schema %d, which already exists here",
                     move,
                     database_id,
                 )
@@ -291,7 +291,7 @@ class Handoff:
         staged, reason = self._staged_shards(move, imported)
         for key, shard in sorted(decoded.shards.items()):
             if key[0] not in state.dropped:
-                check(key not in state.shards, "move %d brings shard %s, which already exists here", move, key)
+                check(key not in state.shards, "move %d imports shard %s, which already exists here", move, key)
                 state.shards[key] = shard
                 shard_id = ShardId(*key)
                 epoch = state.slots[shard.slot].epoch

@@ -323,7 +323,7 @@ class DataGroupState:
         shard = self.shards.get((header.database_id, header.shard_key))
         # A shard can have another slot in each generation.
         if shard is None or shard.generation < header.generation or (shard.generation and shard.slot != header.slot):
-            raise NotReady(f"partition {header.shard_key} of storage group {header.database_id} is not open here", True)
+            raise NotReady(f"shard {header.shard_key} of storage group {header.database_id} is not open here", True)
         self.check_same_slot(header.slot, shard.slot)
         return shard
 

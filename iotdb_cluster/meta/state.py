@@ -273,7 +273,7 @@ class MetaState:
         A refused command changes nothing and returns a result with the error, which is the same on every node. Raises
         CorruptData for a version or kind that this release does not support; the node must then stop.
         """
-        check(index > self._applied, "meta entry %s comes after %s", index, self._applied)
+        check(index > self._applied, "meta entry %s is out of order after %s", index, self._applied)
         if not len(payload):
             self._applied = index
             return CommandResult()

@@ -28,7 +28,7 @@ def _nodes(replicas: Iterable[Replica], role: ReplicaRole) -> tuple[int, ...]:
 def cluster_view(state: MetaState) -> ClusterView:
     """Build the planner's view of a bootstrapped cluster. Equal states give equal views."""
     meta = state.meta_group
-    check(meta is not None, "a plan is asked for before the bootstrap")
+    check(meta is not None, "a plan was requested before the bootstrap")
     members = meta.replicas if meta is not None else ()
     change = state.change
     return ClusterView(

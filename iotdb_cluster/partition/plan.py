@@ -303,7 +303,7 @@ def complete_plan(cluster: ClusterView) -> list[Step]:
             view = _finish_running(_simulate_step(view, step))
         if not steps or not view.change:
             return plan
-    check(False, "the plan of a membership change does not end: %s", plan[-3:])
+    check(False, "the plan of a membership change does not converge: %s", plan[-3:])
     return plan
 
 

@@ -15,7 +15,7 @@ class Ring:
 
     def __init__(self, nodes: Iterable[int]) -> None:
         self.nodes: tuple[int, ...] = tuple(sorted(set(nodes)))
-        check(all(node > 0 for node in self.nodes), "node identifiers count from 1: %s", self.nodes)
+        check(all(node > 0 for node in self.nodes), "node ids must be positive: %s", self.nodes)
 
     def members(self, header: int, replication: int) -> tuple[int, ...]:
         """Return a group's header and the next `replication - 1` nodes clockwise, or all nodes if there are fewer."""

@@ -31,7 +31,7 @@ def prepare(statement: Statement, context: QueryContext) -> Steps[QueryPlan]:
         return (yield from prepare_query(statement, context))
     steps = prepare_show(statement, context)
     if steps is None:
-        raise query_error(f"{statement.operation} is not a query that is planned here")
+        raise query_error(f"{statement.operation} is not supported by the query planner")
     return (yield from steps)
 
 

@@ -50,18 +50,28 @@ class Config:
 
     def verify(self) -> None:
         """Check that the settings are consistent. Raises InvariantViolation."""
-        check(NO_NODE < self.id < LOCAL_APPLY, "replica id %d", self.id)
-        check(self.heartbeat_tick > 0, "heartbeat of %d ticks", self.heartbeat_tick)
-        check(self.election_tick > self.heartbeat_tick, "election after %d ticks", self.election_tick)
-        check(self.inflight_messages_max > 0, "a window of %d messages", self.inflight_messages_max)
+        check(NO_NODE < self.id < LOCAL_APPLY, "invalid replica id %d", self.id)
+        check(self.heartbeat_tick > 0, "invalid heartbeat_tick %d", self.heartbeat_tick)
+        check(
+            self.election_tick > self.heartbeat_tick, "election_tick %d must exceed heartbeat_tick", self.election_tick
+        )
+        check(self.inflight_messages_max > 0, "invalid inflight_messages_max %d", self.inflight_messages_max)
         check(
             self.inflight_bytes_max == 0 or self.inflight_bytes_max >= self.message_bytes_max,
-            "a window of %d bytes for messages of %d",
+            "invalid in-flight limit of %d bytes for messages of %d bytes",
             self.inflight_bytes_max,
             self.message_bytes_max,
         )
-        check(self.uncommitted_bytes_max > 0, "%d uncommitted bytes", self.uncommitted_bytes_max)
-        check(self.reads_waiting_max > 0, "%d waiting reads", self.reads_waiting_max)
-        check(self.committed_bytes_per_ready_max > 0, "%d committed bytes", self.committed_bytes_per_ready_max)
-        check(self.committed_entries_per_ready_max > 0, "%d committed entries", self.committed_entries_per_ready_max)
+        check(self.uncommitted_bytes_max > 0, "invalid uncommitted_bytes_max %d", self.uncommitted_bytes_max)
+        check(self.reads_waiting_max > 0, "invalid reads_waiting_max %d", self.reads_waiting_max)
+        check(
+            self.committed_bytes_per_ready_max > 0,
+            "invalid committed_bytes_per_ready_max %d",
+            self.committed_bytes_per_ready_max,
+        )
+        check(
+            self.committed_entries_per_ready_max > 0,
+            "invalid committed_entries_per_ready_max %d",
+            self.committed_entries_per_ready_max,
+        )
         check(self.check_quorum or not self.lease_reads, "lease reads need check_quorum")

@@ -378,7 +378,7 @@ class RaftCore:
         log = self.log
         if snapshot.index <= log.committed:
             return False
-        check(self.role is Role.FOLLOWER, "role %d gets a snapshot", self.role)
+        check(self.role is Role.FOLLOWER, "a snapshot arrived in role %d", self.role)
         state = snapshot.conf_state
         if self.id not in state.voters and self.id not in state.learners and self.id not in state.voters_outgoing:
             return False

@@ -72,7 +72,7 @@ def _check_quorum(core: RaftCore) -> None:
 
 # --- proposals --------------------------------------------------------------------------------------------------------
 def _propose(core: RaftCore, entries: Entries) -> None:
-    check(len(entries), "a proposal of nothing")
+    check(len(entries), "the proposal has no entries")
     if core.id not in core.progress:
         raise ProposalDropped("the leader was removed from the group")
     if core.transferee != NO_NODE:

@@ -296,7 +296,9 @@ class RaftLog:
             return NO_ENTRIES
         low, end = self.applying + 1, min(self.committed, self.offset - 1) + 1
         free_bytes = self.applying_bytes_max - self.applying_bytes
-        check(free_bytes > 0, "%d bytes are being applied, %d may be", self.applying_bytes, self.applying_bytes_max)
+        check(
+            free_bytes > 0, "%d bytes are being applied, the limit is %d", self.applying_bytes, self.applying_bytes_max
+        )
         entries = self._fast.pop(low, None)
         if entries is None:
             entries = self.next_committed(False)
@@ -310,7 +312,7 @@ class RaftLog:
                 entries = entries.concat(self._fast.pop(index))
         last = low + len(entries.terms) - 1
         if not low == entries.first <= last < end:
-            check(False, "entries %d to %d are given for [%d, %d)", entries.first, last, low, end)
+            check(False, "entries %d to %d were returned for [%d, %d)", entries.first, last, low, end)
         self.applying = last
         self.applying_bytes += entries.byte_size
         self.applying_paused = self.applying_bytes >= self.applying_bytes_max or last + 1 < end
@@ -326,7 +328,9 @@ class RaftLog:
         if not self.has_next_committed(allow_unstable):
             return NO_ENTRIES
         free_bytes = self.applying_bytes_max - self.applying_bytes
-        check(free_bytes > 0, "%d bytes are being applied, %d may be", self.applying_bytes, self.applying_bytes_max)
+        check(
+            free_bytes > 0, "%d bytes are being applied, the limit is %d", self.applying_bytes, self.applying_bytes_max
+        )
         try:
             end = min(self._appliable_to(allow_unstable), self.applying + self.applying_entries_max) + 1
             return self.slice(self.applying + 1, end, free_bytes)
@@ -395,7 +399,9 @@ class RaftLog:
             stable = self.view.entries(low, cut, bytes_max)
         except Unavailable as exception:
             raise InvariantViolation(f"the stable log does not hold entries [{low}, {cut})") from exception
-        check(stable.first == low and 0 < len(stable.terms) <= cut - low, "the stable log gave %s for %d", stable, low)
+        check(
+            stable.first == low and 0 < len(stable.terms) <= cut - low, "the stable log returned %s for %d", stable, low
+        )
         if stable.first + len(stable.terms) < high and len(stable.terms) == cut - low:
             size = stable.byte_size
             if size + len(self._data[0]) + ENTRY_OVERHEAD_BYTES <= bytes_max:

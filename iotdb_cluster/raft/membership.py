@@ -147,16 +147,16 @@ def _verify(members: RaftMembers) -> None:
             raise ChangeRefused(f"there is no progress of member {node}")
     for node in configuration.learners_next:
         if node not in configuration.outgoing:
-            raise ChangeRefused(f"{node} is to become a learner but is not an outgoing voter")
+            raise ChangeRefused(f"{node} is a pending learner but not an outgoing voter")
         if progress[node].learner:
-            raise ChangeRefused(f"{node} is to become a learner but is one already")
+            raise ChangeRefused(f"{node} is both a learner and a pending learner")
     for node in configuration.learners:
         if node in configuration.outgoing or node in configuration.incoming:
             raise ChangeRefused(f"{node} is both learner and voter")
         if not progress[node].learner:
-            raise ChangeRefused(f"{node} is a learner whose progress does not say so")
+            raise ChangeRefused(f"{node} is a learner, but its progress is not marked as a learner's")
     if not configuration.joint and (configuration.learners_next or configuration.auto_leave):
-        raise ChangeRefused("what belongs to a joint configuration is set in one that is not joint")
+        raise ChangeRefused("pending learners and automatic leaving require a joint configuration")
 
 
 def simple_change(members: RaftMembers, changes: Iterable[ConfChangeSingle], new_progress: NewProgress) -> RaftMembers:

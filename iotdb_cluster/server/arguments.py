@@ -25,7 +25,7 @@ Run one node in the foreground, or several with --processes, until Ctrl-C or SIG
   -home DIR          directory for data/, logs/ and node.pid; default: the parent of CONF_DIR, or {home}
   --processes N      run N nodes behind one client port and restart those that die; auto: one per core
   -a                 join a running cluster through the seed nodes
-  --replace NODE     join as the replacement of the dead member with this identifier
+  --replace NODE     join as the replacement of the dead member with this node id
   --accept-loss      start without the corrupt part of the log, or join without the data that only NODE had
   --idle-if-refused  if the cluster has removed or refused the node, wait for SIGTERM before exiting with code 3
   -r IP META_PORT    remove a member, or with host=NAME a whole machine, as {remove} does
@@ -93,9 +93,7 @@ def parse_arguments(words: Sequence[str]) -> NodeArguments:
         elif word == "--replace":
             value = rest.pop(0) if rest else ""
             if not value.isdecimal() or not int(value):
-                raise BadConfiguration(
-                    f"--replace needs the identifier of the dead member, not {value!r}\n{_synopsis()}"
-                )
+                raise BadConfiguration(f"--replace needs the node id of the dead member, not {value!r}\n{_synopsis()}")
             arguments.joins, arguments.replaces = True, int(value)
         elif word in {"-c", "-home", *OVERRIDES}:
             if not rest:

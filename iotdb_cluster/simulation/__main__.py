@@ -45,7 +45,7 @@ def _commit() -> str:
 @click.option("--seed", type=int, default=1, show_default=True)
 @click.option("--seeds", type=click.IntRange(1), help="Run this many seeds, from --seed on, once each.")
 @click.option("--jobs", type=click.IntRange(1, JOBS_MAX), default=1, show_default=True, help="Processes.")
-@click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Fail if seeds remain by then.")
+@click.option("--minutes", type=float, default=MINUTES_MAX, show_default=True, help="Time limit; fail if seeds remain.")
 @click.option("--keep-going", is_flag=True, help="Continue after a seed fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
 @click.option("--tables", is_flag=True, help="Run table clients in every seed of the swarm.")
@@ -70,7 +70,7 @@ def main(
     else:
         logging.disable(logging.CRITICAL)
     description = f"seed {seed}, twice" if seeds is None else f"{seeds} seeds from {seed} on"
-    print(f"whole nodes in the simulated world: {description}; time limit {minutes:g} minutes", flush=True)
+    print(f"cluster simulation: {description}; time limit {minutes:g} minutes", flush=True)
     began = time.monotonic()
     finished: list[SeedOutcome] = []
     scenario = (

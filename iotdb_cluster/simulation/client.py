@@ -165,7 +165,7 @@ class SimulatedClient:
                 return await self._exchange(stream, method, self._request(method, fields))
         except TimeoutError:
             self.disconnect()
-            raise OutcomeUnknown(f"no answer to {method}") from None
+            raise OutcomeUnknown(f"no response to {method}") from None
         except OutcomeUnknown:
             self.disconnect()
             raise

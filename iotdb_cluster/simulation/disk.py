@@ -223,7 +223,7 @@ class SimulatedDisk:
         if path in self._locks:
             raise BlockingIOError(errno.EWOULDBLOCK, os.strerror(errno.EWOULDBLOCK), path)
         file = self.open(path, create=True)
-        check(isinstance(file, _SimulatedFile), "a foreign file %s", file)
+        check(isinstance(file, _SimulatedFile), "file %s is not a simulated file", file)
         self._locks[path] = file  # type: ignore[assignment]
         return file
 
@@ -286,7 +286,7 @@ class SimulatedDisk:
     def peek(self, path: str, offset: int, length: int) -> bytes:
         """Read bytes of a file, bypassing fault injection."""
         inode = self._find(_normalize(path))
-        check(isinstance(inode, Inode), "%s is no file", path)
+        check(isinstance(inode, Inode), "%s is not a file", path)
         return inode.read(offset, length) if isinstance(inode, Inode) else b""
 
     # --- internals: directory entries ---------------------------------------------------------------------------------

@@ -28,7 +28,7 @@ def check_no_leaks(simulation: Simulation, name: str, node: ClusterNode, nodes: 
     bounds: dict[str, tuple[float, float]] = {
         "tasks": (simulation.task_count(name), TASKS_MAX + TASKS_PER_PEER_MAX * (nodes - 1)),
         "open files": (simulation.nodes[name].disk.open_files, FILES_MAX),
-        "ends of connections": (simulation.network.endpoint_count(name), ENDPOINTS_PER_PEER_MAX * (nodes - 1)),
+        "connection endpoints": (simulation.network.endpoint_count(name), ENDPOINTS_PER_PEER_MAX * (nodes - 1)),
         "open cursors": (node.maintenance.points.open_cursors, CURSORS_MAX),
         "open requests": (node.context.requests.open, 0),
     }
@@ -38,4 +38,4 @@ def check_no_leaks(simulation: Simulation, name: str, node: ClusterNode, nodes: 
         bounds[f"waiters of group {group.id}"] = (len(group.apply_waiting), 0)
     leaks = {resource: f"{count:.0f} (at most {limit})" for resource, (count, limit) in bounds.items() if count > limit}
     if leaks:
-        raise AssertionError(f"{name} is at rest and still has {leaks}")
+        raise AssertionError(f"{name} is idle but still has {leaks}")

@@ -259,7 +259,7 @@ class GrowthScenario:
         hosts = set(map(self.topology.host, self.members))
         if not self._shares_hosts or len(hosts) < NODES or len(self.members) - len(victims) < NODES:
             victims, target = [victim], f"{victim}:{META_PORT}"
-        self._log(simulation, f"{target} is to leave, {kind}")
+        self._log(simulation, f"{target} starts leaving, {kind}")
         if kind == "dead":
             while self._down(simulation):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
@@ -299,7 +299,7 @@ class GrowthScenario:
             try:
                 response = await send_nodetool_command(world, contact, "remove-node", target=target)
             except CallerError:
-                response = {"error": "no answer"}
+                response = {"error": "no response"}
             if "change" in response:
                 break
             if "not found" in response.get("error", ""):  # an earlier attempt succeeded, but its response was lost
@@ -349,7 +349,7 @@ class GrowthScenario:
 
     def _failure_report(self, simulation: Simulation, error: BaseException) -> str:
         lines = [f"sequence {self.seed}: {type(error).__name__}: {error}"]
-        lines += ["what was done:", *self.event_log, "the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
+        lines += ["actions:", *self.event_log, "the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
         return "\n".join([*lines, f"repeat it with: {repeat_command('sim-membership', self.seed, self.precision)}"])
 
 

@@ -154,17 +154,17 @@ class InvariantChecker:
             return
         before, now = recorded.hard_state, group.log.hard_state
         if now.term < before.term:
-            raise AssertionError(f"{name} comes back in term {now.term} of group {group.id}; it was in {before.term}")
+            raise AssertionError(f"{name} restarted in term {now.term} of group {group.id}; it was in {before.term}")
         if now.term == before.term and before.vote and now.vote != before.vote:
             raise AssertionError(
-                f"{name} forgot that it voted for {before.vote} in term {now.term} of group {group.id}: {now.vote}"
+                f"{name} did not keep its vote for {before.vote} in term {now.term} of group {group.id}: {now.vote}"
             )
         if group.raw.term == before.term and before.vote and group.raw.vote != before.vote:
-            raise AssertionError(f"{name} forgot its vote for {before.vote} in term {before.term} of group {group.id}")
+            raise AssertionError(f"{name} lost its vote for {before.vote} in term {before.term} of group {group.id}")
         last = group.log.last_index()
         if last < recorded.committed:
             raise AssertionError(
-                f"{name} comes back with group {group.id} up to {last}; {recorded.committed} was committed and synced"
+                f"{name} restarted with group {group.id} up to {last}; {recorded.committed} was committed and synced"
             )
 
     def _check_raft_state(self, name: str, group: RaftGroup) -> None:

@@ -145,7 +145,7 @@ class _Search:
     def describe_failure(self) -> str:
         """Describe the operations around the point where the longest valid order ends."""
         config = self.furthest
-        lines = [f"ordered: {config.base} of {len(self.completed)} answered operations; then {config.state}"]
+        lines = [f"ordered: {config.base} of {len(self.completed)} completed operations; then {config.state}"]
         until = self._candidates(config)[1]
         for index in range(
             max(0, config.base - OPERATIONS_SHOWN // 2), min(len(self.completed), config.base + OPERATIONS_SHOWN)

@@ -114,7 +114,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             heappop(timers)
         if not ready and not self._stopping:  # type: ignore[attr-defined]
             if not timers:
-                raise SimulationDeadlock(f"nothing can happen any more after {self._now:.6f} s")
+                raise SimulationDeadlock(f"no events remain after {self._now:.6f} s")
             self._now = max(self._now, timers[0][0])
         due = self._now + RESOLUTION_S
         while timers and timers[0][0] < due:

@@ -259,7 +259,7 @@ class Nemesis:
         """Isolate a leader so that it does not learn of its successor, while clients use both sides."""
         rng, simulation = self._random, self._simulation
         manner, duration_ms = rng.choice(STALE), rng.uniform(*STALE_MS)
-        self._log(victim, "leads on, stale:", manner)
+        self._log(victim, "remains a stale leader:", manner)
         self._chase(victim, duration_ms + 800.0)
         end = simulation.now_ms + duration_ms
         if manner == "stutter":
@@ -352,7 +352,7 @@ class Nemesis:
         slow = rng.choice(running)
         behind = [name for name in others if name != slow]
         behind = behind[: len(self._names) // 2]
-        self._log(victim, "and", slow, "are to lose power")
+        self._log(victim, "and", slow, "will lose power")
         simulation.set_pace(slow, SLOW_SYNC_MS)
         unblock = self._block([(victim, other) for other in behind], self._ports["data log"])
         duration_ms = rng.uniform(*MAJORITY_MS)

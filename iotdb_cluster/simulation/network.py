@@ -259,5 +259,5 @@ class NodeNetwork:
         tls: ssl.SSLContext | None = None,
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
         check(tls is None, "there is no TLS in the simulation")
-        check(timeout_ms >= 0, "a time-out of %s ms", timeout_ms)
+        check(timeout_ms >= 0, "invalid timeout of %s ms", timeout_ms)
         return await self._network.connect(self._node, host, port, factory, timeout_ms)

@@ -196,7 +196,9 @@ async def verify(
                 raise AssertionError(f"{len(lost)} acknowledged points of {series} are lost, seen through {name}")
             unexpected = [time for time, value in stored.items() if value not in (points.get(time), maybe.get(time))]
             if unexpected:
-                raise AssertionError(f"{series} has points at {unexpected[:5]} that nobody wrote, seen through {name}")
+                raise AssertionError(
+                    f"{series} has points at {unexpected[:5]} that no client wrote, seen through {name}"
+                )
         client.disconnect()
     response = await send_nodetool_command(world, names[0], "digest")
     unequal = [

@@ -200,7 +200,7 @@ def run_cuts(
 
 def _parse_result(case: Case, payload: bytes, status: int) -> CutResult:
     if not payload:
-        return CutResult(*case, failure=f"its process ended without a verdict, wait status {status}")
+        return CutResult(*case, failure=f"its process ended without a result, wait status {status}")
     return CutResult(**json.loads(payload))
 
 

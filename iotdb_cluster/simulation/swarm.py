@@ -379,7 +379,7 @@ class Swarm:
 
     def _failure_report(self, simulation: Simulation, error: BaseException) -> str:
         lines = [f"seed {self.seed}: {type(error).__name__}: {error}", f"shape: {self.shape}", f"plan: {self.plan}"]
-        lines += ["what went wrong on purpose:", *(self.nemesis.event_log if self.nemesis else [])]
+        lines += ["injected faults:", *(self.nemesis.event_log if self.nemesis else [])]
         lines += ["the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
         target = "sim TABLES=1" if self.with_tables else "sim"
         return "\n".join([*lines, f"repeat it with: {repeat_command(target, self.seed, self.precision)}"])

@@ -315,5 +315,5 @@ class RegisterClients:
 def _cells(register: Register, rows: Sequence[tuple[int, tuple[object, ...]]]) -> CellValues:
     by_time = {time: value for time, (value,) in rows}
     if len(by_time) != len(rows) or not set(by_time) <= set(register.times):
-        raise AssertionError(f"{register.series} has rows that nobody wrote: {rows}")
+        raise AssertionError(f"{register.series} has rows that no client wrote: {rows}")
     return tuple(value if isinstance(value, float) else None for value in map(by_time.get, register.times))

@@ -190,7 +190,7 @@ class Simulation:
     # --- nodes --------------------------------------------------------------------------------------------------------
     def add_node(self, name: str, main: NodeMain, *, start: bool = True) -> SimulatedDisk:
         """Add a node, start it unless `start` is false, and return its disk. `main` gets a new world at each start."""
-        check(name not in self.nodes, "node %s is there already", name)
+        check(name not in self.nodes, "node %s already exists", name)
         rng = self._derive_random("node", name)
         disk = SimulatedDisk(rng, trace=lambda *event: self.trace(name, *event))
         clock = SimulatedClock(
@@ -208,7 +208,7 @@ class Simulation:
     def restart(self, name: str) -> None:
         """Start a node that is not running."""
         node = self.nodes[name]
-        check(node.run is None, "node %s runs already", name)
+        check(node.run is None, "node %s is already running", name)
         node.starts += 1
         node.disk.power_on()
         self.trace(name, "starts", node.starts)
@@ -234,7 +234,7 @@ class Simulation:
     def run_as(self, name: str, work: Callable[..., Any], *args: Any) -> None:
         """Call a function in a running node's context, so that a crash of the node cancels what it schedules."""
         run = self.nodes[name].run
-        check(run is not None, "node %s does not run", name)
+        check(run is not None, "node %s is not running", name)
         context = copy_context()
         context.run(NODE_RUN.set, run)
         context.run(work, *args)
@@ -247,7 +247,7 @@ class Simulation:
     def pause(self, name: str) -> None:
         """Pause a node's process: none of its callbacks run until `resume`, or until it crashes."""
         run = self.nodes[name].run
-        check(run is not None, "node %s does not run", name)
+        check(run is not None, "node %s is not running", name)
         if run is not None and not run.paused:
             self.trace(name, "pauses")
             run.paused = True
@@ -262,7 +262,7 @@ class Simulation:
     def crash(self, name: str, *, power_cut: bool = True) -> None:
         """Crash a node, ending its tasks and connections. With `power_cut`, unsynced data may be lost too."""
         node = self.nodes[name]
-        check(node.run is not None, "node %s does not run", name)
+        check(node.run is not None, "node %s is not running", name)
         if power_cut:
             node.disk.power_cut()
         else:

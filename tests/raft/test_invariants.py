@@ -216,7 +216,7 @@ def test_what_is_read_of_the_log_is_there() -> None:
     with pytest.raises(InvariantViolation, match=r"log slice \[1, 5\) after 2"):
         log.slice(1, 5, NO_LIMIT)
     stable.entries = lambda low, *_: run_of(low + 1, 1)  # type: ignore[method-assign]
-    with pytest.raises(InvariantViolation, match="the stable log gave"):
+    with pytest.raises(InvariantViolation, match="the stable log returned"):
         log.slice(1, 2, NO_LIMIT)
 
 

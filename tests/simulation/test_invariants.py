@@ -194,9 +194,9 @@ def test_a_commit_index_that_goes_back() -> None:
 @pytest.mark.parametrize(
     ("before", "after", "what"),
     [
-        (HardState(4, 7, 0), HardState(3, 0, 0), "comes back in term 3"),
-        (HardState(4, 7, 0), HardState(4, 8, 0), "forgot that it voted for 7"),
-        (HardState(4, 7, 0), HardState(4, 0, 0), "forgot that it voted for 7"),
+        (HardState(4, 7, 0), HardState(3, 0, 0), "restarted in term 3"),
+        (HardState(4, 7, 0), HardState(4, 8, 0), "did not keep its vote for 7"),
+        (HardState(4, 7, 0), HardState(4, 0, 0), "did not keep its vote for 7"),
     ],
 )
 def test_promises_that_a_restart_breaks(before: HardState, after: HardState, what: str) -> None:
@@ -211,7 +211,7 @@ def test_a_vote_that_the_core_forgets_though_its_log_has_it() -> None:
     world = World()
     world.a.log.hard_state = HardState(4, 7, 0)
     world.look()
-    with pytest.raises(AssertionError, match="forgot its vote for 7"):
+    with pytest.raises(AssertionError, match="lost its vote for 7"):
         world.restart("a", Replica(raw=Raw(4, 0), log=Log(HardState(4, 7, 0))))
 
 

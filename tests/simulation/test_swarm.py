@@ -76,7 +76,7 @@ def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyP
             swarm.plan.kinds = ("power cut of a majority",)
             swarm.run()
 
-    with pytest.raises(SwarmFailure, match="are to lose power"):
+    with pytest.raises(SwarmFailure, match="will lose power"):
         run_some()
 
 

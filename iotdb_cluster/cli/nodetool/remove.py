@@ -21,7 +21,7 @@ from iotdb_cluster.server.command_names import has_help_option, own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 
 USAGE = """usage: {name} IP META_PORT [--accept-loss] [-c CONF_DIR] [-seed_nodes LIST] [-t SECONDS]
-       IP META_PORT may also be IP:META_PORT, IP with the data or client port, or the identifier of the node;
+       IP META_PORT may also be IP:META_PORT, IP with the data or client port, or the node id;
        host=NAME, zone=NAME or a comma-separated list removes several nodes at once"""
 HELP = """
 

@@ -175,7 +175,7 @@ class DurableLog:
         options = options if options is not None else LogOptions()
         check(
             options.segment_bytes % LOG_BLOCK_BYTES == 0 and options.segment_bytes >= 4 * LOG_BLOCK_BYTES,
-            "a segment of %d bytes",
+            "invalid segment size of %d bytes",
             options.segment_bytes,
         )
         make_durable_directories(files, directory)
@@ -306,7 +306,7 @@ class DurableLog:
         contents = sum(map(self._track_tail, ordered))
         space = self._options.segment_bytes - FIRST_BATCH_OFFSET
         size = batch_bytes(len(ordered), contents)
-        check(size <= space, "a submission of %d bytes, a segment has %d", contents, space)
+        check(size <= space, "a submission of %d bytes does not fit a segment of %d", contents, space)
         self.queue.append(_Submission(ordered, contents, done))
         self._wake_up()
 
@@ -484,7 +484,7 @@ class DurableLog:
 
     def _write(self, batch: _Batch) -> int:
         """Write and sync a batch, and return its length. Runs on a worker: touch only the batch and its file."""
-        check(batch.segment is not None, "a batch without a place")
+        check(batch.segment is not None, "the batch has no position in the log")
         data, batch.locations = encode_batch(self._log_id, batch.sequence, batch.oldest, batch.records)
         if batch.segment is not None:
             with self.syncs:
@@ -494,7 +494,7 @@ class DurableLog:
 
     def _on_durable(self, batch: _Batch, length: int) -> None:
         """Apply a durable batch to the replicas' logs, and free the segments that it releases."""
-        check(batch.segment is not None, "a batch without a place")
+        check(batch.segment is not None, "the batch has no position in the log")
         number = batch.segment.number if batch.segment is not None else 0
         self._sequence = batch.sequence
         self._end = batch.offset + length

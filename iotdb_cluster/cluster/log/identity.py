@@ -100,8 +100,13 @@ def read_identity(files: FileSystem, log_directory: str) -> Identity | None:
 
 def set_identifier(files: FileSystem, log_directory: str, identity: Identity, identifier: int) -> Identity:
     """Durably store the node's identifier, which never changes afterwards."""
-    check(identifier > 0, "a node identifier of %d", identifier)
-    check(identity.identifier in (0, identifier), "node %d is to become %d", identity.identifier, identifier)
+    check(identifier > 0, "invalid node id %d", identifier)
+    check(
+        identity.identifier in (0, identifier),
+        "cannot change the node id from %d to %d",
+        identity.identifier,
+        identifier,
+    )
     identity = replace(identity, identifier=identifier)
     _write_node(files, log_directory, identity, False)
     return identity

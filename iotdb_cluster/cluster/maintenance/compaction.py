@@ -157,5 +157,5 @@ class Compaction:
 
     def _merge_info(self, shard: ShardId, suffix: str, since_ms: int, progress: str) -> MergeInfo:
         database = self._node.meta.state.database(shard.database_id)
-        path = f"storage group {shard.database_id}" if database is None else database.path
+        path = f"database {shard.database_id}" if database is None else database.path
         return MergeInfo(path, f"{path}-{key_text(shard.shard_key)}-{suffix}", since_ms, progress)

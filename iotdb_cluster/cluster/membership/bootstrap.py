@@ -146,7 +146,7 @@ async def _poll_seeds(
             responses[name] = result
         elif isinstance(result, CallerError):
             if result.code not in (Status.NO_CONNECTION, Status.TIME_OUT):
-                raise NodeRejected(f"{name} answers: {result.message}")
+                raise NodeRejected(f"{name} responded: {result.message}")
         else:
             raise result
     return responses
@@ -168,7 +168,7 @@ def _check_seed(settings: Settings, incarnation: int, info: NodeInfo) -> None:
         raise NodeRejected(
             f"{info.name} knows this node as a member that had data, but its disks are now empty. Restore its data "
             "directories: it must not start without them. If they are lost, replace the dead member with this node: "
-            "add-node.sh --replace NODE, using the identifier that nodetool.sh ring shows"
+            "add-node.sh --replace NODE, using the node id that nodetool.sh ring shows"
         )
 
 

@@ -43,5 +43,5 @@ def _find_member(members: Sequence[NodeRecord], item: str) -> NodeRecord:
         raise command_error(f"node {item} is not found in the cluster")
     if len(matches) > 1:
         candidates = ", ".join(f"{node.id} ({node.address.text})" for node in matches)
-        raise command_error(f"{item} matches several members: {candidates}; use the identifier")
+        raise command_error(f"{item} matches several members: {candidates}; use the node id")
     return matches[0]

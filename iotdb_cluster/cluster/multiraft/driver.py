@@ -122,7 +122,7 @@ class RaftDriver:
         self.fast_path.deferral.stop()
 
     def add(self, group: RaftGroup) -> None:
-        check(group.id not in self.groups, "group %d is driven already", group.id)
+        check(group.id not in self.groups, "group %d is already registered", group.id)
         self.groups[group.id] = group
         group.log.entries_read = lambda: self._run_guarded(partial(self._on_entries_read, group))
         self.timers.start(group)
@@ -130,7 +130,7 @@ class RaftDriver:
 
     def remove(self, group: RaftGroup) -> None:
         """Stop driving a replica. What was submitted to the log for it is still written, but not acknowledged."""
-        check(self.groups.get(group.id) is group, "group %d is not driven", group.id)
+        check(self.groups.get(group.id) is group, "group %d is not registered", group.id)
         self.timers.remove(group)
         self.fast_path.submit()
         del self.groups[group.id]

@@ -166,7 +166,7 @@ class RaftGroup:
         check(first == self.applied + 1, "group %d applies entry %d after entry %d", self.id, first, self.applied)
         check(last <= durable, "group %d applies entry %d, its log is durable to %d", self.id, last, durable)
         outcomes = self.machine.apply(entries)
-        check(len(outcomes) == len(entries.terms), "%d outcomes for %d entries", len(outcomes), len(entries.terms))
+        check(len(outcomes) == len(entries.terms), "%d results for %d entries", len(outcomes), len(entries.terms))
         self.applied = last
         if self.proposals:
             self._complete_proposals(entries, outcomes)

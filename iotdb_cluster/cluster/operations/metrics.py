@@ -181,7 +181,9 @@ class MetricsCollector:
         yield _scalar("queries_queued", "Queries that wait for memory or a worker", len(queries.queue.waiting))
         text = "Queries cancelled or restarted because of the resident memory"
         yield _scalar("query_memory_cancellations_total", text, watch.cancellations)
-        yield _scalar("idle_results_closed_total", "Idle results closed to make room for queries", watch.closed_results)
+        yield _scalar(
+            "idle_results_closed_total", "Idle results closed to free memory for queries", watch.closed_results
+        )
         yield _scalar(
             "queries_running",
             "Queries that are running or have unread results",
@@ -216,7 +218,7 @@ class MetricsCollector:
         yield per_group("leader", "1 if this node leads the group", (group.leads for group in groups))
         yield per_group(
             "has_leader",
-            "1 if this replica knows a leader; a group without one is unavailable",
+            "1 if this replica has a leader; a group without one is unavailable",
             (bool(group.leader_node) for group in groups),
         )
         yield per_group(

@@ -217,7 +217,7 @@ class StatusCommands:
         descriptions: list[str] = []
         for shard, reason in sorted(machine.data.store.corrupt.items()) if machine is not None else ():
             database = self._node.meta.state.database(shard.database_id)
-            path = f"storage group {shard.database_id}" if database is None else database.path
+            path = f"database {shard.database_id}" if database is None else database.path
             low, high = partition_bounds(key_partition(shard.shard_key), self._node.partition_interval)
             descriptions.append(f"{path} from {low} to {high}: {reason}")
         return descriptions

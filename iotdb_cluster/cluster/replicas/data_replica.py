@@ -88,7 +88,7 @@ class DataMachine:
 
     def require_staged(self, snapshot: RaftSnapshot) -> None:
         staged = self.has_staged(snapshot.index, snapshot.term)
-        check(staged, "group %d: the files of snapshot %d are not here", self.data.number, snapshot.index)
+        check(staged, "group %d: the files of snapshot %d are missing", self.data.number, snapshot.index)
 
     def install(self, snapshot: RaftSnapshot) -> None:
         self.require_staged(snapshot)

@@ -470,7 +470,7 @@ class Replicas:
 
     def _on_leader_change(self, group: RaftGroup) -> None:
         if group.leads:
-            logger.info("leads group %d in term %d", group.id, group.raw.term)
+            logger.info("this node leads group %d in term %d", group.id, group.raw.term)
         self._notify_leader_changed(group.id)
         self._changed()
 

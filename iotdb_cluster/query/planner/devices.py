@@ -298,7 +298,7 @@ def compile_sets(query: Query, context: QueryContext, matched: FleetMatch) -> di
 def _key_types(parts: Sequence[ResultPart]) -> list[DataType]:
     kinds = {tuple(key.kind.type for key in part.keys) for part in parts}
     if len(kinds) > 1:
-        raise invalid_query("ALIGN BY DEVICE: what rows are sorted by should have the same data type across devices.")
+        raise invalid_query("ALIGN BY DEVICE: a sort key must have the same data type across devices.")
     return [kind for key_types in kinds for kind in key_types]
 
 

@@ -95,7 +95,7 @@ def wire_of(frame: Buffer, offset: int) -> Wire:
     if first == 0x82:
         return COMPACT
     raise MalformedMessage(
-        f"a frame of {len(frame) - offset} bytes is neither strict binary nor compact Thrift: it begins {first}"
+        f"a frame of {len(frame) - offset} bytes is neither strict binary nor compact Thrift: it starts with {first}"
     )
 
 

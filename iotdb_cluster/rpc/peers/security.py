@@ -92,5 +92,5 @@ async def client_handshake(
         server_proof = bytes(await hello(Proof(nonce, security.proof(_CALLER, identity, nonces))))
     if not server_nonce or not hmac.compare_digest(server_proof, security.proof(_CALLED, identity, nonces)):
         raise CallerError(
-            Status.NO_CONNECTION, "it does not have the cluster secret: set cluster_secret_file on that node too"
+            Status.NO_CONNECTION, "the peer does not have the cluster secret: set cluster_secret_file on that node too"
         )

@@ -198,7 +198,7 @@ class _Site:
             raise
         except Exception as error:
             raise CallerError(
-                Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"answering {path}")
+                Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"serving {path}")
             ) from None
 
     async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
@@ -262,7 +262,7 @@ class _Site:
                 except (CallerError, ConnectionError):
                     raise
                 except Exception as error:
-                    text = clients.report_unexpected(error, f"answering {path}")
+                    text = clients.report_unexpected(error, f"serving {path}")
                     raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
 
     async def _execute(self, path: str, call: RestCall, clients: CallService, session: Session, body: bytes) -> bytes:
@@ -281,7 +281,7 @@ class _Site:
             raise
         except Exception as error:
             raise CallerError(
-                Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"answering {path}")
+                Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"serving {path}")
             ) from None
 
     def _parse(self, read: Callable[[bytes], T], body: bytes) -> Awaitable[T]:

@@ -208,8 +208,8 @@ class RowGroupWriter:
     def append(self, rows: RowSet) -> None:
         """Write the next page of rows, and compute its statistics."""
         count = len(rows)
-        check(0 < count <= self._page_rows, "a page of %d rows", count)
-        check(self.rows % self._page_rows == 0, "a page of %d rows after %d", count, self.rows)
+        check(0 < count <= self._page_rows, "invalid page of %d rows", count)
+        check(self.rows % self._page_rows == 0, "invalid page of %d rows after %d", count, self.rows)
         times = np.ascontiguousarray(rows.times)
         if not self.rows:
             self.first_time = int(times[0])

@@ -143,7 +143,11 @@ class Memtable:
             buffer = self._shared_buffer(shape, device, sequence)
         buffer.newest = sequence
         if isinstance(block, RowBlock):
-            check(len(block.packed) == count * shape.row_bytes, "packed rows of %d bytes", len(block.packed))
+            check(
+                len(block.packed) == count * shape.row_bytes,
+                "packed rows have an invalid size of %d bytes",
+                len(block.packed),
+            )
             buffer.packed_rows(shape).append(block, count, devices, sequence)
             self.bytes += len(block.packed) + len(block.strings) + ROW_OVERHEAD_BYTES * count
         else:

@@ -69,7 +69,7 @@ class ShardReader:
 
     @contextmanager
     def _guard(self) -> Iterator[None]:
-        check(not self._closed, "a reader of shard %s is used after its close", self.snapshot.shard)
+        check(not self._closed, "a reader of shard %s is used after it was closed", self.snapshot.shard)
         try:
             yield
         except CorruptData as error:

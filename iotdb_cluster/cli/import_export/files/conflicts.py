@@ -80,7 +80,7 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
     names = [plan.layout.names[index] for index in indexes]
     option = "--device-column" if plan.target_table is None else "--tag"
     advice = " ".join(f"{option} '{plan.layout.names[index]}'" for index in (*plan.tags.devices, *indexes))
-    return f"{' and '.join(names)} {'tell' if len(names) > 1 else 'tells'} the rows apart: use {advice}"
+    return f"{' and '.join(names)} {'distinguish' if len(names) > 1 else 'distinguishes'} the rows: use {advice}"
 
 
 def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tuple[int, ...]:

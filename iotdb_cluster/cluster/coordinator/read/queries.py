@@ -541,7 +541,7 @@ class QueryResult:
         batch, self._first = self._first, None
         if batch is None:
             batch = await self._next(self._source, rows)
-        check(len(batch) <= rows, "a block of %d rows for a fetch of %d", len(batch), rows)
+        check(len(batch) <= rows, "%d rows were returned for a fetch of %d", len(batch), rows)
         if not len(batch):
             await self.close()
             return None

@@ -27,9 +27,9 @@ R = TypeVar("R")
 class StartPolicy(Enum):
     """How long a call waits for others to combine with. A call waits for a round in at most one of its stages."""
 
-    NOW = "at once"
+    NOW = "immediately"
     TURN = "with the other calls of this turn of the event loop"
-    ROUND = "at once if there are no other calls, otherwise with the next round"
+    ROUND = "immediately if there are no other calls, otherwise with the next round"
 
 
 class WriteSize(NamedTuple):
