@@ -16,12 +16,12 @@ from iotdb_cluster.cluster.coordinator.admin.reloading import ConfigReloader
 from iotdb_cluster.cluster.coordinator.client_handler import CoordinatorHandler
 from iotdb_cluster.cluster.coordinator.client_port import ClientPort
 from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryScheduler
+from iotdb_cluster.cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.schema.metadata import MetadataFetcher
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.service import WriteService

@@ -8,9 +8,9 @@ from typing import Any
 
 from iotdb_cluster.cluster.coordinator.access.logins import Logins
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.cluster.coordinator.schema.metadata import MetadataFetcher
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, parse_request, series_spec
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog

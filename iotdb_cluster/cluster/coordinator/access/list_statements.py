@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
-
-import numpy as np
-
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.grouped_privileges import detailed_code, no_grouped_permission
-from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
-from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.cluster.coordinator.buffered_result import LiteralResult
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.sql.ast.statements import (
     ListRolePrivileges,
     ListRoles,
@@ -25,20 +18,6 @@ from iotdb_cluster.sql.ast.statements import (
     Statement,
 )
 from iotdb_cluster.sql.names import display_path
-
-
-class LiteralResult(BufferedResult):
-    """A result set built from rows of Python values."""
-
-    def __init__(
-        self, names: Sequence[str], rows: Sequence[Sequence[Any]], operation: str, types: Sequence[DataType] = ()
-    ) -> None:
-        """Build the result. Without `types`, all columns are TEXT."""
-        types = tuple(types) or (DataType.TEXT,) * len(names)
-        cells = zip(*rows, strict=True) if rows else [()] * len(names)
-        columns = [Column.of(kind, list(column)) for kind, column in zip(types, cells, strict=True)]
-        header = ResultHeader(tuple(names), types, True, operation)
-        super().__init__(header, RowBatch(np.zeros(len(rows), np.int64), columns))
 
 
 def list_result(auth: AuthState, user: str, statement: Statement, dialect: Dialect) -> LiteralResult:

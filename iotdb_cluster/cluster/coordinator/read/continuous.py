@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.coordinator.access.list_statements import LiteralResult
+from iotdb_cluster.cluster.coordinator.buffered_result import LiteralResult
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.cluster.replicas import NodeContext

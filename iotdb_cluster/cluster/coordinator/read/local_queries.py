@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Hashable
 
-from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
-from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, result_header
+from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
 from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, MatchCache
 from iotdb_cluster.cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable
+from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.replicas import NodeContext, is_current, wait_until_current

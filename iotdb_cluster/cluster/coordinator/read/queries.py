@@ -11,12 +11,12 @@ from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.coordinator.access.query_privileges import QueryPrivileges
+from iotdb_cluster.cluster.coordinator.buffered_result import non_null_points, result_header
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery, Requeue
-from iotdb_cluster.cluster.coordinator.read.buffered_result import non_null_points, result_header
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.cluster.coordinator.read.memory_watch import MemoryWatch
+from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.cluster.coordinator.read.series_listing import SeriesListing

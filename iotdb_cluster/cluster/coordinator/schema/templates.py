@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import takewhile
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.access.list_statements import LiteralResult
+from iotdb_cluster.cluster.coordinator.buffered_result import LiteralResult
 from iotdb_cluster.cluster.coordinator.schema.changes import TEMPLATE_SET, SchemaChanges
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
-from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult, PagedResult
+from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges

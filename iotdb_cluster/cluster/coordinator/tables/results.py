@@ -10,7 +10,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
-from iotdb_cluster.cluster.coordinator.read.buffered_result import BufferedResult
+from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.value_types import ClientType

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import PlanHeader
 from iotdb_cluster.rpc.handler import ResultHeader
 
@@ -92,3 +96,17 @@ class PagedResult(BufferedResult):
 
     async def close(self) -> None:
         self._rest = self._pages = None
+
+
+class LiteralResult(BufferedResult):
+    """A result set built from rows of Python values."""
+
+    def __init__(
+        self, names: Sequence[str], rows: Sequence[Sequence[Any]], operation: str, types: Sequence[DataType] = ()
+    ) -> None:
+        """Build the result. Without `types`, all columns are TEXT."""
+        types = tuple(types) or (DataType.TEXT,) * len(names)
+        cells = zip(*rows, strict=True) if rows else [()] * len(names)
+        columns = [Column.of(kind, list(column)) for kind, column in zip(types, cells, strict=True)]
+        header = ResultHeader(tuple(names), types, True, operation)
+        super().__init__(header, RowBatch(np.zeros(len(rows), np.int64), columns))

@@ -7,8 +7,8 @@ from typing import Any
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.privileges import no_permission
-from iotdb_cluster.cluster.coordinator.access.visible_schema import VisibleSchema
 from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
+from iotdb_cluster.cluster.coordinator.read.visible_schema import VisibleSchema
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
