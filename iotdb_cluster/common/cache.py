@@ -135,6 +135,17 @@ class Cache(Generic[K, V]):
             self.bytes = 0
 
 
+class Memo(dict[K, V]):
+    """A dict that computes missing values, so `map(memo.__getitem__, keys)` runs Python code once per key."""
+
+    def __init__(self, compute: Callable[[K], V]) -> None:
+        self._compute = compute
+
+    def __missing__(self, key: K) -> V:
+        value = self[key] = self._compute(key)
+        return value
+
+
 def cached(name: str, entries_max: int) -> Callable[[Callable[..., V]], functools._lru_cache_wrapper[V]]:
     """Decorate a module-level function with a registered `functools.lru_cache`, whose hits run no Python code."""
 

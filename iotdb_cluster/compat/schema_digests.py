@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common import packing
-from iotdb_cluster.schema import Memo, SchemaView, SeriesDeclaration
+from iotdb_cluster.common.cache import Memo
+from iotdb_cluster.schema import SchemaView, SeriesDeclaration
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 
 _ENVELOPE = packing.ChecksumEnvelope("a schema checkpoint", b"TREE", 1)

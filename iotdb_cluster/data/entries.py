@@ -33,7 +33,7 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self
 from msgspec import Meta
 
 from iotdb_cluster.common.blocks import Block
-from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.cache import Memo, cached
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import convert_json, pack, unpack
@@ -45,7 +45,6 @@ from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Tim
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
 from iotdb_cluster.schema import (
-    Memo,
     PathPattern,
     SeriesChange,
     SeriesDeclaration,

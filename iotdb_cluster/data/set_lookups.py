@@ -7,9 +7,10 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.data.entries import EnsureSets
 from iotdb_cluster.data.state import DatabaseState
-from iotdb_cluster.schema import MeasurementSet, Memo, SchemaTree, devices_reached, split_device, split_path
+from iotdb_cluster.schema import MeasurementSet, SchemaTree, devices_reached, split_device, split_path
 
 SetRequest: TypeAlias = tuple[Sequence[str], Sequence[str]]  # measurements or aliases, and the devices to look them up
 

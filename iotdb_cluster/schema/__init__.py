@@ -32,7 +32,6 @@ from iotdb_cluster.schema.selection import SchemaSelection
 from iotdb_cluster.schema.series import HIDDEN_ALIGNED, Series, SeriesChange, SeriesSpec, check_spec, check_tags
 from iotdb_cluster.schema.series_declaration import SeriesDeclaration, declaration_of, interned_declaration
 from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter
-from iotdb_cluster.schema.series_scan import Memo
 from iotdb_cluster.schema.tree import SchemaTree
 from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
@@ -49,7 +48,6 @@ __all__ = [
     "Glob",
     "LiteralRules",
     "MeasurementSet",
-    "Memo",
     "PathPattern",
     "SchemaSelection",
     "SchemaTree",

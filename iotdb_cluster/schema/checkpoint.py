@@ -16,6 +16,7 @@ import numpy as np
 import zstandard
 
 from iotdb_cluster.common import packing
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.schema.device_index import DeviceIndexPage
@@ -27,7 +28,6 @@ from iotdb_cluster.schema.series_declaration import (
     interned_declaration,
     interned_labels,
 )
-from iotdb_cluster.schema.series_scan import Memo
 
 ZSTD_LEVEL = 3
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema.device_patterns import glob_nodes, split_series_pattern
 from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, Glob, is_glob_node
 from iotdb_cluster.schema.paths import join_path, split_path
 from iotdb_cluster.schema.series_filter import SeriesFilter
-from iotdb_cluster.schema.series_scan import Memo
 from iotdb_cluster.schema.view import SchemaView
 
 

@@ -7,13 +7,14 @@ from collections.abc import Iterator
 from itertools import chain, groupby, islice, repeat
 from operator import itemgetter
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, DeviceIndexPage
 from iotdb_cluster.schema.device_patterns import DevicePattern, Nodes, group_by_ancestor, split_series_pattern
 from iotdb_cluster.schema.measurement_sets import MeasurementSet
 from iotdb_cluster.schema.paths import split_device, split_path
 from iotdb_cluster.schema.series_filter import NO_FILTER, SeriesFilter
-from iotdb_cluster.schema.series_scan import MatchedSeries, Memo, SchemaSeriesScan, SelectedSet
+from iotdb_cluster.schema.series_scan import MatchedSeries, SchemaSeriesScan, SelectedSet
 
 
 class SchemaSelection:

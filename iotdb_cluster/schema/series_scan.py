@@ -7,33 +7,21 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from operator import attrgetter
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, DeviceIndexPage, Span
 from iotdb_cluster.schema.device_patterns import ANY_NAME, DevicePattern, NamePattern, group_by_ancestor
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.series_declaration import SeriesDeclaration
 from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter, granted_series
 
-K = TypeVar("K")
-V = TypeVar("V")
 Measurements: TypeAlias = tuple[tuple[str, SeriesDeclaration], ...]  # sorted by name
 SelectedSet: TypeAlias = tuple[list[str], Measurements]  # sorted devices, and the measurements that each of them has
 # path, declaration with labels, whether it matched by alias
 MatchedSeries: TypeAlias = tuple[str, SeriesDeclaration, bool]
 
 _ITEMS = attrgetter("items")
-
-
-class Memo(dict[K, V]):
-    """A dict that computes missing values, so `map(memo.__getitem__, keys)` runs Python code once per key."""
-
-    def __init__(self, compute: Callable[[K], V]) -> None:
-        self._compute = compute
-
-    def __missing__(self, key: K) -> V:
-        value = self[key] = self._compute(key)
-        return value
 
 
 class MatchedMeasurements:

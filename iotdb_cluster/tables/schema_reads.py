@@ -9,9 +9,10 @@ from collections.abc import Mapping
 from itertools import accumulate
 from typing import Any, TypeAlias
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.metadata.table_listing import join_lines
-from iotdb_cluster.schema import Memo, SchemaView
+from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.schema.measurement_sets import LabelSet
 from iotdb_cluster.schema.series_declaration import Pairs
 from iotdb_cluster.tables.layout import ROW_MARKER

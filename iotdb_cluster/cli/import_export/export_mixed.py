@@ -16,9 +16,10 @@ from iotdb_cluster.cli.client.connection import (
     ServerConnection,
 )
 from iotdb_cluster.cli.import_export.export_types import quoted_path
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.schema import Memo, split_device
+from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_node
 from iotdb_cluster.sql.request_names import parse_path
 

@@ -14,13 +14,13 @@ from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, get_args
 
 import msgspec
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.query.devices.sets import SelectedSets, are_plain_paths, is_empty_subtree, select_sets
 from iotdb_cluster.schema import (
     NO_FILTER,
     Glob,
-    Memo,
     PathPattern,
     SchemaSelection,
     SchemaView,

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, TypeAlias, overload
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.query.requests import SeriesInfo
-from iotdb_cluster.schema import Memo, Series
+from iotdb_cluster.schema import Series
 
 DescribedSeries: TypeAlias = tuple[Series, SeriesInfo]
 

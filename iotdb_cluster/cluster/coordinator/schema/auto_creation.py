@@ -32,6 +32,7 @@ from iotdb_cluster.cluster.coordinator.schema.set_requests import SetCreation
 from iotdb_cluster.cluster.coordinator.schema.templates import propagate_template
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
@@ -42,7 +43,6 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.templates import Template
 from iotdb_cluster.runtime.turns import TurnBudget, next_turn
 from iotdb_cluster.schema import (
-    Memo,
     SeriesDeclaration,
     build_series_spec,
     check_measurement,

@@ -7,9 +7,10 @@ from itertools import islice
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import WRITE_FAILED, SchemaLookup
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
-from iotdb_cluster.schema import Memo, SeriesDeclaration, path_does_not_exist
+from iotdb_cluster.schema import SeriesDeclaration, path_does_not_exist
 
 # Limits of one entry, so that validating and applying it takes a few milliseconds.
 DEVICES_PER_ENTRY = 1_000
