@@ -17,7 +17,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.replies import EXECUTED, NOT_LOGGED_IN, status, unambiguous_error
 from iotdb_cluster.rpc.codec.idl import client
-from iotdb_cluster.rpc.handler import ClientHandler, Completion, SeriesRequest, Session, TemplateRequest
+from iotdb_cluster.rpc.handler import ClientHandler, Completion, SeriesRequest, Session
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Workers
@@ -334,19 +334,3 @@ async def create_aligned_timeseries(caller: CallContext, req: Any) -> Any:
         codes = (req.dataTypes[i], req.encodings[i], req.compressors[i])
         specs.append(SeriesRequest(req.prefixPath, *codes, None, tags, attributes, alias, True, name))
     return success_status(await caller.handler.create_timeseries(session, specs, multi=False))
-
-
-async def create_template(caller: CallContext, req: Any) -> Any:
-    session = login_of(caller, req.sessionId).session
-    lists = (req.schemaNames, req.measurements, req.dataTypes, req.encodings, req.compressors)
-    if any(values is None for values in lists):
-        raise CallerError(Status.UNSUPPORTED_OPERATION, "createSchemaTemplate in the 0.13 format is not supported")
-    require_equal_lengths("createSchemaTemplate", *lists)
-    await caller.handler.create_template(session, TemplateRequest(req.name, *lists))
-    return success_status()
-
-
-async def set_template(caller: CallContext, req: Any) -> Any:
-    session = login_of(caller, req.sessionId).session
-    await caller.handler.set_template(session, req.templateName, req.prefixPath)
-    return success_status()

@@ -260,8 +260,6 @@ class _Connection(FramedConnection):
                     self.resume()
                 response = await self._service.respond(self, frame)
                 del frame
-                if response is None:
-                    break
                 self.send(response)
                 if self.stalled:
                     await self._drain_or_close()
@@ -438,7 +436,7 @@ class ClientService:
             zone = self._zones[text] = await self.world.workers.run(canonical_zone, text, pool=Pool.SHORT)
         return zone
 
-    async def respond(self, connection: _Connection, frame: Buffer) -> bytes | None:
+    async def respond(self, connection: _Connection, frame: Buffer) -> bytes:
         """Serve the call in a frame and return the encoded reply. Raises MalformedMessage if it is not a call."""
         wire = wire_of(frame, HEAD_BYTES)
         message = read_checked(lambda: wire.message(frame, HEAD_BYTES))

@@ -9,11 +9,11 @@ from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_MAX
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
-from iotdb_cluster.rpc.clients.calls import CallContext, create_template, login_of, set_template, success_status
+from iotdb_cluster.rpc.clients.calls import CallContext, login_of, require_equal_lengths, success_status
 from iotdb_cluster.rpc.clients.replies import status
 from iotdb_cluster.rpc.clients.typed_queries import require_path
 from iotdb_cluster.rpc.codec.idl import client
-from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
+from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, TemplateRequest
 
 _QUERY_STATEMENTS = {  # by query type of querySchemaTemplate; Apache IoTDB 1.0 also refuses the other types
     3: "SHOW NODES IN DEVICE TEMPLATE {name}",
@@ -76,7 +76,7 @@ async def _run(caller: CallContext, session: Session, text: str) -> ResultSet | 
 
 async def create(caller: CallContext, req: Any) -> Any:
     if not hasattr(req, "serializedTemplate"):
-        return await create_template(caller, req)
+        return await _create_legacy(caller, req)
     await _run(caller, login_of(caller, req.sessionId).session, create_statement(req.serializedTemplate))
     return success_status()
 
@@ -84,7 +84,7 @@ async def create(caller: CallContext, req: Any) -> Any:
 async def set_on(caller: CallContext, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
     if not session.dialect.named_templates:
-        return await set_template(caller, req)
+        return await _set_legacy(caller, req)
     text = f"SET DEVICE TEMPLATE {_quote(req.templateName)} TO {require_path(req.prefixPath)}"
     await _run(caller, session, text)
     return success_status()
@@ -125,3 +125,19 @@ async def query(caller: CallContext, req: Any) -> Any:
     finally:
         await result.close()
     return client().TSQueryTemplateResp(status(Status.SUCCESS), req.queryType, measurements=names)
+
+
+async def _create_legacy(caller: CallContext, req: Any) -> Any:
+    session = login_of(caller, req.sessionId).session
+    lists = (req.schemaNames, req.measurements, req.dataTypes, req.encodings, req.compressors)
+    if any(values is None for values in lists):
+        raise CallerError(Status.UNSUPPORTED_OPERATION, "createSchemaTemplate in the 0.13 format is not supported")
+    require_equal_lengths("createSchemaTemplate", *lists)
+    await caller.handler.create_template(session, TemplateRequest(req.name, *lists))
+    return success_status()
+
+
+async def _set_legacy(caller: CallContext, req: Any) -> Any:
+    session = login_of(caller, req.sessionId).session
+    await caller.handler.set_template(session, req.templateName, req.prefixPath)
+    return success_status()
