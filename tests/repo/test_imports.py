@@ -3,6 +3,7 @@
 import ast
 from collections.abc import Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -82,6 +83,13 @@ CLUSTER_LAYERS: dict[str, set[str]] = {
         *("config", "log", "multiraft", "transport", "replicas", "maintenance"),
         *("coordinator", "membership", "slot_moves"),
     },
+}
+# The subpackages of these packages, lowest first. Each may import only those before it.
+SUBPACKAGES = {
+    "storage": "codecs disk rows statistics chunk memory shared shards read latest maintenance",
+    "rpc": "codec ingest peers clients",
+    "query": "aggregation devices expressions functions operators metadata planner shard_reads",
+    "cluster.coordinator": "access schema read write admin tables",
 }
 SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
@@ -199,6 +207,26 @@ def test_cluster_packages_use_only_the_interfaces_of_lower_ones() -> None:
             if layer_of(name) == "cluster" and name.split(".")[1] != package and name not in allowed
         ]
     assert not wrong, "\n".join(wrong)
+
+
+def imports_between_children(package: str) -> dict[str, set[str]]:
+    """Map each module and subpackage directly below a package to the siblings that it imports."""
+    prefix, graph = f"{package}.", dict[str, set[str]]()
+    for path in (PACKAGE / package.replace(".", "/")).rglob("*.py"):
+        if module_name(path) != package:
+            names = [module_name(path), *(name for _, name in own_imports(path) if name.startswith(prefix))]
+            child, *imported = [name.removeprefix(prefix).split(".")[0] for name in names]
+            graph.setdefault(child, set()).update(set(imported) - {child})
+    return graph
+
+
+def test_subpackages_import_only_lower_ones() -> None:
+    for package, names in SUBPACKAGES.items():
+        order, graph = names.split(), imports_between_children(package)
+        assert {path.parent.name for path in PACKAGE.glob(f"{package.replace('.', '/')}/*/*.py")} == set(order)
+        for index, name in enumerate(order):
+            assert not graph[name] & set(order[index:]), f"{package}.{name} imports a higher subpackage"
+        TopologicalSorter(graph).prepare()  # raises CycleError for a cycle through one of the package's own modules
 
 
 def test_there_are_no_import_cycles() -> None:
