@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import iotdb_cluster
+from tests.support.commands import run_iotdb
 
 ROOT = Path(__file__).parents[2]
 SBIN = ROOT / "sbin"
@@ -35,13 +36,13 @@ def run(name: str, *words: str, cwd: Path = ROOT, **variables: str) -> subproces
     )  # fmt: skip
 
 
-@pytest.mark.slow(seconds=15)
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("name", [*SCRIPTS, *(f"iotdb {command}" for command in COMMANDS)])
 def test_help_ends_with_0_and_names_the_command(name: str) -> None:
     script, *command = name.split()
     texts = set()
     for word in ("-h", "--help"):
-        made = run(script, *command, word)
+        made = run_iotdb(*command, word) if command else run(script, word)
         assert (made.returncode, made.stderr) == (0, ""), made.stdout
         texts.add(made.stdout)
     (text,) = texts

@@ -6,7 +6,6 @@ import json
 import os
 import pty
 import re
-import subprocess
 import sys
 import time
 import urllib.request
@@ -19,11 +18,15 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[2]
 OF_PROMETHEUS = {"up": {"job", "instance"}}
-pytestmark = pytest.mark.parametrize("cluster", [{"nodes": 2}], indirect=True, scope="module")
+pytestmark = [
+    pytest.mark.slow(seconds=5),
+    pytest.mark.parametrize("cluster", [{"nodes": 2}], indirect=True, scope="module"),
+]
 TARGET = {"job", "instance"}  # labels that Prometheus adds to every scraped metric
 
 
@@ -74,12 +77,11 @@ def check_expression(text: str, metrics: dict[str, set[str]]) -> None:
     assert selectors, text
     for one in selectors:
         labels = (metrics | OF_PROMETHEUS).get(one.name)
-        assert labels is not None, f"no node tells {one.name}: {text}"
+        assert labels is not None, f"no node reports {one.name}: {text}"
         unknown = {matcher.name for matcher in one.matchers.matchers} - labels - TARGET
         assert not unknown, f"{one.name} has no labels {unknown}: {text}"
 
 
-@pytest.mark.slow(seconds=5)
 def test_the_alerts_are_about_metrics_that_exist(metrics: dict[str, set[str]]) -> None:
     assert yaml.safe_load((ROOT / "deploy/prometheus.yml").read_text())["rule_files"] == ["alerts.yml"]
     (group,) = yaml.safe_load((ROOT / "deploy/alerts.yml").read_text())["groups"]
@@ -105,15 +107,9 @@ def test_the_manual_lists_all_metrics(families: list[Any]) -> None:
     assert sorted(listed) == sorted(told)
 
 
-def iotdb(*words: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    command = [sys.executable, "-m", "iotdb_cluster", *words]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
-
-
 def test_top(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
-    told = json.loads(iotdb("top", "-p", port, "--json").stdout)
+    told = json.loads(run_iotdb("top", "-p", port, "--json").stdout)
     assert [row["state"] for row in told["nodes"]] == ["on", "on"]
     assert told["leaderless"] == []
     pid, terminal = pty.fork()
@@ -144,11 +140,11 @@ def test_logs_as_json(cluster: Processes, families: list[Any]) -> None:
 
 def test_doctor(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
-    well = iotdb("doctor", "-p", port, "--json")
+    well = run_iotdb("doctor", "-p", port, "--json")
     assert (well.returncode, json.loads(well.stdout)["ok"]) == (0, True), well.stdout
     cluster.kill(2)
-    ill = iotdb("doctor", "-p", port)
+    ill = run_iotdb("doctor", "-p", port)
     assert ill.returncode == 2, ill.stdout
     assert re.search(rf"WRONG +127.0.0.1:\d+:\d+:{cluster.member(2).client_port} does not respond", ill.stdout)
-    nobody = iotdb("doctor", "-p", str(cluster.member(2).nodetool_port))
+    nobody = run_iotdb("doctor", "-p", str(cluster.member(2).nodetool_port))
     assert (nobody.returncode, "no node responds" in nobody.stderr) == (1, True)

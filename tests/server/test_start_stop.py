@@ -12,6 +12,7 @@ import pytest
 
 from iotdb_cluster.cli.client.admin_client import send_admin_request
 from tests.support import processes
+from tests.support.commands import run_iotdb
 from tests.support.manual_nodes import ByHand, script
 from tests.support.replay import Peer
 
@@ -69,7 +70,7 @@ def test_a_conf_directory_that_is_not_there(tmp_path: Path) -> None:
 
 
 def test_a_node_that_is_no_seed_is_refused_with_3(nodes: ByHand) -> None:
-    nodes.write(1, seed_nodes="localhost:1:2:3,localhost:4:5:6")
+    nodes.write(1, seed_nodes=f"{nodes.member(2).seed},{nodes.member(3).seed}")
     code, said = nodes.fails(1)
     assert code == 3
     assert "is not among the seed nodes" in said
@@ -228,7 +229,7 @@ def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
 
 
 @pytest.mark.slow(seconds=32)
-@pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["in the log alone", "in files too"])
+@pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["only in the log", "in files too"])
 def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flushed: bool, left: int) -> None:
     nodes.write(1, seeds=1, default_replica_num=1)
     nodes.start(1)
@@ -242,7 +243,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
     nodes.running[1].kill()
     nodes.running[1].wait()
     log = nodes.directory / "node1" / "data" / "wal"
-    told = script("iotdb", "raft-log", "--json", "-d", log)
+    told = run_iotdb("raft-log", "--json", "-d", log)
     facts = [json.loads(line) for line in told.stdout.splitlines()]
     inserts = [fact["index"] for fact in facts if fact["what"] == "entry" and "insert of" in fact["text"]]
     appends = {fact["first"]: fact["batch"] for fact in facts if fact["what"] == "record" and fact["kind"] == "append"}
@@ -252,7 +253,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
         last = segment.read(1)[0]
         segment.seek(-1, 1)
         segment.write(bytes([last ^ 1]))
-    assert script("iotdb", "raft-log", log).returncode == 4
+    assert run_iotdb("raft-log", log).returncode == 4
     code, said = nodes.fails(1)
     assert code == 4
     assert f"{batch['path']} offset {batch['offset']}" in said
@@ -270,8 +271,8 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
 
 
 @pytest.mark.slow(seconds=26)
-@pytest.mark.parametrize("there", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
-def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[int, ...]) -> None:
+@pytest.mark.parametrize("port_owners", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
+def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, port_owners: tuple[int, ...]) -> None:
     """This happens when machines are assigned their addresses in the order in which they start."""
     for number in (1, 2, 3):
         nodes.write(number)
@@ -279,8 +280,8 @@ def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[in
     nodes.until_serving(1, 2, 3)
     client = nodes.member(1).client_port
     insert = "INSERT INTO root.moved.d(timestamp, s) VALUES (1, 2.5)"
-    assert script("start-cli.sh", "-p", client, "-e", insert).returncode == 0
-    places = [nodes.member(place) for place in there]
+    assert run_iotdb("cli", "-p", client, "-e", insert).returncode == 0
+    places = [nodes.member(place) for place in port_owners]
     seeds = ",".join(place.seed.replace("127.0.0.1", nodes.host) for place in places)
     for number in (1, 2, 3):
         assert nodes.end(number) == 0
@@ -294,7 +295,7 @@ def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, there: tuple[in
         nodes.start(number)
     nodes.until_serving(1, 2, 3)
     for place in places:
-        said = script("start-cli.sh", "-p", place.client_port, "-e", "SELECT s FROM root.moved.d")
+        said = run_iotdb("cli", "-p", place.client_port, "-e", "SELECT s FROM root.moved.d")
         assert "2.5" in said.stdout, said
 
     def told() -> list[str]:

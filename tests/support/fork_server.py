@@ -1,6 +1,6 @@
 """Starts nodes by forking a process that has already imported the server, which saves over a second of CPU each.
 
-The suite starts hundreds of nodes. With `pytest --fork-nodes`, those that a test launches through `LoopbackCluster` are
+The suite starts hundreds of nodes. With `pytest --fork-nodes`, those that a test launches through `loopback.spawn` are
 forked. They are still separate processes that run `iotdb node`; nodes started by `sbin/` scripts are never forked.
 
 As a program, this file is the server: it reads one JSON request per line and writes one JSON response per line.
@@ -8,9 +8,11 @@ As a program, this file is the server: it reads one JSON request per line and wr
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
@@ -51,7 +53,7 @@ class ForkServer:
 
 
 class ForkedNode:
-    """The part of `subprocess.Popen` that `LoopbackCluster` uses."""
+    """A forked node process, with the methods of `subprocess.Popen` that the tests use."""
 
     def __init__(self, server: ForkServer, pid: int) -> None:
         self._server = server
@@ -64,6 +66,24 @@ class ForkedNode:
             if self.returncode is None:
                 self.returncode = self._server.call(poll=self.pid)
         return self.returncode
+
+    def wait(self, timeout: float = 120) -> int:
+        deadline = time.monotonic() + timeout
+        while (code := self.poll()) is None:
+            if time.monotonic() > deadline:
+                raise subprocess.TimeoutExpired(f"the node with pid {self.pid}", timeout)
+            time.sleep(0.01)
+        return code
+
+    def send_signal(self, signum: int) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, signum)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
 
 
 class ForkServers:

@@ -1,5 +1,6 @@
 """Nodes that are configured and started one by one, as an operator would."""
 
+import os
 import subprocess
 import time
 from collections.abc import Mapping
@@ -7,11 +8,16 @@ from pathlib import Path
 from typing import Any
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.local_cluster import loopback
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
+from iotdb_cluster.server.command_names import CALLED_AS
+from tests.support.fork_server import NODE_COMMAND
 
 ROOT = Path(__file__).parents[2]
 SERVING_S_MAX = 30
 STOPPED_S_MAX = 120
+# What each script passes to `iotdb`. Bypassing the script lets `--fork-nodes` apply; the supervisor tests run both.
+SCRIPT_ARGUMENTS = {"start-node.sh": ["node"], "add-node.sh": ["node", "-a"]}
 
 
 def script(name: str, *words: object) -> subprocess.CompletedProcess[str]:
@@ -61,13 +67,12 @@ class ByHand:
     def start(self, number: int, *words: str, by: str = "") -> subprocess.Popen[bytes]:
         """Start a node without waiting for it. `by` overrides the start script."""
         member = self.member(number)
+        name = by or self.start_script
+        command = [*NODE_COMMAND, *SCRIPT_ARGUMENTS[name], "-c", str(member.conf), *words]
+        environment = {**os.environ, "PYTHONPATH": str(ROOT), CALLED_AS: str(ROOT / "sbin" / name)}
         with self._console(number).open("ab") as console:
             self._said_before[number] = console.tell()
-            process = subprocess.Popen(
-                [str(ROOT / "sbin" / (by or self.start_script)), "-c", str(member.conf), *words],
-                stdout=console,
-                stderr=console,
-            )
+            process = loopback.spawn(command, self.directory, environment, console)
         self.running[number] = process
         self._started.append(process)
         return process

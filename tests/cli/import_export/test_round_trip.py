@@ -23,6 +23,9 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V1_0
+from tests.support.commands import run_iotdb
+
+pytestmark = pytest.mark.slow(seconds=10)
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 120
@@ -42,8 +45,14 @@ COLUMNS: dict[str, tuple[DataType, list[Any]]] = {
 TIMES = [-1, 0, 1, 1_609_459_200_000, 1_625_097_600_123, *range(1_700_000_000_000, 1_700_000_000_008)]
 
 
-def run(command: str, port: str, *words: str, given: bytes | None = None, **env: str) -> tuple[int, str]:
-    """Run the import or export command in a new process. Return its exit code and output."""
+def run(command: str, port: str, *arguments: str) -> tuple[int, str]:
+    """Run the import or export command in this process. Return its exit code and output."""
+    result = run_iotdb(command, "-p", port, *arguments)
+    return result.returncode, result.stdout + result.stderr
+
+
+def run_process(command: str, port: str, *words: str, given: bytes | None = None, **env: str) -> tuple[int, str]:
+    """Run the import or export command in a new process, in Berlin time. Return its exit code and output."""
     done = subprocess.run(
         [sys.executable, "-m", f"iotdb_cluster.tools.{command}_files", "-p", port, *words],
         env={**os.environ, "PYTHONPATH": str(ROOT), "TZ": "Europe/Berlin", **env},
@@ -83,13 +92,12 @@ def store(connection: ServerConnection, device: str) -> dict[str, list[Any]]:
     return rows(connection, f"select {', '.join(COLUMNS)} from {device}")
 
 
-@pytest.mark.slow(seconds=18)
 @pytest.mark.parametrize("name", ["all.csv", "all.csv.gz", "all.jsonl", "all.jsonl.zst", "all.parquet"])
 def test_an_export_goes_in_again(port: str, connection: ServerConnection, tmp_path: Path, name: str) -> None:
     """The series are deleted before the import, so their types must come from the file."""
     device = f"root.trip.{re.sub('[^a-z]', '_', name)}"
     before = store(connection, device)
-    assert run("export", port, device, "-o", str(tmp_path / name), "--types")[0] == 0
+    assert run("export", port, device, "-o", str(tmp_path / name), "--types", "--zone", "Europe/Berlin")[0] == 0
     connection.execute(f"delete timeseries {device}.*")
     code, said = run("import", port, str(tmp_path / name))
     assert (code, "Import completely!" in said) == (0, True), said
@@ -97,10 +105,9 @@ def test_an_export_goes_in_again(port: str, connection: ServerConnection, tmp_pa
     assert after == before
 
 
-@pytest.mark.slow(seconds=6)
 def test_what_stands_in_an_export(port: str, connection: ServerConnection) -> None:
     connection.execute("insert into root.out.d(time, t, x) values(2021-07-01T12:00:00+02:00, 'a \"b\"', 20)")
-    code, csv = run("export", port, "select t, x from root.out.d", "--types")
+    code, csv = run_process("export", port, "select t, x from root.out.d", "--types")
     assert (code, csv) == (
         0,
         'Time,root.out.d.t(TEXT),root.out.d.x(FLOAT)\n2021-07-01T12:00:00.000+02:00,"a ""b""",20.0\n',
@@ -112,11 +119,10 @@ def test_what_stands_in_an_export(port: str, connection: ServerConnection) -> No
     assert (code, said[:4]) == (1, "401:")
 
 
-@pytest.mark.slow(seconds=8)
 def test_import_says_first_what_it_will_do(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     file = tmp_path / "boiler.csv"
     file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;n/a\n")
-    code, said = run("import", port, "--dry-run", str(file))
+    code, said = run_process("import", port, "--dry-run", str(file))
     assert code == 0
     assert "time: date, read in Europe/Berlin" in said
     assert "2021-03-03T23:00:00Z, 2021-07-13T22:00:00Z" in said
@@ -127,7 +133,6 @@ def test_import_says_first_what_it_will_do(port: str, connection: ServerConnecti
     assert rows(connection, "select etat from root.plant.boiler")["root.plant.boiler.etat"] == ["b'ok'"]
 
 
-@pytest.mark.slow(seconds=3)
 def test_refused_rows_can_be_mended_and_imported(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     file = tmp_path / "x.csv"
     file.write_text("Time,root.mend.a(INT32),root.mend.b\n1,1,x\n2,2.5,y\n3,3,z\n")
@@ -141,10 +146,9 @@ def test_refused_rows_can_be_mended_and_imported(port: str, connection: ServerCo
     assert rows(connection, "select a from root.mend")["root.mend.a"] == ["1", "2", "3"]
 
 
-@pytest.mark.slow(seconds=4)
 def test_standard_input_and_folders(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     text = b"time,a\n2021-01-01,1\n"
-    assert run("import", port, "-", "--device", "root.pipe", given=text)[0] == 0
+    assert run_process("import", port, "-", "--device", "root.pipe", given=text)[0] == 0
     for day in (2, 3):
         folder = tmp_path / "all" / str(day)
         folder.mkdir(parents=True)
@@ -167,7 +171,6 @@ class Failing(ServerConnection):
         super().send(method, *arguments)
 
 
-@pytest.mark.slow(seconds=4)
 def test_an_interrupted_import_goes_on(
     port: str, connection: ServerConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -205,7 +208,6 @@ def test_an_interrupted_import_goes_on(
     assert [one.name for one in tmp_path.iterdir()] == ["long.csv.gz"]
 
 
-@pytest.mark.slow(seconds=4)
 def test_what_the_server_refuses_is_counted_as_such(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     connection.execute("create user robert 'secret12'")
     file = tmp_path / "y.csv"

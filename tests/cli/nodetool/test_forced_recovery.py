@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
@@ -18,14 +19,14 @@ GOES_ON_S_MAX = 60.0
 
 def forced(cluster: Processes, node: int, *words: str) -> str:
     """Run a nodetool command that must succeed, and return its output."""
-    run = cluster.nodetool(*words, node=node)
+    run = run_iotdb("nodetool", "-p", cluster.member(node).nodetool_port, *words)
     assert run.returncode == 0, run.stderr
     return str(run.stdout)
 
 
 def refused(cluster: Processes, node: int, *words: str) -> str:
     """Run a nodetool command that must be refused, and return the error message."""
-    run: subprocess.CompletedProcess[str] = cluster.nodetool(*words, node=node)
+    run = run_iotdb("nodetool", "-p", cluster.member(node).nodetool_port, *words)
     assert (run.returncode, run.stdout) == (3, ""), (words, run)
     assert run.stderr.startswith("refused: ")
     return run.stderr

@@ -14,6 +14,7 @@ import pytest
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.cli.nodetool.remove import main as remove_main
 from tests.support import processes
+from tests.support.commands import run_iotdb
 from tests.support.manual_nodes import ByHand, script
 from tests.support.processes import Processes
 from tests.support.replay import Peer
@@ -31,7 +32,7 @@ class Operator(ByHand):
         self.cluster = cluster
 
     def tool(self, *words: str, node: int = 1) -> Any:
-        run = self.cluster.nodetool("--json", *words, node=node)
+        run = run_iotdb("nodetool", "-p", self.cluster.member(node).nodetool_port, "--json", *words)
         assert run.returncode == 0, run.stderr
         return json.loads(run.stdout)
 
@@ -55,7 +56,7 @@ def operator(new_cluster: Callable[..., Processes], tmp_path: Path) -> Iterator[
 
 
 def remove(cluster: Processes, *words: str) -> subprocess.CompletedProcess[str]:
-    return script("remove-node.sh", *words, "-c", cluster.member(2).conf)
+    return run_iotdb("remove", *words, "-c", cluster.member(2).conf)
 
 
 # --- without a cluster ------------------------------------------------------------------------------------------------
@@ -103,7 +104,7 @@ def test_a_joiner_needs_somebody_else_to_ask(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=16)
 def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
     cluster = operator.cluster
-    first = cluster.member(1)
+    first, absent = cluster.member(1), operator.member(9)
 
     other = operator.write(4, cluster_name="other", default_replica_num=2, partition_interval=1)
     code, said = operator.fails(4)
@@ -113,15 +114,15 @@ def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
     assert f"default_replica_num is 2 at {name} and 3 in the cluster" in said
     assert f"partition_interval is 1 at {name} and 604800 in the cluster" in said
 
-    operator.write(4, seed_nodes=f"{first.seed},127.0.0.1:1:2:3")
+    operator.write(4, seed_nodes=f"{first.seed},{absent.seed}")
     code, said = operator.fails(4)
     assert code == 3
-    assert f"seed_nodes has ['127.0.0.1:1'] at {name}, but the cluster's members are [" in said
+    assert f"seed_nodes has ['127.0.0.1:{absent.meta_port}'] at {name}, but the cluster's members are [" in said
 
-    operator.write(4, seed_nodes="127.0.0.1:1:2:3")
+    operator.write(4, seed_nodes=absent.seed, start_timeout_ms=1_000)
     code, said = operator.fails(4)
     assert code == 2
-    assert "no seed node admitted this node within 3 s: 127.0.0.1:1: " in said
+    assert f"no seed node admitted this node within 1 s: 127.0.0.1:{absent.meta_port}: " in said
 
     operator.write(4)
     code, said = operator.fails(4, by="start-node.sh")

@@ -35,7 +35,9 @@ from iotdb_cluster.cli.shell.splitter import is_incomplete, split_statements
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
+from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
+from tests.support.write_interfaces import reserved_port
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 60
@@ -46,7 +48,7 @@ SEEN_MAX = 1 << 20  # characters of unmatched output that `Terminal` keeps
 
 
 @pytest.mark.parametrize(
-    ("text", "wanted"),
+    ("text", "expected"),
     [
         ("show version", ["show version"]),
         ("a; b;", ["a", "b"]),
@@ -71,14 +73,14 @@ SEEN_MAX = 1 << 20  # characters of unmatched output that `Terminal` keeps
         ),
     ],
 )
-def test_statements_end_at_semicolons_and_with_lines(text: str, wanted: list[str]) -> None:
-    assert list(split_statements(text.splitlines())) == wanted
+def test_statements_end_at_semicolons_and_with_lines(text: str, expected: list[str]) -> None:
+    assert list(split_statements(text.splitlines())) == expected
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="\r\n;'\"`()-", exclude_categories=["Cs", "Cc", "Zl", "Zp"]))))
 def test_semicolons_cut_everything(pieces: list[str]) -> None:
-    wanted = [piece.strip() for piece in pieces if piece.strip()]
-    assert list(split_statements(";".join(pieces).split("\n"))) == wanted
+    expected = [piece.strip() for piece in pieces if piece.strip()]
+    assert list(split_statements(";".join(pieces).split("\n"))) == expected
 
 
 @given(st.text("ab;'\"()\\, \n"))
@@ -104,8 +106,8 @@ def test_what_goes_on_is_seen() -> None:
 )
 def test_iso_times_are_those_of_the_library(time_ms: int, zone: Any) -> None:
     moment = (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=time_ms)).astimezone(zone)
-    wanted = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    assert TimeFormat("default", "ms", zone).text(time_ms) == wanted
+    expected = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    assert TimeFormat("default", "ms", zone).text(time_ms) == expected
 
 
 def test_times_beyond_dates_and_of_finer_precision() -> None:
@@ -208,29 +210,13 @@ def port(node: Processes) -> str:
     return str(node.ports[0])
 
 
-def run(*words: str, given: str | None = None) -> subprocess.CompletedProcess[str]:
-    """Run the shell in a new process, with optional standard input."""
-    return subprocess.run(
-        [sys.executable, "-m", "iotdb_cluster.tools.cli", *words],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
-        input=given,
-        stdin=subprocess.DEVNULL if given is None else None,
-        capture_output=True,
-        text=True,
-        timeout=WAIT_S,
-        check=False,
-    )
-
-
-def cli(*words: str, given: str | None = None) -> tuple[int, str]:
+def cli(*words: str, stdin: str | None = None) -> tuple[int, str]:
     """Run the shell, and return its exit code and its output without timings."""
-    done = run(*words, given=given)
+    done = run_iotdb("cli", *words, stdin=stdin)
     assert done.stderr == ""
     return done.returncode, re.sub(r"It costs \d+\.\d{3}s", "It costs", done.stdout)
 
 
-@pytest.mark.slow(seconds=5)
 def test_one_statement_and_exit(port: str) -> None:
     code, out = cli("-p", port, "-e", "show version")
     assert (code, out.splitlines()) == (
@@ -253,7 +239,6 @@ def test_one_statement_and_exit(port: str) -> None:
     assert out.endswith("Current fetch size: 1000\n")
 
 
-@pytest.mark.slow(seconds=8)
 def test_tables_of_all_kinds_and_pages(port: str) -> None:
     made = (
         "insert into root.cli.d(timestamp, b, i, t) values(1, true, 1, 'one; two'); "
@@ -281,13 +266,12 @@ def test_tables_of_all_kinds_and_pages(port: str) -> None:
     assert out == "Time,timeseries,value,dataType\n1970-01-01T00:00:00.001Z,root.cli.d.t,one; two,TEXT\n"
 
 
-@pytest.mark.slow(seconds=3)
 def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> None:
     text = (
         "set time_display_type=yyyy-MM-dd\nset fetch_size=1\nselect i\n  from root.cli.d\n"
         "show nonsense\nset time_zone=+08:00\nshow time_zone\nset time_zone=bogus\nset max_display_num=x\nhelp\n"
     )
-    code, out = cli("-p", port, given=text + "quit\nnever reached\n")
+    code, out = cli("-p", port, stdin=text + "quit\nnever reached\n")
     assert code == 1
     assert "IoTDB>" not in out
     assert "|1970-01-01|" in out
@@ -302,7 +286,6 @@ def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> No
     assert (code, out.splitlines()[-1]) == (0, "Current fetch size: 1000")
 
 
-@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
 def test_files_as_editors_save_them(port: str, tmp_path: Path, encoding: str) -> None:
     made = tmp_path / "statements.sql"
@@ -330,21 +313,21 @@ def test_a_file_of_unknown_encoding_is_refused_in_one_line(port: str, tmp_path: 
 
 @pytest.mark.parametrize("style", ["csv", "json"])
 def test_errors_do_not_stand_among_rows_for_programs(port: str, style: str) -> None:
-    done = run("-p", port, "-format", style, "-e", "nonsense")
+    done = run_iotdb("cli", "-p", port, "-format", style, "-e", "nonsense")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.startswith("Msg: 401")
 
 
-@pytest.mark.slow(seconds=10)
-def test_a_port_that_is_none_for_clients_is_known_by_its_silence() -> None:
+@pytest.mark.slow(seconds=1)
+def test_a_port_that_is_none_for_clients_is_known_by_its_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.cli.client.connection.CONNECT_TIMEOUT_S", 1.0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
         code, out = cli("-p", str(port), "-e", "show version")
     assert code == 1
-    assert out.endswith("(no response within 10 s: check that this is the client port)\n")
+    assert out.endswith("(no response within 1 s: check that this is the client port)\n")
 
 
-@pytest.mark.slow(seconds=4)
 def test_who_cannot_log_in_is_told_why(port: str) -> None:
     code, out = cli("-p", port, "-u", "root", "-pw", "wrong", "-e", "show version")
     assert (code, out) == (
@@ -352,7 +335,8 @@ def test_who_cannot_log_in_is_told_why(port: str) -> None:
         "IoTDB> can't execute sql because600: Authentication failed.\n"
         f"IoTDB> 600: Authentication failed. Host is 127.0.0.1, port is {port}.\n",
     )
-    code, out = cli("-p", "1", given="show version")
+    with reserved_port() as closed:
+        code, out = cli("-p", str(closed), stdin="show version")
     assert code == 1
     assert out.startswith("IoTDB> Connection Error, please check whether the network is available or the server has")
     code, out = cli("-maxPRC", "many")
@@ -361,6 +345,7 @@ def test_who_cannot_log_in_is_told_why(port: str) -> None:
     assert cli("-help")[0] == 0
 
 
+@pytest.mark.slow(seconds=2)
 def test_a_reader_that_has_enough_is_no_error(port: str) -> None:
     for words in ("-help", f"-p {port} -maxPRC 0 -e show functions"):
         line = f"set -o pipefail; {sys.executable} -m iotdb_cluster.tools.cli {words} | head -1"
@@ -376,7 +361,6 @@ def test_a_reader_that_has_enough_is_no_error(port: str) -> None:
         assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.slow(seconds=4)
 def test_import(port: str, tmp_path: Path) -> None:
     good = tmp_path / "good.csv"
     good.write_text(
@@ -482,6 +466,7 @@ def terminal(port: str, tmp_path: Path) -> Iterator[Callable[[], Terminal]]:
         one.end()
 
 
+@pytest.mark.slow(seconds=2)
 def test_a_session_in_a_terminal(terminal: Callable[[], Terminal], tmp_path: Path) -> None:
     shell = terminal()
     assert "version 0.12.5" in shell.expect("login successfully")
@@ -527,6 +512,7 @@ def running(port: str) -> list[bytes]:
         connection.close()
 
 
+@pytest.mark.slow(seconds=2)
 def test_ctrl_c_ends_what_runs(terminal: Callable[[], Terminal], port: str) -> None:
     """The query would return two billion rows, so it ends only if it is cancelled."""
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")

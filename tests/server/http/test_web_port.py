@@ -96,10 +96,11 @@ def test_metrics_are_taken_while_nothing_changes() -> None:
         assert b"iotdb_sum 10.0" in text
 
 
-@pytest.mark.slow(seconds=7)
-def test_a_busy_node_is_watched() -> None:
+@pytest.mark.slow(seconds=3)
+def test_a_busy_node_is_watched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_METRICS_MS_MAX", 300)
     port = 18_080 + processes.free_offset()
-    busy = [7.0]
+    busy = [3.0]
 
     def ask() -> list[Any]:
         time.sleep(0.2)  # the loop is busy by now

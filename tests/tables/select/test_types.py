@@ -2,8 +2,6 @@
 
 import math
 import re
-import subprocess
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -13,6 +11,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from tests.support.memory_tables import MemoryTables
+from tests.tables.select import differential
 
 HERE = Path(__file__).parent
 HOUR = 3_600_000
@@ -116,7 +115,7 @@ def test_the_recipes_of_the_manual_keep_devices_apart(db: MemoryTables):
     assert [row[-1] for row in db.query(gaps)[1]] == [1, 2, 2, 4, None, 7, 7, 9]
 
 
+@pytest.mark.slow(seconds=4)
 def test_random_expressions_agree_with_the_model():
-    command = [sys.executable, "-m", "tests.tables.select.differential", "--cases", "600"]
-    run = subprocess.run(command, cwd=HERE.parents[2], capture_output=True, text=True, check=False)
-    assert run.returncode == 0, run.stdout + run.stderr
+    _, differences = differential.run(600, seed=1)
+    assert not differences, "\n".join(differences)

@@ -1,0 +1,17 @@
+"""Runs `iotdb` subcommands in the test's process, which saves an interpreter startup for each."""
+
+import subprocess
+import sys
+
+import click
+from click.testing import CliRunner
+
+from iotdb_cluster.cli.main import main
+
+
+def run_iotdb(*arguments: object, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
+    """Run a client command and capture its output. Commands that start nodes or block signals need a real process."""
+    argv = [str(argument) for argument in arguments]
+    command = click.Command("iotdb", callback=lambda: sys.exit(main(argv)))
+    result = CliRunner().invoke(command, input=stdin, catch_exceptions=False)
+    return subprocess.CompletedProcess(argv, result.exit_code, result.stdout, result.stderr)
