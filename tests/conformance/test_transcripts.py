@@ -8,9 +8,11 @@ from tests.support import replay
 from tests.support.processes import Processes
 
 FILES = sorted((Path(__file__).parent / "transcripts").glob("*.transcript"))
+# Only the handwritten 0.12 transcripts are quick.
+CASES = [pytest.param(path, marks=() if path.name.startswith("0") else pytest.mark.slow(seconds=20)) for path in FILES]
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
 def test_every_answer_is_the_one_wanted(cluster: Processes, path: Path) -> None:
     port = cluster.ports[FILES.index(path) % len(cluster.ports)]
     right, wrong = replay.replay("127.0.0.1", port, path)

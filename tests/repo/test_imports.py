@@ -6,8 +6,11 @@ from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "iotdb_cluster"
+SOURCES = sorted(PACKAGE.rglob("*.py"))
 WORLD = "runtime.world"
 SHARED = {"common", "dialects", "runtime"}  # any layer may import these; `runtime.world` is a layer of its own
 # What each layer may import besides itself and SHARED. A module belongs to the layer with the longest matching name.
@@ -127,22 +130,31 @@ WORLDLY_CALLS = {
 }
 
 
+@cache
 def module_name(path: Path) -> str:
     return ".".join(path.relative_to(PACKAGE).with_suffix("").parts).removesuffix(".__init__")
 
 
+@cache
 def layer_of(module: str) -> str:
     matches = [layer for layer in (*LAYERS, "simulation") if f"{module}.".startswith(f"{layer}.")]
     return OTHER_LAYER.get(module) or max(matches, key=len, default="")
 
 
 def modules(layer: str) -> list[Path]:
-    return [path for path in sorted(PACKAGE.rglob("*.py")) if layer_of(module_name(path)) == layer]
+    return [path for path in SOURCES if layer_of(module_name(path)) == layer]
 
 
 @cache
 def nodes_of(path: Path) -> list[ast.AST]:
     return list(ast.walk(ast.parse(path.read_text())))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def release_syntax_trees() -> Iterator[None]:
+    """Free the cached trees, which would slow down garbage collection in all later tests."""
+    yield
+    nodes_of.cache_clear()
 
 
 def imports(path: Path) -> Iterator[tuple[int, str]]:
@@ -158,6 +170,7 @@ def imports(path: Path) -> Iterator[tuple[int, str]]:
                 yield node.lineno, f"{node.module}.{alias.name}" if is_module else node.module
 
 
+@cache
 def own_imports(path: Path) -> list[tuple[int, str]]:
     prefix = "iotdb_cluster."
     return [(line, name.removeprefix(prefix)) for line, name in imports(path) if name.startswith(prefix)]

@@ -1,6 +1,7 @@
 """Limits the use of private members in tests and benchmarks, which couples them to implementation details."""
 
 import ast
+import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -9,7 +10,7 @@ PRIVATE_MAX = 51
 # Names that start with an underscore but are allowed.
 PUBLIC = {
     "_replace": "of named tuples",
-    "_run": "of asyncio's Handle: tests watch every turn of the loop by it",
+    "_run": "of asyncio's Handle: tests use it to observe each loop iteration",
     "_callback": "of asyncio's Handle",
     "_getframe": "of sys",
 }
@@ -45,6 +46,6 @@ def test_only_tests_reach_into_a_replica() -> None:
     """`RawNode.core` is public only so that tests can create invalid states."""
     wrong = []
     for path in ROOT.glob("iotdb_cluster/**/*.py"):
-        if path.parent.name != "raft":
+        if path.parent.name != "raft" and re.search(r"\bcore\b", path.read_text()):
             wrong += [path for node in ast.walk(ast.parse(path.read_text())) if getattr(node, "attr", "") == "core"]
     assert not wrong

@@ -2,6 +2,7 @@
 
 import ast
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 from iotdb_cluster.cli.documents import generated_files
@@ -16,11 +17,19 @@ def tracked() -> list[Path]:
     return [ROOT / name for name in names.split("\n") if name]
 
 
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all nested statements and exception handlers. Skipping expressions is much faster than `ast.walk`."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from statements(child)
+
+
 def test_sizes() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
         for path in PYTHON
-        for node in ast.walk(ast.parse(path.read_text()))
+        for node in statements(ast.parse(path.read_text()))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and (lines := (node.end_lineno or node.lineno) - node.lineno + 1) > FUNCTION_LINES_MAX
     ]
@@ -33,7 +42,7 @@ def test_no_assert_and_a_docstring() -> None:
         name, tree = path.relative_to(ROOT), ast.parse(path.read_text())
         if tree.body and not ast.get_docstring(tree):
             offenders.append(f"{name} has no docstring")
-        for node in ast.walk(tree):
+        for node in statements(tree):
             if isinstance(node, ast.Assert):
                 offenders.append(f"{name}:{node.lineno}: use errors.check, which stays on")
             is_bare_except = isinstance(node, ast.ExceptHandler) and node.type is None

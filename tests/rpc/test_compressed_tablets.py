@@ -225,6 +225,7 @@ def test_cut_at_every_byte() -> None:
         assert refusal(GOOD_TIMES, GOOD_VALUES[:stop])
 
 
+@pytest.mark.slow(seconds=1)
 @settings(max_examples=500, deadline=None)
 @given(changes=st.lists(st.tuples(st.integers(0, len(GOOD_VALUES) - 1), st.integers(0, 255)), min_size=1, max_size=4))
 def test_changed_bytes_give_other_cells_or_a_refusal(changes: list[tuple[int, int]]) -> None:
@@ -299,6 +300,7 @@ def test_threads_do_not_share_a_decoder() -> None:
         assert all(pool.map(decode, range(4)))
 
 
+@pytest.mark.slow(seconds=1)
 def test_a_platform_without_wasmtime() -> None:
     program = """
 import sys
@@ -314,6 +316,7 @@ except CallerError as error:
     assert "wasmtime" in ran.stdout.partition("disable compression in the client: ")[2]
 
 
+@pytest.mark.slow(seconds=1)
 def test_too_little_address_space() -> None:
     """A decoder reserves 4 GiB of addresses, which `ulimit -v` may forbid."""
     program = """

@@ -6,6 +6,7 @@ import struct
 from typing import Any
 
 import numpy as np
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -79,6 +80,7 @@ def test_not_aligned(rows: RowBatch) -> None:
         assert times == struct.pack(f">{len(kept)}q", *kept)
 
 
+@pytest.mark.slow(seconds=2)
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), bytes_max=st.integers(0, 400), count=st.integers(1, 30))
 def test_split_rows(rows: RowBatch, bytes_max: int, count: int) -> None:
@@ -108,6 +110,7 @@ def test_room_is_used() -> None:
     assert 90 <= rows_within(rows, 17 * 100) <= 100
 
 
+@pytest.mark.slow(seconds=1)
 @settings(max_examples=100, deadline=None)
 @given(rows=batches(), bytes_max=st.integers(0, 300), count=st.integers(1, 30))
 def test_split_columns(rows: RowBatch, bytes_max: int, count: int) -> None:

@@ -246,6 +246,7 @@ async def test_any_connection_is_told_the_zone_of_a_session(served: Served, wire
     assert (await second.call("getTimeZone", first.session)).timeZone == "Unknown time zone"
 
 
+@pytest.mark.slow(seconds=1)
 async def test_long_rows_come_in_smaller_blocks(served: Served) -> None:
     count, text = 40, b"x" * limits.MIB
     header = ResultHeader(["t"], [DataType.TEXT], True, "SHOW")
@@ -264,6 +265,7 @@ async def test_long_rows_come_in_smaller_blocks(served: Served) -> None:
     assert seen == count
 
 
+@pytest.mark.slow(seconds=1)
 async def test_no_answer_is_longer_than_clients_take(served: Served) -> None:
     """The header counts towards the limit. A single row that exceeds it fails and closes the query."""
     names = [f"count(root.plant.{'turbine' * 12}.{number})" for number in range(20_000)]

@@ -85,6 +85,7 @@ async def until(condition: Callable[[], object]) -> None:
     pytest.fail("the condition did not become true")
 
 
+@pytest.mark.slow(seconds=2)
 async def test_small_writes_run_together_and_are_never_evicted(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     writes = [await node.post() for _ in range(ALLOWED)]
     await until(lambda: len(node.bodies) == ALLOWED)
@@ -97,6 +98,7 @@ async def test_small_writes_run_together_and_are_never_evicted(node: Node, caplo
     assert {await write.readline() for write in writes} == {b"HTTP/1.1 204 No Content\r\n"}
 
 
+@pytest.mark.slow(seconds=1)
 async def test_the_file_limit_is_shared_between_clients_and_ports(node: Node) -> None:
     node.released.set()
     assert [await node.connack() for _ in range(ALLOWED + 1)] == [ACCEPTED] * ALLOWED + [UNAVAILABLE]

@@ -17,6 +17,8 @@ from tests.support import mqtt_packets as mqtt
 from tests.support.processes import Processes
 from tests.support.write_interfaces import Target, connect, reserved_port, rows_of, unique, until
 
+pytestmark = pytest.mark.slow(seconds=6)
+
 KEYS = {
     "enable_mqtt_service": "true",
     "mqtt_max_connections": 3,

@@ -61,6 +61,7 @@ def test_a_key_that_breaks_a_promise_is_refused(nodes: ByHand) -> None:
     assert "is_enable_raft_log_persistence=false is not supported" in run.stderr
 
 
+@pytest.mark.slow(seconds=1)
 def test_a_conf_directory_that_is_not_there(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "nowhere"):
         run = script("start-node.sh", "-c", directory)
@@ -228,7 +229,7 @@ def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
 # --- a corrupt log ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=32)
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["only in the log", "in files too"])
 def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flushed: bool, left: int) -> None:
     nodes.write(1, seeds=1, default_replica_num=1)
@@ -270,7 +271,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
         nodes.running[1].wait()
 
 
-@pytest.mark.slow(seconds=26)
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("port_owners", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
 def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, port_owners: tuple[int, ...]) -> None:
     """This happens when machines are assigned their addresses in the order in which they start."""

@@ -14,6 +14,8 @@ from iotdb_cluster.cli.import_export.files import Options
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.dialects import V1_0
 
+pytestmark = pytest.mark.slow(seconds=9)
+
 # Import gives some of these names a special role in other files.
 CELLS = {
     "value": ("FLOAT", "1.5"),
@@ -64,7 +66,6 @@ def export(port: str, *words: str) -> Result:
     return CliRunner().invoke(export_command, ["-p", port, "--zone", "UTC", *words])
 
 
-@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
 def test_a_fleet_is_exported_by_device_and_imported(
     port: str, connection: ServerConnection, tmp_path: Path, form: str
@@ -110,7 +111,6 @@ def test_mixed_types_keep_one_column_per_series(port: str, connection: ServerCon
     assert (header.count(",root.mixed."), len(rows), exported.stderr) == (4 * 260 + 1, 4, "")
 
 
-@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize(("form", "options"), [("csv", []), ("jsonl", ["--types"]), ("parquet", [])])
 def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
     port: str, connection: ServerConnection, tmp_path: Path, form: str, options: list[str]

@@ -28,6 +28,8 @@ from iotdb_cluster.cli.import_export.importer import import_files
 from iotdb_cluster.dialects import V1_0
 from tests.support.tsfile_writer import write_tsfile
 
+pytestmark = pytest.mark.slow(seconds=22)
+
 T0, DAY = 1_741_939_200_000, 86_400_000  # 2025-03-14T08:00Z
 NS = T0 * 10**6
 DATABASES = count()

@@ -19,6 +19,8 @@ from iotdb_cluster.cli.main import main
 from iotdb_cluster.dialects import V1_0
 from tests.support import processes
 
+pytestmark = pytest.mark.slow(seconds=12)
+
 ROOT = Path(__file__).parents[3]
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/tables/select
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").glob("*.md")) - TESTED_ELSEWHERE)]
@@ -66,7 +68,6 @@ def first_column(port: int, statement: str) -> list[object]:
     return [value.decode() if isinstance(value, bytes) else value for value in values]
 
 
-@pytest.mark.slow(seconds=5)
 def test_the_demo_loads_data_runs_a_query_and_says_how_to_go_on(started: Demo) -> None:
     assert re.findall(r"^\|(root\.demo\.press\d)\| +(\d+)\|", started.output, re.MULTILINE) == [
         (f"root.demo.press{number}", str(24 * 120)) for number in (1, 2, 3)
@@ -228,7 +229,6 @@ def test_every_sql_example_runs_in_iotdb_sql(started: Demo, capsys: pytest.Captu
 # --- last: this moves the node ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=5)
 def test_stop_finds_the_demo_and_a_restart_moves_it_off_taken_ports(
     started: Demo, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -64,7 +64,6 @@ def insert_all_types(connection: ServerConnection, device: str) -> str:
     return ", ".join(f"v_{kind}" for kind in VALUES)
 
 
-@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("fetch_rows", [1, 3, 1_000])
 def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) -> None:
     with login(port, V1_0) as connection:

@@ -16,6 +16,8 @@ from iotdb_cluster.server.http.rest.json_size import decoded_size
 from tests.support.http_calls import Caller
 from tests.support.processes import Processes
 
+pytestmark = pytest.mark.slow(seconds=8)
+
 ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 2}], indirect=True)
 CODECS: list[tuple[str, Callable[[bytes], bytes]]] = [
     ("gzip", gzip.compress),
@@ -33,7 +35,6 @@ def web(cluster: Processes) -> Iterator[Caller]:
     caller.close()
 
 
-@pytest.mark.slow(seconds=6)
 @ONE_NODE
 def test_compressed_bodies(web: Caller) -> None:
     def post(body: bytes, encoding: str) -> tuple[int, Any]:
@@ -62,7 +63,6 @@ def test_a_body_of_millions_of_tiny_values_is_refused(web: Caller, value: bytes)
     assert "256 MiB of memory" in error["message"]
 
 
-@pytest.mark.slow(seconds=3)
 @ONE_NODE
 def test_a_response_may_exceed_the_memory_budget_of_its_query(web: Caller) -> None:
     sql = "INSERT INTO root.big.d(time, v) VALUES (1, 1)"

@@ -147,6 +147,7 @@ async def test_a_vanished_client_is_disconnected(site: Site, monkeypatch: pytest
         await response.read()
 
 
+@pytest.mark.slow(seconds=1)
 async def test_paused_clients_keep_responses_that_exceed_the_memory_budget(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -157,6 +158,7 @@ async def test_paused_clients_keep_responses_that_exceed_the_memory_budget(
     assert_complete(body, 8)
 
 
+@pytest.mark.slow(seconds=1)
 async def test_with_a_full_disk_an_unread_response_loses_its_memory(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

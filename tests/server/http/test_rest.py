@@ -36,7 +36,6 @@ def same(found: Any, wanted: Any) -> bool:
     return bool(found == wanted)
 
 
-@pytest.mark.slow(seconds=4)
 @ONE_NODE
 def test_answers_as_recorded(web: Caller) -> None:
     wrong = []

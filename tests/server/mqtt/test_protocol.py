@@ -376,6 +376,7 @@ def test_subscriptions_are_answered(link: Callable[..., Link], level: int, subac
     assert sender.exchange(packet(0xA2, head + string("b"))) == packet(0xB0, b"\0\5" + unsuback)
 
 
+@pytest.mark.slow(seconds=1)
 @settings(max_examples=300, derandomize=True, deadline=None)
 @given(st.sampled_from(list(Version)), st.integers(0, 15), st.integers(0, 40), st.binary(max_size=30))
 def test_any_packet_body_is_decoded_or_refused(version: Version, flags: int, kept: int, noise: bytes) -> None:

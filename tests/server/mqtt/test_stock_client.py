@@ -15,6 +15,8 @@ from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnectio
 from iotdb_cluster.server.mqtt.payloads import read_points
 from tests.support.processes import Processes
 
+pytestmark = pytest.mark.slow(seconds=4)
+
 WAIT_S = 20
 MESSAGE_BYTES_MAX = 4_000
 
@@ -76,7 +78,6 @@ class Device:
         assert told.is_published()
 
 
-@pytest.mark.slow(seconds=3)
 def test_devices_publish_points(node: Processes, port: int, admin: ServerConnection) -> None:
     with Device(port) as device:
         one = {

@@ -22,6 +22,8 @@ from tests.support.line_protocol import rejected_lines, send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
+pytestmark = pytest.mark.slow(seconds=9)
+
 SENDERS = 6
 DEVICES = 4
 PARTITION_MS = 1_000

@@ -66,6 +66,7 @@ def outcome(trial: Trial, database: str, body: bytes) -> object:
         return type(error), error.code, error.message
 
 
+@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("packed_bytes_max", [0, fast_path.PACKED_BYTES_MAX], ids=["arrays", "packed"])
 def test_outcomes_and_rows_equal_those_of_the_parser(
     trial: Trial, monkeypatch: pytest.MonkeyPatch, packed_bytes_max: int

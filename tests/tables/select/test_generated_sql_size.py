@@ -14,6 +14,8 @@ from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import DOUBLE, SQL_TYPES
 from tests.support.memory_tables import MemoryTables
 
+pytestmark = pytest.mark.slow(seconds=10)
+
 CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest translations
 CONSTANT_ARGUMENTS = {"width": "1mo", "origin": "5", "skip_nulls": "true"}
 TIME, TEST = "CAST({} AS TIMESTAMP)", "CAST({} AS BOOLEAN)"

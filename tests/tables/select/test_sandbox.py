@@ -95,6 +95,7 @@ def numbers(name, count):
     return EngineInput(pa.schema([(name, pa.int64())]), batches, is_large=count > 100_000)
 
 
+@pytest.mark.slow(seconds=2)
 def test_a_large_join_spills_or_fails_with_advice(tmp_path):
     count, sql = 2_000_000, "SELECT count(*) FROM a JOIN b ON x = y"
     inputs = {"a": numbers("x", count), "b": numbers("y", count)}
@@ -126,6 +127,7 @@ def test_a_failed_scan_keeps_its_exception():
         memory_tables.shared_engine().connect().table("SELECT sum(x) FROM t", {"t": source})
 
 
+@pytest.mark.slow(seconds=2)
 def test_a_node_does_not_load_the_libraries_at_start():
     code = "import sys, iotdb_cluster.server.node; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
