@@ -1,11 +1,11 @@
-"""Writers through every node while nodes are killed: what was acknowledged must be there afterwards, everywhere.
+"""Kills nodes under write load, then checks that every node returns all acknowledged points.
 
     python -m tests.cluster.durability --minutes 5 --seed 1
 
-starts three nodes on ports and data of their own, writes through all of them (tablets, records, SQL), and again and
-again kills one node or all of them (-9), in the midst of FLUSH too, and starts them. At the end each acknowledged point
-is asked for through every port, and the digests of the replicas are compared. Prints one JSON object as its last line;
-exit 0 only where nothing is missing.
+The run starts three nodes with their own ports and data, and writes tablets, records and SQL through each. It
+repeatedly kills and restarts one node or all of them, also during FLUSH. Finally it reads every acknowledged point
+through every node and compares the replicas' digests. The last line of output is a JSON object, and the exit code is 0
+only if nothing is missing.
 """
 
 import argparse
@@ -28,8 +28,8 @@ from tests.support.processes import Processes
 from tests.support.replay import Peer
 
 KINDS = ("tablet", "records", "sql")
-ROWS = 20  # of a tablet, and of a call of records
-WAIT_S_MAX = 5.0  # no write through a living node may wait longer
+ROWS = 20  # per tablet or batch of records
+WAIT_S_MAX = 5.0  # the longest allowed write through a running node
 WEEK_MS = 604_800_000
 DOUBLE = 4
 PROBLEMS_SHOWN = 12
@@ -37,7 +37,7 @@ PROBLEMS_SHOWN = 12
 
 @dataclass
 class Written:
-    """What became of one writer's points: time -> value. A value is never written twice."""
+    """One writer's attempted and acknowledged points, as values by timestamp. Every value is unique."""
 
     device: str
     acknowledged: dict[int, float] = field(default_factory=dict)
@@ -56,7 +56,7 @@ class Call:
 
 
 class Writer(threading.Thread):
-    """Writes through one node without a pause, each point once; goes on after whatever fails."""
+    """A thread that writes new points through one node continuously, and continues after any failure."""
 
     def __init__(self, trial: "Trial", node: int, kind: str, number: int) -> None:
         super().__init__(daemon=True)
@@ -86,7 +86,7 @@ class Writer(threading.Thread):
         try:
             if self._peer is None:
                 self._peer = self._trial.connect(self._port)
-                began = time.monotonic()  # logging in is no write
+                began = time.monotonic()  # the login does not count towards the latency
             self.written.attempted.update(points)
             bad = self._trial.replay.first_bad(self._send(points))
             error = "" if bad is None else f"{bad.code}: {bad.message}"
@@ -129,10 +129,10 @@ class Writer(threading.Thread):
 
 
 class Trial:
-    """Writers on a running cluster, and what is done to it meanwhile."""
+    """Writers on a running cluster, with methods to inject faults and verify the data."""
 
     def __init__(self, cluster: Processes, seed: int = 1) -> None:
-        logging.getLogger("thrift").setLevel(logging.CRITICAL)  # that a killed node refuses connections is no news
+        logging.getLogger("thrift").setLevel(logging.CRITICAL)  # connections to killed nodes are expected to fail
         self.cluster = cluster
         self.seed = seed
         self.random = random.Random(seed)
@@ -159,7 +159,7 @@ class Trial:
             writer.start()
 
     def end(self) -> None:
-        """Stop the writers; the calls that are under way come to their end."""
+        """Stop the writers and wait for their calls in flight."""
         self.stopped.set()
         self.running.set()
         for writer in self.writers:
@@ -170,7 +170,7 @@ class Trial:
     # --- what is done to the nodes ------------------------------------------------------------------------------------
 
     def kill_and_restart(self, *nodes: int, pause_s: float = 1.0) -> None:
-        """kill -9 of these at once; started again in the order given."""
+        """Kill these nodes with SIGKILL, then restart them in the given order."""
         killed = time.monotonic()
         for node in sorted(nodes):
             self.cluster.kill(node)
@@ -182,20 +182,20 @@ class Trial:
         self.down += [(node, killed, time.monotonic()) for node in nodes]
 
     def stop_and_start(self) -> None:
-        """A clean stop of all, and a start."""
+        """Stop all nodes cleanly and start them again."""
         began = time.monotonic()
         self.cluster.stop()
         self.cluster.loopback.start()
         self.down += [(member.number, began, time.monotonic()) for member in self.cluster.members]
 
     def kill_during_flush(self, node: int) -> None:
-        """kill -9 of a node while FLUSH, asked of it, is under way."""
+        """Kill a node while it executes FLUSH, and restart it."""
         peer = self.connect(self.cluster.ports[node - 1])
 
         def flush() -> None:
             try:
                 peer.answer("FLUSH")
-            except Exception as ended:  # the node is killed under it: any way to end is right
+            except Exception as ended:  # the node is killed, so any error is acceptable
                 print(f"FLUSH ended with {type(ended).__name__}", file=sys.stderr)
 
         flusher = threading.Thread(target=flush)
@@ -208,7 +208,7 @@ class Trial:
     # --- what must hold -----------------------------------------------------------------------------------------------
 
     def verify(self) -> dict[str, Any]:
-        """Figures; how many promises were broken (`problems`), with examples."""
+        """Check the data, latencies, digests and logs, and return statistics with the number of `problems`."""
         problems: list[str] = []
         for port in self.cluster.ports:
             problems += self._missing(port)
@@ -255,7 +255,7 @@ class Trial:
         peer.close()
 
     def _fair(self) -> Iterator[tuple[Call, Writer]]:
-        """The calls through a node that lived all the while, with a quorum of nodes."""
+        """Yield the calls during which both their node and a quorum were running."""
         for writer in self.writers:
             for call in writer.calls:
                 overlapping = {node for node, low, high in self.down if low <= call.ended and call.began <= high}
@@ -282,7 +282,7 @@ class Trial:
 
 
 def rounds(trial: Trial) -> Iterator[Callable[[], None]]:
-    """One misfortune after another, for ever."""
+    """Yield an endless sequence of functions that each inject a fault."""
     nodes = list(range(1, len(trial.cluster.ports) + 1))
     while True:
         for node in trial.random.sample(nodes, len(nodes)):

@@ -1,4 +1,4 @@
-"""How long writes wait when a node is killed or stands still, on a real cluster under load.
+"""Measures how long writes wait when a node of a real cluster under load is killed or suspended.
 
     python -m tests.cluster.failover --trials 100 --pause-s 60 --seed 1
 
@@ -10,8 +10,8 @@ starts three nodes on ports and data of their own, with writers for every data g
 * a node is killed, and later stopped (SIGSTOP), for `pause-s`: the p99 of the groups that it does not lead is compared
   with that of as long a time before.
 
-At the end every acknowledged point is asked for through every port, and the replicas' digests are compared. Prints one
-JSON object as its last line; exit 0 only if every limit below holds and nothing is missing.
+Finally every acknowledged point is read through every node, and the replicas' digests are compared. The last line of
+output is a JSON object, and the exit code is 0 only if every limit below holds and nothing is missing.
 
 With `--hosts` there are three hosts of two nodes, each host on its own loopback address. Each trial kills both nodes of
 the next host, and measures the time until every writer on the other hosts has a write acknowledged again.
@@ -43,7 +43,7 @@ from tests.support.processes import Processes
 RESUMED_S_MAX, RESUMED_P95_S_MAX = 4.0, 2.0
 ELSEWHERE_P999_MS_MAX = 300.0
 P99_RATIO_MAX = 2.0
-P99_FLOOR_MS = 20.0  # below, the p99 of a busy machine says nothing: it may double by itself
+P99_FLOOR_MS = 20.0  # a lower p99 can double from noise on a busy machine
 WINDOW_S = 4.5  # after a kill, until the node is started again
 SETTLE_S = 1.0
 BALANCED_S_MAX = 60.0
@@ -52,7 +52,7 @@ WRITERS_A_GROUP_AND_NODE = 2
 CALL_S_MAX = 30.0
 DOUBLE = 4
 PROBLEMS_SHOWN = 12
-SLOW_S = 2.0  # a call that takes longer is shown, whenever it was
+SLOW_S = 2.0  # slower calls are listed in the report
 SLOW_SHOWN = 12
 HOSTS, NODES_PER_HOST, REPLICAS = 3, 2, 3
 HOST_RESUMED_S_MAX = 3.0
@@ -62,7 +62,7 @@ IN_FLIGHT_S = 0.2  # a response within this time of a kill may have been decided
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One write: of which group, through which node, when (time.monotonic), and what was wrong with it."""
+    """One write, with its group, node, monotonic start and end times, and error."""
 
     group: int
     node: int
@@ -73,7 +73,7 @@ class Call:
 
 @dataclass(eq=False)
 class Writer:
-    """Writes a device of one group through one node, a row a call; goes on after whatever fails."""
+    """Writes single rows to a device of one group through one node, and continues after any failure."""
 
     device: str
     group: int
@@ -117,7 +117,7 @@ class Writer:
 
 
 class Trial:
-    """Writers on a running cluster, and what is done to its nodes."""
+    """Writers on a running cluster, with methods to fail nodes and measure the effect."""
 
     def __init__(self, cluster: Processes, seed: int) -> None:
         self.cluster = cluster
@@ -135,7 +135,7 @@ class Trial:
         }
 
     async def prepare(self) -> None:
-        """Find, for each data group, a storage group whose points lie there, and make writers for it."""
+        """Find a database stored in each data group, and create writers for it."""
         connection = await AsyncSession.open(self.cluster.ports[0])
         wanted = set(self._texts.values())
         for number in range(100):
@@ -165,7 +165,7 @@ class Trial:
         return str(run.stdout)
 
     async def leaders(self) -> dict[int, int]:
-        """Group -> the node that leads it, once every group of the cluster has a leader that all know."""
+        """Wait until every group has a leader, and return the leading node by group."""
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             rows = json.loads(await asyncio.to_thread(self._tool, "--json", "groups"))["groups"]
@@ -176,7 +176,7 @@ class Trial:
         raise RuntimeError("the groups have no leaders after 30 s")
 
     async def _spread_leaders(self) -> dict[int, int]:
-        """The leaders, once the nodes have balanced them: each node leads a data group."""
+        """Wait until each node leads a data group, and return the leading node by group."""
         deadline = time.monotonic() + BALANCED_S_MAX
         while time.monotonic() < deadline:
             led = await self.leaders()
@@ -215,7 +215,7 @@ class Trial:
         self.events.append((time.monotonic() - self.began, event))
 
     def slow(self) -> list[str]:
-        """The slowest calls: seconds since the beginning, of which group, through which node, what was done then."""
+        """Describe the slowest calls, each with the events around it."""
         written = [call for writer in self.writers for call in writer.calls if not call.error]
         slow = [call for call in written if call.ended - call.began > SLOW_S]
         return [self._told(call) for call in sorted(slow, key=lambda call: call.began - call.ended)[:SLOW_SHOWN]]
@@ -226,7 +226,7 @@ class Trial:
         return f"{low:.1f} to {high:.1f} group {call.group} node {call.node}; {'; '.join(events)}"
 
     async def absence(self, how: str, pause_s: float) -> dict[str, Any]:
-        """p99 of the groups that the victim does not lead: in the pause, and in as long a time before."""
+        """Kill or suspend a node, and compare the p99 latency of the groups that it does not lead before and after."""
         led = await self._spread_leaders()
         victim = self.random.choice(sorted({node for group, node in led.items() if group}))
         began = time.monotonic()
@@ -257,7 +257,7 @@ class Trial:
         }
 
     def _calls(self, victim: int, low: float, high: float) -> Iterator[Call]:
-        """Calls through other nodes that were under way in this time; one that failed is a problem."""
+        """Yield the calls through other nodes that overlap this interval, and record failed ones as problems."""
         for writer in self.writers:
             if writer.node == victim:
                 continue
@@ -270,12 +270,12 @@ class Trial:
                     yield call
 
     def _resumed(self, group: int, victim: int, moment: float, end: float) -> float:
-        """Seconds from the kill until every writer of the group through a living node goes on."""
+        """Return the seconds from the kill until all of the group's writers on surviving nodes resumed."""
         longest = 0.0
         for writer in self.writers:
             if writer.group != group or writer.node == victim:
                 continue
-            # A call that the kill found on its way counts from the kill on, if it was not answered at once.
+            # A call in flight during the kill counts, unless its response followed immediately.
             after = [c.ended for c in writer.calls if not c.error and (c.began > moment or c.ended > moment + 0.2)]
             longest = max(longest, (min(after) if after else end) - moment)
         return longest
@@ -322,7 +322,7 @@ def _quantile(values: Iterable[float], percent: float, scale: float = 1) -> floa
 
 
 async def run(cluster: Processes, trials: int, pause_s: float, seed: int) -> dict[str, Any]:
-    """All of it on a running cluster: the figures, with `ok` and `problems`."""
+    """Run all trials on a running cluster, and return the measurements with `ok` and `problems`."""
     trial = Trial(cluster, seed)
     await trial.prepare()
     stopped = asyncio.Event()

@@ -1,4 +1,4 @@
-"""A disk that fills: points are refused with the reason, all else goes on, and nothing acknowledged is lost."""
+"""On a full disk, inserts fail with the reason, other operations continue, and no acknowledged point is lost."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ RESERVE = 1 * MIB
 
 
 class Filling(Trial):
-    """Three nodes whose disks have a size."""
+    """Three simulated nodes whose disk capacity can be limited."""
 
     def __init__(self, seed: int) -> None:
         self.count = 0
@@ -27,7 +27,7 @@ class Filling(Trial):
         )
 
     def leave(self, free: int, *numbers: int) -> None:
-        """Leave these nodes' disks so many free bytes; what counts as free is looked at twice a second."""
+        """Limit these nodes' disks, or all, to `free` more bytes. Nodes check free space twice a second."""
         for number in numbers or self.numbers:
             self.disk(number).capacity = self.disk(number).used_bytes + free
 
@@ -35,7 +35,7 @@ class Filling(Trial):
         return self.disk(number).free_bytes("/data/data")
 
     def write(self, count: int, node: int = 1) -> CallerError | None:
-        """Single points of three storage groups; what refused one, and ended it."""
+        """Insert single points into three databases, and return the first error, if any."""
 
         async def main() -> CallerError | None:
             client = self.client(node)
@@ -53,7 +53,7 @@ class Filling(Trial):
         return self.run(main(), 600_000)
 
     def leaders(self) -> dict[int, int]:
-        """Group -> the node that leads it."""
+        """Return the leading node by group."""
         return {group: number for number, node in self.nodes.items() for group, _ in node.leading()}
 
 
@@ -90,15 +90,13 @@ def test_points_are_refused_and_all_else_goes_on_in_the_reserve() -> None:
 
 @pytest.mark.slow(seconds=4)
 def test_a_disk_without_a_byte_left_keeps_flushes_for_later() -> None:
-    """Somebody else has taken the reserve, too."""
+    """Another process has also used up the reserve."""
     with Filling(2) as trial:
         assert trial.write(300) is None
         trial.leave(0)
         trial.simulation.run_until(1_000.0)
         error = trial.write(1)
-        if (
-            error is not None and error.code == Status.TIME_OUT
-        ):  # a leader was just handing over to where there was room
+        if error is not None and error.code == Status.TIME_OUT:  # a leadership transfer was in progress
             error = trial.write(1)
         assert error is not None
         assert error.code == Status.WRITE_PROCESS_REJECT
@@ -139,7 +137,7 @@ def test_a_node_whose_disk_is_short_is_told_of_and_the_rest_serves() -> None:
 @pytest.mark.parametrize("copies", [False, True], ids=["overwrites in place", "copies on write"])
 @pytest.mark.parametrize("seed", [1, 4])
 def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
-    """All of them, and somebody else has every block; on some file systems the log cannot be overwritten then."""
+    """No block is free on any node. A copy-on-write file system then cannot even overwrite the log."""
     with Filling(seed) as trial:
         assert trial.write(300) is None
         for number in trial.numbers:

@@ -1,4 +1,4 @@
-"""A node on a real file system on which somebody else has taken every block: it goes on, and starts again."""
+"""A node keeps running and can restart on a real ext4 file system without a free block."""
 
 import os
 import subprocess
@@ -13,12 +13,12 @@ from tests.support.replay import Peer
 
 pytestmark = pytest.mark.slow(seconds=21)
 
-SIZE_MIB = 700  # of a file with holes
+SIZE_MIB = 700  # a sparse image file
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """An ext4 for the first cluster of `new_cluster`; skipped where this user may not mount one."""
+    """An ext4 mount for the first cluster of `new_cluster`. The test is skipped if mounting is not permitted."""
     image, path = tmp_path / "ext4", tmp_path / "cluster0"
     path.mkdir()
     with image.open("wb") as file:
@@ -35,7 +35,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def fill(disk: Path) -> None:
-    """Take what is free, to the last block."""
+    """Use up all free blocks of a file system."""
     size = 1 << 20
     with (disk / "others").open("ab", buffering=0) as file:
         while size >= 512:
@@ -53,7 +53,7 @@ def test_a_node_starts_again_on_a_full_disk(small_disk: Path, new_cluster: Calla
     for number in range(100):
         assert peer.answer(f"INSERT INTO root.full.d(timestamp, s) VALUES ({number}, {number}.5)") == ["ok"]
     fill(small_disk)
-    time.sleep(1)  # what counts as free is looked at twice a second
+    time.sleep(1)  # free space is checked twice a second
     assert peer.answer("INSERT INTO root.full.d(timestamp, s) VALUES (100, 1.5)")[0] == "error 413"
     assert peer.answer("FLUSH")[0] == "error 413"
     assert peer.answer("SELECT count(s) FROM root.full.d")[1] == "100"

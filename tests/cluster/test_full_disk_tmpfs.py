@@ -1,4 +1,4 @@
-"""A real disk that fills: three processes on a small tmpfs. Nothing acknowledged is lost; with room writes go on."""
+"""Three real nodes fill a small tmpfs, lose no acknowledged point, and resume when space is added."""
 
 import subprocess
 import time
@@ -19,7 +19,7 @@ ROWS, SENSORS, DOUBLE = 1_000, 10, 4
 DEVICES = 6
 FILL_S_MAX = 120.0
 RECOVERED_S_MAX = 30.0
-UNKNOWN = 701  # the outcome of a write
+UNKNOWN = 701  # the status of a write with an unknown outcome
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ class Tablets:
         self._written = 0
 
     def write(self) -> str:
-        """One tablet; "" or what refused it."""
+        """Insert one tablet and return the error message, or "" on success."""
         self._written += 1
         device = f"root.t{self._written % DEVICES}.d"
         start = self.rows.get(device, 0)
@@ -67,7 +67,7 @@ class Tablets:
         return ""
 
     def write_until_refused(self) -> str:
-        """What refused a tablet in the end; "" where nothing did for a long time."""
+        """Insert tablets until one is rejected and return the message, or "" after a timeout."""
         began = time.monotonic()
         refused = ""
         while not refused and time.monotonic() < began + FILL_S_MAX:
@@ -75,7 +75,9 @@ class Tablets:
         return refused
 
     def write_until_taken(self) -> None:
-        """Writes until one tablet of each device in a row was taken: every leader learns of the room by itself."""
+        """Insert until every device accepts a tablet in succession, because each leader detects free space
+        separately.
+        """
         began = time.monotonic()
         taken = 0
         while taken < DEVICES:
@@ -84,7 +86,7 @@ class Tablets:
             time.sleep(0.1)
 
     def counts(self, node: int) -> dict[str, int]:
-        """What the node says that there is."""
+        """Return the row count of each device, queried through this node."""
         peer = self._peers[node - 1]
         return {device: int(peer.answer(f"SELECT count(s0) FROM {device}")[1].split("|")[0]) for device in self.rows}
 
@@ -111,7 +113,7 @@ def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable
         for node in (1, 2, 3):
             assert tablets.counts(node) == tablets.rows
         assert [cluster.pid(node) for node in (1, 2, 3)] == pids, "every node goes on"
-        assert tablets.write_until_refused().startswith("413: ")  # checkpoints may have freed room of the log
+        assert tablets.write_until_refused().startswith("413: ")  # checkpoints may have freed log space
         resize(small_disk, 3 * SIZE_MIB)
         tablets.write_until_taken()
         for _ in range(60):
@@ -129,7 +131,7 @@ def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable
 
 
 def _again(cluster: Processes, before: Tablets) -> Tablets:
-    """New connections, the same rows."""
+    """Return a writer with new connections and the same acknowledged row counts."""
     tablets = Tablets(cluster)
     tablets.rows = before.rows
     return tablets

@@ -1,4 +1,4 @@
-"""Everything that has a time has the unit of the cluster's timestamps (`timestamp_precision`)."""
+"""Partitions, TTLs, windows, now() and imports all follow the cluster's `timestamp_precision`."""
 
 import re
 import time
@@ -31,7 +31,7 @@ def times(peer: Peer, sql: str) -> list[int]:
 
 @pytest.fixture(params=["us", "ns"])
 def node(request: pytest.FixtureRequest, new_cluster: Callable[..., Processes]) -> Any:
-    """A node of that precision, a session, and how many units a second has."""
+    """A node with the parameter's precision, a session, and the number of ticks per second."""
     with new_cluster(nodes=1, timestamp_precision=request.param) as cluster:
         peer = Peer("127.0.0.1", cluster.ports[0], {})
 
@@ -44,7 +44,7 @@ def node(request: pytest.FixtureRequest, new_cluster: Callable[..., Processes]) 
 
 
 def test_everything_has_the_unit_of_the_cluster(node: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TZ", "UTC")  # of the shell
+    monkeypatch.setenv("TZ", "UTC")  # for the shell
     assert node.peer.client.getProperties().timestampPrecision == node.unit
     partitions_are_weeks(node)
     ttls_hide_what_is_older(node)

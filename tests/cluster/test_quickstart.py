@@ -36,7 +36,7 @@ def node_texts(cluster: Processes) -> list[str]:
 
 @pytest.fixture(scope="module")
 def peer(cluster: Processes) -> Iterator[Peer]:
-    """A session with the storage group root.tool in the cluster."""
+    """A session on a cluster that has the database root.tool."""
     made = Peer("127.0.0.1", cluster.ports[0], {})
     assert made.answer("SET STORAGE GROUP TO root.tool") == ["ok"]
     assert made.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]

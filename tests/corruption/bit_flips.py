@@ -2,9 +2,9 @@
 
     python -m tests.corruption.bit_flips --n 2000 [--kind chunk] [--seed 1]
 
-A flip is *noticed* where what reads the file raises CorruptData (or lists the unit as damaged), *harmless* where all
-that can be read is what it was before, to the last bit: state, digests of all points, statistics of all windows.
-Anything else fails. The last line is a JSON object.
+A flip is *noticed* if reading raises CorruptData or lists the shard as corrupt. It is *harmless* if the state, the
+digests of all points and the statistics of all windows are unchanged. Anything else fails. The last line of output is a
+JSON object.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ Snapshot = dict[str, bytes]
 
 
 class Subject:
-    """Files on a disk, and `read()`, which opens and reads all that they hold."""
+    """The files to corrupt, with a function that opens and reads their whole content."""
 
     def __init__(self, disk: SimulatedDisk, read: Callable[[], Any], close: Callable[[], None] = lambda: None) -> None:
         self.disk = disk
@@ -79,13 +79,13 @@ class Subject:
         return [path for path in sorted(self._whole) if part in path.rsplit("/", 1)[-1]]
 
     def spots(self, path: str) -> list[int]:
-        """The bytes of a file, but for blocks of 4 KiB that are all zero."""
+        """Return the offsets of a file's bytes, excluding 4 KiB blocks that are all zero."""
         data = self._whole[path]
         used = [at for at in range(0, len(data), 4_096) if data[at : at + 4_096].strip(b"\0")]
         return [spot for at in used for spot in range(at, min(at + 4_096, len(data)))]
 
     def flip(self, path: str, offset: int, bit: int) -> str:
-        """ "noticed", "harmless", or what was wrong."""
+        """Flip one bit, read everything, and return "noticed", "harmless" or a description of the wrong result."""
         self.disk.flip(path, offset, bit)
         try:
             found = self._read()
@@ -128,9 +128,9 @@ def columns(rng: np.random.Generator) -> list[Column]:
 
 
 def new_group(disk: SimulatedDisk, seed: int) -> DataGroup:
-    """A group with two files in one unit and one in another, a deletion, and a checkpoint.
+    """Create a data group with two shards, each flushed twice.
 
-    Each file has row groups and a table group.
+    Each file has row groups and a multi-device group.
     """
     group = DataGroup.open(1, disk, "/group")
     rng = np.random.default_rng(seed)
@@ -163,7 +163,7 @@ def new_group(disk: SimulatedDisk, seed: int) -> DataGroup:
 
 
 def read_group(disk: SimulatedDisk) -> Any:
-    """The state, every point, and statistics in windows of several sizes; CorruptData."""
+    """Read the group's state, every point and windowed statistics. Raise `SystemFault` on corruption."""
     group = DataGroup.open(1, disk, "/group")
     try:
         if group.store.corrupt:
@@ -173,7 +173,7 @@ def read_group(disk: SimulatedDisk) -> Any:
             with group.store.reader(unit) as reader:
                 found.append((unit, reader.digest()))
                 for device, name, kind in reader.series():
-                    if device != DEVICE:  # table groups have no statistics, so the digest has read all of their bytes
+                    if device != DEVICE:  # the digest has read all bytes of multi-device groups
                         continue
                     for width in (10_000_000, 1_500_000):
                         starts = np.arange(0, 20_000_000, width)
@@ -246,7 +246,7 @@ def identity_subject(seed: int) -> Subject:
 
 
 def subject_of(kind: str, seed: int) -> tuple[Subject, list[str]]:
-    """(what is damaged, the paths of the files of that kind)."""
+    """Build the files for one kind of corruption, and return them with the paths to corrupt."""
     if kind == "log segment":
         subject = log_subject(seed)
         return subject, [path for path in subject.paths("") if path.startswith("/node/log/")]
@@ -259,7 +259,7 @@ def subject_of(kind: str, seed: int) -> tuple[Subject, list[str]]:
 
 
 def run_kind(kind: str, count: int, seed: int) -> dict[str, Any]:
-    """{"noticed", "harmless", "wrong": examples} of so many flips, spread over the files of a kind."""
+    """Flip `count` bits in files of one kind, and return the noticed and harmless counts and any wrong results."""
     subject, paths = subject_of(kind, seed)
     rng = random.Random(f"{kind}:{seed}")
     spots = {path: found for path in paths if (found := subject.spots(path))}

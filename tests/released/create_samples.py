@@ -1,26 +1,25 @@
-"""Lets a released program store a small cluster with every kind of thing that it keeps on disk.
+"""Uses a released version to create a sample cluster that contains every kind of stored data.
 
     git worktree add /tmp/release COMMIT
     .venv/bin/python -m tests.released.create_samples /tmp/release
     git worktree remove /tmp/release
 
-makes `tests/released/COMMIT/`: `data.tar.xz` with the directories of the stopped nodes and the questions, and
-`answers.csv`, what the cluster had answered to them. `test_samples.py` takes every such directory.
-Where a new release stores something new, write that, and questions about it, into this file and
-`questions.sql` first. Never make the directory of an earlier release again: it is what that release's users have. An
-answer that was wrong is corrected by hand (d08a80a rounded 2.55 to 2.5 where the original reads 2.6).
+This creates `tests/released/COMMIT/` with `data.tar.xz` (the stopped nodes' directories and the queries) and
+`answers.csv` (the results). `test_samples.py` tests every such directory. If a new release stores something new, first
+add it to this file and to `questions.sql`. Never regenerate an earlier release's directory, because it represents the
+data of that release's users. A wrong result is corrected by hand (d08a80a rounded 2.55 to 2.5, whereas Apache IoTDB
+returns 2.6).
 
 The directory of 51cbfc0 was made by another script, which also used the 2.0 client. Its `current.sql` has queries in
 the current dialect, with their results in `current.csv` and, for the user `viewer`, in `viewer.csv`. `backup.tar.xz` is
 a `nodetool backup` of the same cluster. That of 742e3cc2 also has tables, with queries in `tables.sql` and results
 in `tables.csv`. A new release needs entries in `READERS` and `FILES` of `test_samples.py`.
 
-`store.py /tmp/release us` (or ns) makes `us.tar.xz` and `us.csv` there: a node whose timestamps have that unit.
+A second argument `us` or `ns` creates `us.tar.xz` and `us.csv`, or the same for `ns`: one node with that precision.
 
-The release's own commands start, fill, ask and stop the cluster, in the environment of this checkout. Three nodes found
-it, a fourth joins and the second one leaves, so the disks also know moved slots and a former member. What is written
-before the snapshot of the schema lies in checkpoints and chunk files, some of them compacted; what is written after it
-is in the log alone.
+The release's own commands run the cluster, in this checkout's environment. Three nodes bootstrap it, a fourth joins and
+the second leaves, so the data includes moved slots and a former member. Writes before the schema snapshot are in
+checkpoints and chunk files, some of them compacted. Later writes are only in the log.
 """
 
 import math
@@ -38,7 +37,7 @@ from iotdb.utils.IoTDBConstants import Compressor, TSDataType, TSEncoding
 from iotdb.utils.Tablet import Tablet
 
 HERE = Path(__file__).parent
-OFFSET = 9_500  # of the ports, which the data remember: above those that other tests take
+OFFSET = 9_500  # the port offset, which is stored in the data; above those of other tests
 CLIENT_PORT, NODETOOL_PORT = 55_560 + OFFSET, 31_999 + OFFSET
 LEAVER_META_PORT = 9_005 + OFFSET
 PACKED = ["cluster.json", "questions.sql", "node1/data", "node2/removed", "node3/data", "node4/data"]
@@ -121,14 +120,14 @@ SET SYSTEM TO WRITABLE
 
 
 class Release:
-    """The commands of a checkout, on a cluster in `data`."""
+    """Runs the commands of a release's source tree on the cluster in `data`."""
 
     def __init__(self, tree: Path, data: Path) -> None:
         self.tree = tree
         self.data = data
 
     def run(self, tool: str, *words: object) -> str:
-        """What the command printed; the end of this program where it fails."""
+        """Run a tool and return its output. Exit if it fails."""
         run = subprocess.run(
             [sys.executable, "-m", f"iotdb_cluster.tools.{tool}", *map(str, words)],
             cwd=self.tree, env={**os.environ, "PYTHONPATH": str(self.tree)},
@@ -158,7 +157,7 @@ def execute(session: Session, statements: str) -> None:
 
 
 def insert(session: Session, device: str, times: Iterable[int]) -> None:
-    """Values of each type, the odd ones among them."""
+    """Insert values of every type, including extreme and special ones."""
     times = list(times)
     rows = [
         [
@@ -175,7 +174,7 @@ def insert(session: Session, device: str, times: Iterable[int]) -> None:
 
 
 def insert_regular(session: Session, device: str, count: int) -> None:
-    """So many rows that pages and statistics take their long forms, and values that each codec is made for."""
+    """Insert values that suit each codec, with enough rows for the long forms of pages and statistics."""
     names, types = map(list, zip(*REGULAR_COLUMNS, strict=True))
     for first in range(0, count, 5_000):
         numbers = range(first, min(first + 5_000, count))
@@ -184,7 +183,7 @@ def insert_regular(session: Session, device: str, count: int) -> None:
 
 
 def declare(session: Session) -> None:
-    """A series for each type and encoding."""
+    """Create a series for each combination of type and encoding."""
     pairs = [(kind, name) for kind, names in DECLARED_AS for name in names.split()]
     session.create_multi_time_series(
         [f"root.plant.declared.{kind.name.lower()}_{name}" for kind, name in pairs],
@@ -195,7 +194,7 @@ def declare(session: Session) -> None:
 
 
 def fill_files(session: Session, release: Release) -> None:
-    """What will lie in chunk files: several weeks, compacted files and files that wait for it."""
+    """Write the data for chunk files: several weeks, both compacted and not."""
     for start in (0, -WEEK, 3 * WEEK, IN_2023):
         for device in ("root.plant.d1", "root.plant.d2"):
             insert(session, device, range(start, start + 150_000, 1_000))
@@ -213,7 +212,7 @@ def fill_files(session: Session, release: Release) -> None:
 
 
 def fill_log(session: Session) -> None:
-    """Late and overwriting points in every form in which clients send them, deletions, all kinds of changes."""
+    """Write the data that stays in the log: late points through every insert call, deletions and schema changes."""
     execute(session, AFTER_THE_SNAPSHOT)
     insert(session, "root.plant.d1", range(500, 100_000, 4_500))
     for n in range(20):
@@ -224,7 +223,7 @@ def fill_log(session: Session) -> None:
 
 
 def store(release: Release) -> str:
-    """Make the cluster and stop it; what it answered last."""
+    """Create, fill and stop the sample cluster, and return its query results."""
     shutil.copy(HERE / "questions.sql", release.data)
     release.cluster("start", 3, "--port-offset", OFFSET)
     try:
@@ -255,7 +254,7 @@ SHOW ALL TTL;
 
 
 def store_in(release: Release, unit: str) -> str:
-    """A node of `timestamp_precision` us or ns, with points in some fifty time partitions; what it answered last."""
+    """Create a node with precision us or ns and about fifty time partitions, and return its query results."""
     conf = release.data / "node1" / "conf"
     conf.mkdir(parents=True)
     (conf / "iotdb-engine.properties").write_text(f"timestamp_precision={unit}\n")
@@ -279,7 +278,7 @@ def store_in(release: Release, unit: str) -> str:
 
 
 def pack(data: Path, target: Path, packed: Sequence[str]) -> None:
-    """With holes where the log's files are empty; the same data make the same archive."""
+    """Pack the data into a reproducible sparse archive."""
     holed = data / "holed"
     subprocess.run(["cp", "--recursive", "--parents", "--sparse=always", *packed, holed], cwd=data, check=True)
     owner = ["--owner=0", "--group=0", "--numeric-owner", "--mtime=@0", "--sort=name"]

@@ -1,4 +1,4 @@
-"""Nodes of us and ns: a release took their timestamps for ms where it cut partitions and compared with TTLs."""
+"""Data with us or ns precision from a release that assumed milliseconds for partitions and TTLs."""
 
 import tarfile
 from collections.abc import Callable
@@ -29,7 +29,7 @@ def test_a_node_of_another_unit_opens_whole_and_moves_by_a_backup(
         assert processes.run_tool("cli", *words).stdout == (DATA / f"{unit}.csv").read_text()
         assert "restore a backup of it into a new cluster" in cluster.log(1)
         peer = Peer("127.0.0.1", cluster.ports[0], {})
-        # A TTL that hid nothing there hides nothing here either, until it is set again.
+        # A TTL that had no effect in that release has none here, until it is set again.
         assert len(peer.answer("SELECT * FROM root.fading.d1")) == 3
         assert cluster.nodetool("backup", backup).returncode == 0
         assert peer.answer("SET TTL TO root.fading 3600000") == ["ok"]

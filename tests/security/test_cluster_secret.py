@@ -1,4 +1,4 @@
-"""The cluster secret: who lacks it is no node, and it can be introduced while the cluster works."""
+"""The cluster secret keeps other nodes out, and can be introduced without downtime."""
 
 import asyncio
 import logging
@@ -42,7 +42,7 @@ def nodes(tmp_path: Path) -> Iterator[ByHand]:
 
 
 def written(port: int, at: int) -> int:
-    """A row by the stock client; how many there are then."""
+    """Insert a row with the stock client and return the new row count."""
     session = Session("127.0.0.1", port, "root", "root")
     session.open(False)
     assert session.insert_record("root.secret.d", at, ["s"], [TSDataType.INT32], [at]) == 0
@@ -56,7 +56,7 @@ def written(port: int, at: int) -> int:
 
 
 async def outcome(caller: PeerSecurity, called: PeerSecurity) -> str:
-    """What a call between two nodes comes to."""
+    """Make a call between two nodes with these security settings, and return the response or the error text."""
     world = real_world()
 
     async def echo(_: PeerIdentity, body: memoryview) -> memoryview:
@@ -127,7 +127,7 @@ async def test_without_a_secret_the_greeting_is_as_it_was() -> None:
 
 
 async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent() -> None:
-    """What is overheard of one greeting lets nobody in."""
+    """Replaying a recorded handshake must fail."""
     world = real_world()
     server = PeerServer(world, {}, lambda *_: None, lambda _: None, print, (), knows(SECRET))
     port = await server.start("127.0.0.1", 0)

@@ -1,4 +1,4 @@
-"""Which addresses a node listens on, and what it says where other machines reach it."""
+"""The addresses that a node listens on, and its warnings if other machines can reach it."""
 
 import json
 import re
@@ -18,7 +18,7 @@ _LISTENS = "0A"
 
 
 def listening(pid: int) -> dict[int, str]:
-    """The ports on which a process listens, each with its address as the kernel's tables have it."""
+    """Return a process's listening ports, each with its address in the kernel's hexadecimal form."""
     sockets = {
         link.readlink().name.removeprefix("socket:[").removesuffix("]")
         for link in Path(f"/proc/{pid}/fd").iterdir()

@@ -1,4 +1,4 @@
-"""Whoever guesses passwords waits; nobody else does."""
+"""Failed logins delay further attempts only for the same user and address."""
 
 import asyncio
 import struct
@@ -27,7 +27,7 @@ GUESSES = 60
 
 
 def works_within(seconds: float, host: str, port: int, user: str, password: str) -> None:
-    """The stock client logs in and asks."""
+    """Assert that the stock client can log in and run a query within this time."""
     began = time.monotonic()
     session = Session(host, port, user, password)
     session.open(False)

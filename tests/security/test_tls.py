@@ -49,7 +49,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 @pytest.fixture(scope="module")
 def others(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Of another authority."""
+    """A certificate, key and CA file from an unrelated authority."""
     directory = tmp_path_factory.mktemp("others")
     authority = make_authority(directory)
     return {"ca": authority, **make_certificate(directory)}
@@ -70,7 +70,7 @@ def tool(*words: object) -> subprocess.CompletedProcess[str]:
 
 
 def rows(port: int, time: int) -> int:
-    """A row by the stock client; how many there are then."""
+    """Insert a row with the stock client and return the new row count."""
     session = iotdb.Session.Session("127.0.0.1", port, "root", "root")
     session.open(False)
     assert session.insert_record("root.tls.d", time, ["s"], [TSDataType.INT32], [time]) == 0
@@ -186,7 +186,7 @@ def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Processes], f
 
 
 async def test_silent_strangers_hold_up_nobody(files: dict[str, Path], monkeypatch: pytest.MonkeyPatch) -> None:
-    """On asyncio's own loop; nodes use uvloop where it is installed."""
+    """This runs on asyncio's default loop, whereas nodes use uvloop if it is installed."""
     monkeypatch.setattr(tls, "TLS_HANDSHAKES_MAX", 5)
     monkeypatch.setattr(tls, "TLS_HANDSHAKE_MS_MAX", 2_000)
     seed = NodeAddress("127.0.0.1", 1, 2, 3)

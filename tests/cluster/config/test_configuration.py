@@ -1,4 +1,4 @@
-"""Property files: what each line does, and what is said of lines that do nothing."""
+"""Parsing of property files: settings, errors, and notices about keys that have no effect."""
 
 import contextlib
 

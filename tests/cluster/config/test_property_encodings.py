@@ -1,4 +1,4 @@
-"""Property files as editors save them: at startup, by LOAD CONFIGURATION, and when a local cluster is restarted."""
+"""Property files in various text encodings, read at startup, by LOAD CONFIGURATION and by a local cluster's restart."""
 
 import codecs
 from collections.abc import Callable

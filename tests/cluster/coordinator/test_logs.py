@@ -1,4 +1,4 @@
-"""The logs of slow queries, of traced ones, and of who did what: complete, on one line, without passwords."""
+"""The slow-query, tracing and audit logs: complete records on one line, without passwords."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.simulated_cluster import Trial
 
 @pytest.fixture
 def told(caplog: pytest.LogCaptureFixture) -> Any:
-    """The facts that a log was given, by its name."""
+    """A function that returns the structured fields of the records sent to a named logger."""
     caplog.set_level(logging.INFO)
 
     def found(name: str) -> list[dict[str, Any]]:

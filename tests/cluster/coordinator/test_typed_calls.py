@@ -1,4 +1,4 @@
-"""Typed calls of stock clients on a real cluster: hints to the leader, partial failures, what is not built."""
+"""Typed RPCs of stock clients on a real cluster: redirects, partial failures and unsupported calls."""
 
 import json
 import struct
@@ -24,7 +24,7 @@ class Client:
     """A session of the stock client's generated code."""
 
     def __init__(self, port: int, protocol: Any = TBinaryProtocolAccelerated, **told: str) -> None:
-        """`told`: the configuration that later clients send."""
+        """Log in as root. Keyword arguments become the session configuration that 0.13+ clients send."""
         self.transport = TTransport.TFramedTransport(TSocket.TSocket("127.0.0.1", port))
         self.transport.open()
         self.raw = TSIService.Client(protocol(self.transport))
@@ -219,7 +219,7 @@ def test_no_write_makes_a_series_that_cannot_be_read(clients: list[Client]) -> N
 
 
 def texts(column: bytes) -> list[str]:
-    """The values of a TEXT column without nulls."""
+    """Decode a TEXT column without nulls."""
     found = []
     while column:
         (size,) = struct.unpack_from(">i", column)

@@ -1,4 +1,4 @@
-"""Payloads of the log are compressed where that pays, and come back as they were."""
+"""Log payloads are compressed when that saves space, and always round-trip."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def entries(payloads: list[bytes], first: int = 7) -> Entries:
 
 
 def encoded(payloads: list[bytes]) -> bytes:
-    """The content of the record in a batch."""
+    """Encode the payloads as an append record in a batch, and return the record's bytes."""
     data, placed = encode_batch(1, 2, 1, [AppendRecord(5, entries(payloads))])
     head = read_header(data, 0)
     assert head is not None
@@ -78,14 +78,13 @@ def test_little_stays_as_it_is() -> None:
 
 
 def test_a_sample_that_lies_costs_nothing() -> None:
-    """It compresses, the rest does not."""
     noise = random.Random(1)
     payload = [noise.randbytes(50_000) + bytes(LOG_SAMPLE_BYTES) + noise.randbytes(50_000)]
     assert len(encoded(payload)) == plain_bytes(payload)
 
 
 def test_a_cut_block_is_told() -> None:
-    """Flipped bits are the checksum's affair."""
+    """Bit flips are left to the checksum; this covers only truncation."""
     content = encoded([b"abcdefgh" * 1_000])
     with pytest.raises(CorruptData, match="decompressed"):
         decode_content(RecordKind.APPEND, 5, content[:-3])

@@ -17,7 +17,7 @@ from tests.support.log_model import Bench
 
 
 async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: list[Any], acked: list[int]) -> None:
-    """Submit for a while; `states[n]` is the model after n submissions, `acked` counts the answered ones."""
+    """Submit random records. `states[n]` is the model after n submissions, and `acked` counts the durable ones."""
     generator = log_model.Generator(bench.rng)
     writer = asyncio.ensure_future(log.run())
 
@@ -59,7 +59,7 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callabl
         try:
             log = bench.open()
             found = log_model.holds(log)
-            # The log holds the state after some number of submissions, of all that were answered at least.
+            # The log must hold a prefix of the submissions that includes every acknowledged one.
             match = [n for n in range(acked[0], len(states)) if plain(states[n].replicas) == plain(found)]
             assert match, f"{acked[0]} of {len(states) - 1} submissions were answered"
             model = copy.deepcopy(states[match[-1]])
@@ -80,7 +80,7 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callabl
             bench.disk.power_cut()
         bench.disk.power_on()
         if kind in ("kill", "fault") and bench.rng.random() < 0.5:
-            # What a restarted node has read it may tell others: it must be durable by then.
+            # A restarted node may send what it has read to its peers, so that must already be durable.
             read = plain(bench.reopened())
             bench.disk.power_cut()
             assert plain(bench.reopened()) == read
@@ -88,7 +88,7 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callabl
 
 
 def plain(replicas: Any) -> Any:
-    """Replicas of which nothing was ever said may be known or not."""
+    """Drop empty replicas, which the log may or may not list."""
     return {number: replica for number, replica in sorted(replicas.items()) if not empty(replica)}
 
 
@@ -98,7 +98,7 @@ def empty(replica: Any) -> bool:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Callable[..., Bench]) -> None:
-    """Each of the calls of a run in turn, through releases, new segments and restarts."""
+    """The run includes segment releases, new segments and restarts."""
     call = 0
     finished = False
     while not finished:
@@ -144,12 +144,12 @@ def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[.
     assert expected == plain(model.replicas)
     names = [name for name in bench.disk.list(log_model.DIRECTORY) if name.startswith("segment")]
     for _ in range(40):
-        saved = copy.deepcopy(bench.disk)  # opening mends what it can
+        saved = copy.deepcopy(bench.disk)  # opening may repair the log
         path = f"{log_model.DIRECTORY}/{bench.rng.choice(names)}"
         size = bench.disk.open(path).size()
         offset, bit = bench.rng.randrange(size), bench.rng.randrange(8)
         if bench.rng.random() < 0.5:
-            # Heads and tables, where a bit matters most.
+            # Aim at batch headers and record tables, where a bit matters most.
             offset = offset // log_model.BLOCK * log_model.BLOCK + bench.rng.randrange(120)
         bench.disk.flip(path, offset, bit)
         log = None

@@ -1,4 +1,4 @@
-"""The node's identity: all directories or none, one incarnation, and starts that are counted through any crash."""
+"""The node identity: its markers in every directory, its incarnation, and a start number that survives crashes."""
 
 from __future__ import annotations
 

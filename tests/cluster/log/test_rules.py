@@ -1,4 +1,4 @@
-"""The rules of the durable log, one by one."""
+"""The durable log: its records, batches, recovery, segments and cache."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from tests.support.raft_drivers import watch_reads
 
 
 def append(replica: int, first: int, *payloads: bytes, term: int = 1) -> AppendRecord:
-    """Long payloads are replaced by noise of their length, which is not compressed."""
+    """Build an append record. Long payloads are replaced with incompressible bytes of the same length."""
     data = [one[:1] + random.Random(1).randbytes(len(one) - 1) if len(one) > 1_000 else one for one in payloads]
     return AppendRecord(replica, Entries(first, [term] * len(payloads), [0] * len(payloads), data))
 
@@ -55,7 +55,7 @@ def segments(bench: Bench) -> list[str]:
 
 
 def batches(bench: Bench) -> dict[int, tuple[str, int]]:
-    """Path and offset of each whole batch, by sequence."""
+    """Return the path and offset of each complete batch, by sequence number."""
     found = {}
     for line in describe(bench.disk, log_model.DIRECTORY):
         words = line.split()
@@ -198,34 +198,34 @@ def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_be
     log = bench.open()
     bench.write(log, [[append(1, 4, b"e")]])
     places = batches(bench)
-    path, offset = places[3]  # replica 2's first; 2 and 4 are the empty ones of the stops
+    path, offset = places[3]  # replica 2's first batch; 2 and 4 are empty shutdown batches
     bench.disk.flip(path, offset + 150, 3)
     with pytest.raises(CorruptData, match=rf"{path} offset {offset}: batch 3 of the log"):
         bench.open()
     found = bench.reopened(accept_loss=True)
-    # The rest counts, as far as entries follow on each other; nothing is taken for committed that is not there.
+    # Contiguous entries are kept, and the commit index never points past them.
     assert sorted(found[1].entries) == [1, 2, 3, 4]
     assert found[1].hard_state == HardState(4, 1, 2)
     assert sorted(found[2].entries) == []
     assert found[2].hard_state == HardState(5, 1, 0)
-    assert bench.reopened() == found  # the acceptance is remembered
+    assert bench.reopened() == found  # the acceptance is persistent
     log = bench.open()
     bench.write(log, [[append(2, log.view(2).last_index() + 1, b"new")]])
     assert bench.reopened()[2].entries[max(bench.reopened()[2].entries)][2] == b"new"
     path, offset = places[5]
     bench.disk.flip(path, offset + 60, 3)
-    with pytest.raises(CorruptData, match="offset"):  # other damage is not covered by it
+    with pytest.raises(CorruptData, match="offset"):  # other corruption is not covered by it
         bench.open()
 
 
 def test_a_lost_record_of_a_term_does_not_take_the_term_along(make_bench: Callable[..., Bench]) -> None:
-    """An accepted loss hits the hard state alone: the entries behind it say the term."""
+    """Only the hard state is lost, and the entries after it carry the term."""
     bench = make_bench()
     for records in ([append(1, 1, b"a"), StateRecord(1, HardState(1, 2, 1))], [StateRecord(1, HardState(7, 3, 1))]):
         bench.write(bench.open(), [records])
     bench.write(bench.open(), [[AppendRecord(1, Entries(2, [7], [0], [b"b"]))]])
     places = batches(bench)
-    path, offset = places[3]  # 2, 4 and 6 are the empty ones of the stops
+    path, offset = places[3]  # 2, 4 and 6 are empty shutdown batches
     bench.disk.flip(path, offset + 60, 3)
     found = bench.reopened(accept_loss=True)[1]
     assert sorted(found.entries) == [1, 2]
@@ -284,7 +284,7 @@ def test_segments_are_released_in_order_and_used_again(make_bench: Callable[...,
     (pin,) = log.pins()
     assert (pin.replica, pin.first_needed) == (1, 188)
     assert 12 * 5_000 < pin.bytes_behind <= log.bytes_pinned()
-    # What an idle replica pins shows first.
+    # The oldest pin is listed first.
     bench.write(log, [[append(1, 200, b"x")], [append(2, 1, b"y")], [CompactRecord(1, 199, 1)]])
     log = bench.open()
     assert [pin.replica for pin in log.pins()] == [1, 2]
@@ -308,7 +308,7 @@ def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Ca
             await asyncio.sleep(0.02)
 
             def compacted() -> None:
-                # Goes with the release of the first segment, and does not fit into the second.
+                # This shares a batch with the release of the first segment, and does not fit into the second.
                 log.submit([append(1, 4, b"d" * 20_000)], lambda: None)
                 bench.disk.cut_at = bench.disk.calls + 1
 
@@ -317,7 +317,7 @@ def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Ca
 
         with pytest.raises(PowerCut):
             bench.run(main())
-        # Making another segment came first: go on until the batch itself is hit.
+        # The power cut may hit the creation of another segment instead of the batch.
         bench.disk.power_on()
         assert bench.reopened()[1].mark == (3, 1)
 
@@ -379,7 +379,7 @@ def test_unknown_versions_are_refused(make_bench: Callable[..., Bench]) -> None:
     path, offset = batches(bench)[1]
 
     def patch(at: int, begin: int, end: int) -> bytes:
-        """Set the version byte at `at` to 2, and make the CRC behind [begin, end) right."""
+        """Set the version byte at `position` to 2, fix the CRC of [begin, end), and return the old bytes."""
         file = bench.disk.open(path)
         old = file.read(begin, end + 4 - begin)
         head = bytearray(old[:-4])
@@ -450,7 +450,7 @@ def test_settled_entries_are_on_disk_alone(make_bench: Callable[..., Bench]) -> 
     bench.write(log, [[append(1, index, *[b"a" * 1_000] * 3)] for index in range(1, 30, 3)], close=False)
     view, cache = log.view(1), log._cache
     held = cache.bytes_held
-    view.evict_through(10)  # the run of 10 to 12 has more
+    view.evict_through(10)  # entries 10 to 12 share a run, which stays cached
     assert cache.bytes_held == held * 7 // 10
     reads = bench.disk.reads
     assert view.entries(10, 31, 1 << 20).data == [b"a" * 1_000] * 21
@@ -542,7 +542,7 @@ def test_without_workers_and_on_the_real_files(tmp_path: Any) -> None:
 def test_who_reads_old_entries_finds_the_next_ones_in_memory(
     make_bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A follower that lags reads from the beginning; after the first read the disk is asked by workers alone."""
+    """A lagging follower reads from the start. After the first read, workers do most of the disk reads."""
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=40_000, segment_bytes=1 << 20)
     log = bench.open()
@@ -578,7 +578,7 @@ def test_who_reads_old_entries_finds_the_next_ones_in_memory(
 
 @pytest.mark.parametrize("cache_bytes", [1, 5_000, 40_000])
 def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Callable[..., Bench], cache_bytes: int) -> None:
-    """It is told when it may ask again, and always gets on, however small the cache is; two readers at once too."""
+    """Two readers retry when notified, and both make progress however small the cache is."""
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=cache_bytes, segment_bytes=1 << 20)
     log = bench.open()
@@ -627,7 +627,7 @@ def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callabl
     log = bench.open()
     view = log.view(1)
     path, offset = batches(bench)[1]
-    bench.disk.flip(path, offset + 4_500)  # of the second entry
+    bench.disk.flip(path, offset + 4_500)  # inside the second entry
     told: list[int] = []
     view.entries_read = lambda: told.append(1)
 
@@ -650,7 +650,7 @@ def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callabl
 def test_a_long_slice_of_old_entries_looks_ahead_once(
     make_bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that starts again reads thousands of small entries at once: each may cost a look at itself, no more."""
+    """A restarted node reads thousands of small entries at once, so cache lookups must stay linear."""
     count = 400
     bench = make_bench(cache_bytes_max=4_000, segment_bytes=1 << 20)
     log = bench.open()

@@ -1,4 +1,4 @@
-"""What a cluster does with its files: expiry, FLUSH of some storage groups, MERGE; whole nodes in the simulation."""
+"""Expiry, FLUSH and MERGE on simulated nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.simulated_cluster import Trial
 
 
 class Upkeep(Trial):
-    """Three nodes and a session at the first."""
+    """Three simulated nodes with a client session on node 1."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -67,7 +67,7 @@ def test_points_beyond_their_ttl_give_their_space_back() -> None:
         trial.simulation.run_until(10_000)
         assert trial.files() == before // 2
         trial.verify()
-        # Expiry is a deletion: what comes later is not hidden by it, and what went does not come back.
+        # Expiry is a deletion: it does not hide later writes, and expired points do not return.
         trial.execute("UNSET TTL TO root.old")
         trial.insert("root.old.d", [now + 401])
         assert [time for time, _ in trial.query("SELECT s1 FROM root.old.d")] == [now + 401]
@@ -81,7 +81,7 @@ def test_points_beyond_their_ttl_give_their_space_back() -> None:
 def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is(
     monkeypatch: pytest.MonkeyPatch, late: str
 ) -> None:
-    """Neither an entry that is repeated until it stands may come behind, nor one by a TTL that was looked at before."""
+    """Either the expiry entry is delayed, or it is based on a TTL that was read before the change."""
     held: list[asyncio.Event] = []
     seen: dict[Any, Any] = {}
     propose_once, barrier, due = Proposals.propose_once, MetaAccess.barrier, Expiry._due_entries
@@ -102,7 +102,7 @@ def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is
             await pause()
 
     def as_before(self: Expiry, group: Any) -> Any:
-        """The second look sees what the first one saw: this node has not heard of what meta decided meanwhile."""
+        """Repeat the previous result, as on a node that has not yet applied the TTL change."""
         found = seen.pop((self, group.id), None) or due(self, group)
         if found and late == "look" and not held:
             seen[self, group.id] = found
@@ -127,7 +127,7 @@ def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is
 
 
 def test_a_clock_that_runs_ahead_expires_nothing() -> None:
-    """t is at most the median of the members' clocks: one of three that is an hour ahead changes nothing."""
+    """Expiry uses the median of the members' clocks, so one clock that is an hour ahead has no effect."""
     with Upkeep(2) as trial:
         now = trial.world.clock.wall_ms()
         trial.insert("root.old.d", [now])

@@ -2,10 +2,9 @@
 
     python -m tests.cluster.membership.soak --minutes 5 --seed 1
 
-starts three nodes on ports and data of their own, with writers and readers that use whatever node serves. Then, at
-random: a node is added, a living one removed, one killed (-9) and started again, or killed and removed dead.
-`--script` does instead what the release asks for, once: add a 4th and a 5th node, remove the 1st, kill the 2nd and
-remove it dead, add one again. What must hold:
+The run starts three nodes with their own ports and data. Writers and readers use any node in service. At random, a node
+is added, removed, killed and restarted, or killed and then removed. `--script` runs a fixed sequence instead: add nodes
+4 and 5, remove node 1, kill and remove node 2, and add another. These properties must hold:
 
 * every acknowledged point is there at the end, through every port, and none that nobody wrote;
 * a strong read shows every point acknowledged before it began;
@@ -44,13 +43,13 @@ CHANGE_S_MAX = 600.0  # of one join or leave
 NODES_MIN, NODES_MAX = 3, 6
 PROBLEMS_SHOWN = 12
 PULSE_S = 0.02
-SLOW_S, SLOW_SHOWN = 1.0, 5  # calls that are told with what went on meanwhile
+SLOW_S, SLOW_SHOWN = 1.0, 5  # slow calls are reported with the log lines of that time
 LINES_SHOWN, LINE_CHARS = 30, 240
 
 
 @dataclass
 class Call:
-    """One call: through which node, when, and what was wrong with it. `points`: what it wrote."""
+    """One call, with its node, start and end times, error, and the points that it wrote."""
 
     node: int
     began: float
@@ -84,7 +83,7 @@ class Client(threading.Thread):
         self.node = self.random.choice(sorted(self.trial.serving))
         try:
             self.peer = self.trial.connect(self.node)
-        except Exception:  # it has just gone: another one is tried
+        except Exception:  # the node has just stopped; try another
             return False
         return True
 
@@ -136,7 +135,7 @@ class Writer(Client):
 
 
 class Reader(Client):
-    """Asks, at strong, for points that are acknowledged already."""
+    """Checks that strongly consistent reads return points that are already acknowledged."""
 
     def __init__(self, trial: "Soak", number: int) -> None:
         super().__init__(trial, number)
@@ -148,7 +147,7 @@ class Reader(Client):
         if not known:
             time.sleep(0.05)
             return
-        # Of one week: a few rows, which come with the query's answer. What takes several fetches may end with an error.
+        # Read a few rows of one week, so that they fit into the first response. Further fetches may fail.
         week = self.random.choice(list(known)) // self.trial.durability.WEEK_MS
         known = {when: value for when, value in known.items() if when // self.trial.durability.WEEK_MS == week}
         call = Call(self.node, time.monotonic(), 0.0)
@@ -172,7 +171,7 @@ class Reader(Client):
 
 
 class Pulse(threading.Thread):
-    """When this process itself stood still: on a busy machine a call may seem slow that was not."""
+    """Records pauses of the test process itself, which make calls look slow on a busy machine."""
 
     def __init__(self, stopped: threading.Event) -> None:
         super().__init__(daemon=True)
@@ -189,7 +188,7 @@ class Pulse(threading.Thread):
             before = now
 
     def during(self, call: Call) -> float:
-        """Seconds of a call."""
+        """Return the seconds for which this process was paused during a call."""
         return sum(max(0.0, min(high, call.ended) - max(low, call.began)) for low, high in self.paused)
 
 
@@ -267,7 +266,7 @@ class Soak:
         return self.random.choice(sorted(self.serving - {node}))
 
     def script(self) -> None:
-        """What the release asks for."""
+        """Run a fixed sequence of joins and of removals of a live and a dead node."""
         time.sleep(SETTLE_S)
         self.add()
         self.add()
@@ -301,7 +300,7 @@ class Soak:
     # --- what must hold -----------------------------------------------------------------------------------------------
 
     def verify(self, stall_s_max: float = STALL_S_MAX) -> dict[str, Any]:
-        """Figures; how many promises were broken (`problems`), with examples."""
+        """Check all properties, and return statistics with the number of `problems` and examples."""
         problems = list(self.problems)
         contents = self._contents(problems)
         for reader in self.readers:
@@ -326,7 +325,7 @@ class Soak:
         }
 
     def _slowest(self, calls: list[Call]) -> list[str]:
-        """The slowest calls that took more than a second, each with what the nodes said meanwhile."""
+        """Describe the slowest calls above one second, each with the nodes' log lines of that time."""
         slow = sorted((call for call in calls if call.ended - call.began >= SLOW_S), key=lambda c: c.began - c.ended)
         said = sorted(
             (line[11:23], f"{member.number}: {line[11:23]} {line.partition(' - ')[2]}"[:LINE_CHARS])
@@ -346,7 +345,7 @@ class Soak:
         return any(low <= call.ended and call.began <= high for low, high in self.gone[call.node])
 
     def _contents(self, problems: list[str]) -> dict[str, dict[int, float]]:
-        """What the cluster holds of each device, the same through every port."""
+        """Return each device's points, and add lost points and differences between nodes to `problems`."""
         found: dict[str, dict[int, float]] = {}
         for node in sorted(self.serving):
             peer = self.connect(node)
@@ -373,7 +372,7 @@ class Soak:
                     yield f"{_kind(call)} through node {call.node}, begun at {_clock(call.began)}, {took}"
 
     def _halves(self, contents: dict[str, dict[int, float]]) -> Iterator[str]:
-        """Units of failed calls of which a part is there; points that nobody wrote."""
+        """Yield a problem for each partly stored atomic write and for points that no client wrote."""
         for writer in self.writers:
             rows = contents.get(writer.device, {})
             attempted: dict[int, float] = {}
@@ -415,7 +414,7 @@ def _kind(call: Call) -> str:
 
 
 def _clock(monotonic: float) -> str:
-    """A moment as the nodes' logs have it, without the date."""
+    """Format a monotonic time like the timestamps in the nodes' logs, without the date."""
     when = time.time() - time.monotonic() + monotonic
     return time.strftime("%H:%M:%S", time.localtime(when)) + f",{int(when % 1 * 1000):03d}"
 

@@ -1,4 +1,4 @@
-"""The first start: who may form a cluster, with whom, and what is said otherwise."""
+"""Bootstrap: which nodes may form a cluster, and the errors when they may not."""
 
 import random
 from collections.abc import Callable
@@ -139,7 +139,7 @@ def test_settings_that_cannot_change_are_compared_with_the_clusters() -> None:
         "timestamp_precision": "ms",
     }
     check_stored_settings(settings(0), stored)
-    check_stored_settings(settings(0, replication=2), stored)  # the cluster's counts: it is changed by nodetool
+    check_stored_settings(settings(0, replication=2), stored)  # the stored value wins; nodetool changes it
     for changes, named in (
         ({"partition_interval_ms": 1_000}, "partition_interval"),
         ({"cluster_name": "other"}, "cluster_name is 'other' in the configuration and 'default' in the cluster"),
@@ -151,13 +151,13 @@ def test_settings_that_cannot_change_are_compared_with_the_clusters() -> None:
 
 
 def test_a_cluster_that_a_release_founded_with_shorter_partitions_keeps_them() -> None:
-    """Release 0.1 cut partitions as if all timestamps were in ms."""
+    """Release 0.1 sized partitions as if all timestamps were in milliseconds."""
     ours = settings(0, timestamp_precision="us")
     stored = ours.fixed_values()
     assert stored["partition_interval_ms"] == 604_800_000_000
     check_stored_settings(ours, stored)
     former = {key: value for key, value in stored.items() if key != UNIT_KEY}
-    for interval in (604_800_000, 604_800_000_000):  # the latter where 604800000 s were configured
+    for interval in (604_800_000, 604_800_000_000):  # the latter if 604800000 s were configured
         check_stored_settings(ours, {**former, "partition_interval_ms": interval})
     with pytest.raises(SettingsMismatch, match=r"partition_interval \(here in us\) is 604800000000 in the conf"):
         check_stored_settings(ours, {**stored, "partition_interval_ms": 604_800_000})

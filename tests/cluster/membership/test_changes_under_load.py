@@ -1,4 +1,4 @@
-"""Whole changes of membership under load: nodes join, leave and die, whoever crashes meanwhile, and nothing is lost."""
+"""Joins and removals under write load lose no data, even if nodes crash during them."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ pytestmark = pytest.mark.slow(seconds=42)
 
 
 class Trial(LoadedTrial):
-    """Three nodes under load, to which others come, and from which they go."""
+    """Three simulated nodes under load, with methods to add and remove nodes."""
 
     removes = True
 
     def join(self, number: int) -> None:
-        """Begin to join; see `finished`."""
+        """Start a new node without waiting for its join to finish."""
         self.add(number)
         self.until(lambda: number in self.nodes and self.nodes[number].built)
         self.numbers.append(number)
 
     def remove(self, number: int) -> None:
-        """Ask any node that answers to remove one."""
+        """Request the removal of a node through the first node that responds."""
         for through in self.numbers:
             try:
                 self.ask(through, "remove-node", target=f"{node_name(number)}:{META_PORT}")
@@ -40,7 +40,7 @@ class Trial(LoadedTrial):
         self.numbers.remove(number)
 
     def finished(self) -> bool:
-        """No change is under way, and every group is what meta says, the meta group too."""
+        """Return whether no change is running and all groups have the members that the meta state lists."""
         state = self.state()
         if state.change is not None or not all(self.shaped(group.id) for group in state.groups):
             return False
@@ -75,7 +75,7 @@ def test_nodes_join_leave_and_die() -> None:
 
 
 def _harmed(trial: Trial, crashes: int) -> None:
-    """Let the change under way come to its end, while nodes lose power or stop, one after another."""
+    """Crash and restart random nodes one at a time, then wait for the running change to finish."""
     for _ in range(crashes):
         trial.simulation.run_until(trial.random.uniform(200, 6_000))
         victims = [number for number in trial.numbers if trial.is_up(number)]

@@ -1,4 +1,4 @@
-"""A storage group that goes is dropped in every group, also in one that is made meanwhile."""
+"""A dropped database is removed from every data group, including groups created during the drop."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:
-    """Units may move there from a group that had not heard of it when they left."""
+    """Shards may move into the new group from one that had not yet applied the drop."""
 
     async def main() -> None:
         groups, told, done = [SimpleNamespace(id=number) for number in (1, 2, 3)], [], []
@@ -30,7 +30,7 @@ def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:
             going.clear()
 
         async def register() -> None:
-            """It is."""
+            """Do nothing, because the node is already registered."""
 
         state = SimpleNamespace(
             bootstrapped=True,

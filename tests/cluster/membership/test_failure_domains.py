@@ -19,7 +19,7 @@ from tests.support.simulated_cluster import Trial
 
 
 class Machines(Trial):
-    """Node i runs on host `hosts[i - 1]`. The initial members in `late` do not start with the others."""
+    """A simulated cluster whose node i runs on host `hosts[i - 1]`. Initial members in `late` start later."""
 
     removes = True
 

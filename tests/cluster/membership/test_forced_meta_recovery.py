@@ -1,4 +1,4 @@
-"""The meta group has lost its majority: the operator begins it anew on a survivor, and removes the dead."""
+"""Forced recovery after the meta group or a data group has lost its majority."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ COMMAND = "force-meta"
 
 
 class Forced(LoadedTrial):
-    """Nodes may learn that they are no members any more."""
+    """A simulated cluster under load, with helpers for forced recovery."""
 
     removes = True
 
@@ -35,12 +35,12 @@ class Forced(LoadedTrial):
         self.settled(node)
 
     def log_end(self, node: int) -> tuple[int, int]:
-        """(last term, last index) of a node's meta log."""
+        """Return the last term and index of a node's meta log."""
         log = self.groups(META_GROUP)[node].log
         return log.term(log.last_index()), log.last_index()
 
     def begin_and_crash(self, winner: int, victim: int) -> None:
-        """The command is on its way when a node loses power."""
+        """Send force-meta to `winner`, and crash and restart `victim` while the command runs."""
 
         async def ask() -> None:
             with contextlib.suppress(CallerError):
@@ -54,7 +54,7 @@ class Forced(LoadedTrial):
         self.crash_and_return(victim, 500)
 
     def force_groups(self, through: int, lost: list[int]) -> None:
-        """Each data group goes on without the lost nodes, which were its majority."""
+        """Force every data group to continue without the lost nodes, which were its majority."""
         self.refused(through, "data group 77 does not exist", group=77)
         for group in self.state().groups:
             self.refused(
@@ -67,13 +67,13 @@ class Forced(LoadedTrial):
             )
 
     def accept(self) -> None:
-        """What was acknowledged so far may be lost."""
+        """Mark all points acknowledged so far as possibly lost."""
         for series, points in self.written.acknowledged.items():
             self.written.maybe.setdefault(series, {}).update(points)
         self.written.acknowledged.clear()
 
     def settled(self, node: int) -> None:
-        """Every survivor is a voter again, and meta says so."""
+        """Wait until all survivors are voters of the meta group and `node`'s meta state agrees."""
 
         def there() -> bool:
             groups, one = self.groups(META_GROUP), self.nodes.get(node)
@@ -94,7 +94,7 @@ class Forced(LoadedTrial):
         self.until(lambda: self.state().node(node) is None and self.state().change is None, 240_000)
 
     def lose_the_other(self) -> None:
-        """The second of two nodes."""
+        """Permanently crash node 2 of a two-node cluster."""
         self.simulation.run_until(2_000)
         self.lose(2)
         self.simulation.run_until(2_000)
@@ -121,7 +121,6 @@ def test_one_of_two_nodes_dies_for_good() -> None:
 
 @pytest.mark.slow(seconds=3)
 def test_an_operator_who_goes_away_leaves_nothing_half_done() -> None:
-    """Whoever asked may be gone at any moment: the command is carried out all the same."""
     with Forced(3, replication=2, nodes=2) as trial:
         trial.lose_the_other()
         connection = trial.world.network.connect(node_name(1), nodetool_port(node_name(1)), asyncio.Protocol, 5_000)
@@ -136,7 +135,7 @@ def test_an_operator_who_goes_away_leaves_nothing_half_done() -> None:
 
 
 def test_who_joins_as_soon_as_the_meta_group_decides_again_is_not_left_out() -> None:
-    """Its place among the members is not the dead one's: whoever tells meta of the force must not take it for that."""
+    """The new node replaces the dead one, and recording the recovery must not confuse the two."""
     with Forced(4, replication=2, nodes=2) as trial:
         trial.lose_the_other()
         node = trial.nodes[1].context
@@ -221,7 +220,7 @@ def test_the_longest_log_begins_anew_whoever_crashes(seed: int) -> None:
 
 
 def follow_and_lose(trial: Forced, among: tuple[int, ...]) -> list[int]:
-    """The one of these that wins is lost for good before it wrote that down; who has followed it."""
+    """Run force-meta and lose the winner before it records the recovery. Return the nodes that followed it."""
     ends = {node: trial.log_end(node) for node in among}
     winner = max(ends, key=lambda node: (ends[node], -node))
     left = [node for node in among if node != winner]
@@ -286,7 +285,6 @@ def test_who_has_followed_begins_nothing_while_those_that_were_to_be_left_out_ar
 
 @pytest.mark.parametrize("seed", range(2))
 def test_two_survivors_are_asked_at_once(seed: int) -> None:
-    """At most one of them begins, and never do two meta groups decide side by side."""
     with Forced(20 + seed, replication=3, nodes=5) as trial:
         trial.simulation.run_until(1_000)
         for node in trial.random.sample(trial.numbers, 3):
@@ -340,10 +338,10 @@ def test_the_only_copy_of_slots_is_lost_and_they_begin_anew() -> None:
 
 @pytest.mark.slow(seconds=4)
 def test_an_old_majority_comes_back_and_changes_nothing() -> None:
-    """Of data groups: its nodes are members still, among themselves they are a majority of the generation before."""
+    """The returning nodes are still cluster members, and form a majority of the groups' previous generation."""
     with Forced(40, replication=3, nodes=5) as trial:
         trial.simulation.run_until(2_000)
-        trial.execute("CREATE SNAPSHOT FOR SCHEMA")  # the lost would know nothing without a majority of the meta group
+        trial.execute("CREATE SNAPSHOT FOR SCHEMA")  # without it, the isolated nodes would have no meta state
         lost = [1, 2]
         for node in lost:
             trial.lose(node)
@@ -359,7 +357,7 @@ def test_an_old_majority_comes_back_and_changes_nothing() -> None:
         for node in lost:
             trial.restart(node)
         trial.until(lambda: set(lost) <= {node for node, group in trial.groups(1).items() if group.leader_node})
-        assert {trial.groups(1)[node].generation for node in lost} == {1}  # nobody has told them
+        assert {trial.groups(1)[node].generation for node in lost} == {1}  # unaware of the recovery
         trial.simulation.run_until(2_000)
         trial.simulation.network.heal()
         trial.until(lambda: all(trial.deleted(node, replica) for node, replica in gone))
@@ -373,7 +371,7 @@ def test_an_old_majority_comes_back_and_changes_nothing() -> None:
 
 
 class Parted(Forced):
-    """Two halves that do not reach each other, each of which its operator takes for all that is left."""
+    """A cluster that a network partition has split into two halves."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         super().__init__(seed, replication=2, nodes=nodes)
@@ -384,7 +382,7 @@ class Parted(Forced):
         self.simulation.run_until(3_000)
 
     def force_half(self, half: tuple[int, ...], **fields: Any) -> list[dict[str, Any]]:
-        """What the nodes of a half answer to the command, up to the one that begins a generation."""
+        """Send force-meta to the nodes of a half until one accepts, and return their responses."""
         answers: list[dict[str, Any]] = []
         for node in half:
             answers.append(self.ask(node, COMMAND, **fields))
@@ -413,7 +411,7 @@ def test_one_of_two_halves_goes_on_by_itself(nodes: int) -> None:
 @pytest.mark.slow(seconds=24)
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_no_half_ends_the_other_where_both_were_forced(nodes: int) -> None:
-    """Their operators have accepted it: two clusters are left, and whoever restarts stays in its own."""
+    """Accepting the loss on both sides leaves two clusters, and a restarted node stays in its own."""
     with Parted(71, nodes) as trial:
         for half in trial.halves:
             assert "error" not in trial.force_half(half, accept_loss=True)[-1]

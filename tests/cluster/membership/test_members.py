@@ -1,4 +1,4 @@
-"""Members that come and go: how many slots move at once, how a node asks to join, what nodetool shows."""
+"""Join requests, the batching of slot moves, and nodetool's membership commands."""
 
 import json
 import random
@@ -62,7 +62,7 @@ def settings(**changes: Any) -> Settings:
 
 
 def asking(*answers: Any) -> tuple[Callable[[NodeAddress, JoinRequest], Awaitable[Mapping[str, Any]]], list[str]]:
-    """Answers one after another, the last one for ever; and who was asked."""
+    """Return a fake join call that gives these responses in turn, repeating the last, and the list of its targets."""
     asked: list[str] = []
     left = list(answers)
 
@@ -168,7 +168,7 @@ async def test_a_copy_of_a_node_that_runs_does_not_start() -> None:
         return info(incarnation=78)
 
     joined, moved = JoinRecord.load(ANSWER), settings(address=NodeAddress("127.0.0.1", 9011, 1, 2))
-    await check_no_copy(settings(), Identity(4, 77, 2), joined, twin)  # at its own address nobody is asked
+    await check_no_copy(settings(), Identity(4, 77, 2), joined, twin)  # an unchanged address needs no check
     await check_no_copy(moved, Identity(4, 77, 2), joined, successor)
     with pytest.raises(NodeRejected, match=r"a copy of those of node 4, which runs at 127\.0\.0\.1:9009"):
         await check_no_copy(moved, Identity(4, 77, 2), joined, twin)
@@ -186,7 +186,7 @@ def test_empty_slots_go_together_and_full_ones_a_few_at_a_time() -> None:
     assert next_slot_batch(slots, held) == tuple(range(MOVE_SHARDS_MAX))
     assert next_slot_batch(slots, dict.fromkeys(slots, (1, MOVE_BYTES_MAX // 2))) == (0, 1)
     assert next_slot_batch(slots, dict.fromkeys(slots, (MOVE_SHARDS_MAX * 2, MOVE_BYTES_MAX * 2))) == (0,)
-    assert next_slot_batch([7], {7: (0, 0)}) == (7,)  # a schema alone
+    assert next_slot_batch([7], {7: (0, 0)}) == (7,)  # a slot with only a schema
 
 
 def test_steps_in_words() -> None:
@@ -200,7 +200,7 @@ def test_steps_in_words() -> None:
 
 
 class Answers:
-    """Stands for the nodetool port of a node while slots move."""
+    """A fake nodetool connection to a node that is moving slots."""
 
     as_json = False
     move = to_builtins(MoveProgress(7, 1, 4, 3, "copying", 2, 1 << 20, 2 << 20))

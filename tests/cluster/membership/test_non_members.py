@@ -1,4 +1,4 @@
-"""Who reaches the ports between nodes and is no member may ask who is there, who is a member, and to join."""
+"""On the internal ports, a non-member may only request node information, the member list, or a join."""
 
 from __future__ import annotations
 

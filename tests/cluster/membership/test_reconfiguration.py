@@ -1,4 +1,4 @@
-"""Members of data groups change under load: nothing is lost, whoever crashes at any step, and what goes is deleted."""
+"""Replicas move between nodes under load. A crash at any step loses no data, and old replicas are deleted."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NODES = 4
 
 @pytest.fixture(autouse=True)
 def no_plans(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The tests decide who is to be a member; the plan would bring every group back to the ring."""
+    """Disable the membership controller, which would undo the placements that the tests choose."""
 
     async def idle(_: MembershipController) -> None:
         await asyncio.Event().wait()
@@ -34,22 +34,22 @@ class Trial(LoadedTrial):
         super().__init__(seed, nodes, **changes)
 
     def begin(self) -> None:
-        """Some change is under way, so that groups may be shifted."""
+        """Start a membership change, because replicas can be moved only during one."""
         slot = self.state().table.slots_of(1)[0]
         self.decide(lambda request: commands.rebalance(request, [(1, 2, [slot])]))
 
     def shift(self, number: int, add: int, remove: int) -> None:
-        """Group `number` is to have a replica on node `add` in place of the one on node `remove`."""
+        """Request that a group's replica moves from node `remove` to node `add`."""
         leaving = self.record(number).replica_of(remove)
         assert leaving is not None
         self.decide(lambda request: commands.shift_group(request, number, [add], [leaving.id]))
 
     def dead(self, number: int) -> list[int]:
-        """The replicas of a group on lost nodes."""
+        """Return the ids of a group's replicas on lost nodes."""
         return [replica.id for replica in self.record(number).replicas if replica.node not in self.numbers]
 
     def force(self, number: int, accept_loss: bool = False) -> None:
-        """The rest of a group begins its next generation."""
+        """Force a group into its next generation without its lost replicas."""
         generation, dead = self.record(number).generation + 1, self.dead(number)
         self.decide(lambda request: commands.force_group(request, number, generation, dead, accept_loss))
 
@@ -67,7 +67,7 @@ def test_a_replica_of_each_group_moves_its_leader_too() -> None:
         trial.until(lambda: all(trial.shaped(number) for number in (1, 2, 3, 4)))
         trial.until(lambda: all(trial.deleted(node, replica) for node, replica in gone))
         assert set(trial.record(1).nodes) == {2, 3, 4}
-        trial.restart_all()  # what was learnt on the way survives
+        trial.restart_all()  # the new configuration must be durable
         trial.until(lambda: all(trial.shaped(number) for number in (1, 2, 3, 4)))
         assert all(trial.deleted(node, replica) for node, replica in gone)
         trial.verify()
@@ -82,7 +82,7 @@ def _joint(trial: Trial, number: int) -> bool:
 
 
 def _agreed(trial: Trial, number: int) -> bool:
-    """Raft has the new members, meta does not know it."""
+    """Return whether the Raft leader has the target configuration."""
     target = sorted(replica.id for replica in trial.record(number).target)
     leader = trial.groups(number).get(trial.leader(number))
     return leader is not None and leader.raw.conf_state == ConfState(tuple(target))
@@ -95,7 +95,7 @@ def _told(trial: Trial, number: int) -> bool:
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("number", [0, 1])
 def test_a_leader_that_is_removed_without_handing_over_leads_no_longer(number: int) -> None:
-    """As one that is elected with its own removal in its log: the others must not wait for it for ever."""
+    """This happens to a leader elected with its own removal in its log. The others must elect a new one."""
     with Trial(78) as trial:
         node = trial.leader(number)
         group = trial.groups(number)[node]
@@ -158,13 +158,13 @@ def test_the_rest_of_a_group_of_which_half_is_dead_begins_anew() -> None:
         trial.simulation.run_until(2_000)
         trial.begin()
         trial.lose(1)
-        for number in (1, 4):  # of group 1 the head is dead, of group 4 the other one
+        for number in (1, 4):  # group 1 lost its header, and group 4 its other replica
             trial.force(number)
             trial.until(lambda number=number: trial.leader(number) != 0)  # type: ignore[misc]
         trial.simulation.run_until(1_000)
         trial.restart_all()
         trial.simulation.run_until(1_000)
-        for number, add in ((1, 3), (4, 2)):  # a newcomer learns nothing of the members of the generation before
+        for number, add in ((1, 3), (4, 2)):  # a new replica never sees the previous generation
             trial.decide(lambda request, n=number, a=add: commands.shift_group(request, n, [a], []))  # type: ignore[misc]
             trial.until(lambda number=number: trial.shaped(number))  # type: ignore[misc]
         trial.verify()
@@ -184,7 +184,7 @@ def test_a_survivor_that_dies_before_the_rest_has_begun_anew_is_waited_for_by_no
         assert not trial.leader(1)
         with pytest.raises(
             CallerError, match=r"were a majority of .* accept the loss with --accept-loss"
-        ):  # he may have had it alone
+        ):  # the third node may have had the only copy of an entry
             trial.force(1)
         trial.force(1, accept_loss=True)
         trial.until(lambda: trial.leader(1) != 0, 20_000)
@@ -209,7 +209,7 @@ def test_the_survivors_choose_one_log_of_several(seed: int) -> None:
 
 @pytest.mark.slow(seconds=3)
 def test_a_survivor_that_has_said_where_its_log_ends_never_takes_part_in_the_old_generation_again() -> None:
-    """Also where it restarts at once, and nobody tells it what meta has decided."""
+    """This holds even if the node restarts at once and is cut off from the meta group."""
     with Trial(77, replication=2) as trial:
         trial.simulation.run_until(1_000)
         trial.begin()

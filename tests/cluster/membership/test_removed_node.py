@@ -1,4 +1,4 @@
-"""A node that was removed and is not told so finds it out."""
+"""A removed node detects its removal without being notified."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.simulated_cluster import Trial
 
 
 class Removing(Trial):
-    """Nobody writes."""
+    """An idle simulated cluster from which nodes can be removed."""
 
     removes = True
 
@@ -30,7 +30,7 @@ class Removing(Trial):
 
 
 def test_who_was_removed_and_not_told_asks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It knows a leader for ever, as nobody who is no voter any more looks for another."""
+    """A non-voter never campaigns, so it would otherwise keep its last known leader forever."""
     call = NodePeers.call_address
 
     async def silent(self: NodePeers, address: NodeAddress, method: PeerMethod[Any, Any], *args: Any) -> Any:
@@ -46,7 +46,7 @@ def test_who_was_removed_and_not_told_asks(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_was_committed() -> None:
-    """A young cluster: after a restart the node knows nobody's decisions, and nobody leads it any more."""
+    """In a new cluster, the restarted node has no applied meta state and no leader contacts it."""
     with Removing(5, replication=2) as trial:
         trial.crash(3)
         trial.remove(3, 1)
@@ -60,7 +60,7 @@ NOBODY = CallerError(Status.NO_CONNECTION, "connection refused")
 
 
 def member(answers: dict[NodeAddress, messages.MemberList], known: dict[int, NodeAddress]) -> MembershipApi:
-    """Node 3, which has `known` other addresses than meta's; what the seeds of its configuration answer."""
+    """Build the membership API of node 3, with the given seed responses and cached peer addresses."""
 
     async def call(*_: Any) -> Any:
         raise NOBODY
@@ -87,10 +87,10 @@ async def test_seeds_are_asked_where_no_member_is_where_it_was(caplog: pytest.Lo
     nodes, known = [(2, 102, 5, *SEEDS[1])], dict[int, NodeAddress]()
     removed = messages.MemberList(True, nodes)
     assert await member({SEEDS[1]: removed}, {})._was_removed()
-    assert not await member({SEEDS[2]: removed}, {})._was_removed()  # that is itself
+    assert not await member({SEEDS[2]: removed}, {})._was_removed()  # its own address
     assert not await member({SEEDS[1]: messages.MemberList(False, nodes)}, known)._was_removed()
-    assert known == {2: SEEDS[1]}  # there it is by now
-    assert len(caplog.messages) == 1  # where nobody was there at all
+    assert known == {2: SEEDS[1]}  # the new address is cached
+    assert len(caplog.messages) == 1  # from the case with no reachable seed
     caplog.clear()
     known.clear()
     strange = messages.MemberList(True, [(2, 7, 9, *SEEDS[1])])  # of another cluster that has the same name
@@ -103,7 +103,7 @@ async def test_seeds_are_asked_where_no_member_is_where_it_was(caplog: pytest.Lo
 
 
 class Elsewhere(Forced):
-    """Some nodes are started again with other ports than they had; who starts then has these as seeds."""
+    """A simulated cluster whose nodes can restart on other ports, with updated seed lists."""
 
     def __init__(self, seed: int, nodes: int, replication: int) -> None:
         self.elsewhere: set[int] = set()
@@ -120,7 +120,7 @@ class Elsewhere(Forced):
         return dataclasses.replace(settings, address=there(number, settings.address), seeds=seeds)
 
     def move(self, number: int) -> None:
-        """One at a time: the others learn where it is."""
+        """Restart one node on other ports and wait until it serves."""
         self.elsewhere.add(number)
         self.crash_and_return(number, 100)
         self.until(lambda: number in self.nodes and self.nodes[number].serving)
@@ -128,7 +128,7 @@ class Elsewhere(Forced):
 
 @pytest.mark.slow(seconds=3)
 def test_all_members_move_at_once() -> None:
-    """Also one that joined later, whom the seeds do not name."""
+    """This includes a node that joined later and is not a seed."""
     with Elsewhere(8, nodes=3, replication=3) as trial:
         trial.add(4)
         trial.numbers.append(4)
@@ -159,7 +159,7 @@ def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_is_
         trial.stop = True  # no load
         trial.lose(4)
         trial.remove(1, 4)
-        trial.simulation.network.block(node_name(4), node_name(1))  # of two seeds it hears nothing at its start
+        trial.simulation.network.block(node_name(4), node_name(1))  # two seeds are unreachable at its start
         trial.simulation.network.block(node_name(4), node_name(2))
         trial.restart(4)
         trial.until(lambda: 4 in trial.removed())

@@ -1,4 +1,4 @@
-"""What a group's log lacks of meta's decisions, also where these have gone on before the group heard of them."""
+"""The slot decisions that a data group still has to log, also when it is several decisions behind the meta group."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Trial:
         assert result.error is None, (body, result.error)
 
     def arrives(self, move: int, slots: list[tuple[int, int]]) -> None:
-        """All of a move up to its readiness; it holds nothing."""
+        """Log the import of empty slots, up to the entry that marks the move as ready."""
         runs = runs_of(slots)
         parts = SlotExport(move, runs, DataGroupState()).parts()
         for part in parts:
@@ -54,7 +54,7 @@ class Trial:
 
 
 def test_a_slot_that_came_and_was_to_move_on_comes_with_its_import() -> None:
-    """The move away began, and ended here, before this group's log heard that the slot had come."""
+    """A second move of the slot started and was aborted before the group logged the first."""
     trial = Trial()
     trial.arrives(50, [(trial.slot, 2), (trial.slot + 1, 2)])
     for slot in (trial.slot, trial.slot + 1):
@@ -71,7 +71,7 @@ def test_a_slot_that_came_and_was_to_move_on_comes_with_its_import() -> None:
 def test_of_two_moves_the_one_that_was_decided_counts() -> None:
     trial = Trial()
     trial.arrives(50, [(trial.slot, 2)])
-    trial.table.decide(trial.slot, A, 3)  # it came to nothing
+    trial.table.decide(trial.slot, A, 3)  # the move is aborted
     trial.arrives(60, [(trial.slot, 4)])
     trial.moves[60] = object()
     assert trial.due() == [DiscardImport(50)]
@@ -99,7 +99,7 @@ def test_a_slot_that_went_and_came_back_is_dropped_in_between() -> None:
 
 
 def test_a_slot_that_went_is_fenced_and_dropped_though_the_log_has_lost_the_fence() -> None:
-    """A forced reconfiguration went on with a log that ends before it."""
+    """A forced recovery continued from a log that ends before the fence."""
     trial = Trial()
     trial.table.decide(trial.mine, A, 2)
     runs = runs_of([(trial.mine, 2)])

@@ -1,4 +1,4 @@
-"""Nodes join, leave and die under load on real processes: what the release asks for, as `soak.py` does it."""
+"""The fixed sequence of joins and removals in `soak.py`, on real processes under load."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=75)
 
-STALL_S_MAX = 15.0  # a machine of others' tests says little about speed: `make soak-membership` has the bound
+STALL_S_MAX = 15.0  # generous for a busy test machine; `make soak-membership` checks the real limit
 
 
 @pytest.mark.parametrize("cluster", [pytest.param({"nodes": 3, "replication": 3}, id="3-replicas")], indirect=True)

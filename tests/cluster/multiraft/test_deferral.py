@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.multiraft.deferral import DEFERRED_ENTRIES_MAX, PERIO
 from iotdb_cluster.common.limits import KIB
 from tests.support.raft_drivers import Cluster, run_virtual
 
-ROUND_TRIP_MS = 2  # of the network of `Cluster`
+ROUND_TRIP_MS = 2  # on the simulated network
 DISK_MS_MAX = 10
 
 

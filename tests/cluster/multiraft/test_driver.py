@@ -1,4 +1,4 @@
-"""The driver: every proposal is answered, reads never go back, a long log leaves the loop to its other work."""
+"""The Raft driver resolves every proposal, serves no stale reads, and does not block the event loop."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_a_read_of_an_earlier_life_answers_none_of_this_one() -> None:
 
 
 def test_a_replica_that_was_let_go_leads_no_more() -> None:
-    """Whoever holds it still must not take it for the leader, nor name it as one."""
+    """A caller that still holds the replica must not treat or report it as the leader."""
 
     async def main() -> None:
         cluster = Cluster(1)
@@ -145,7 +145,7 @@ def test_a_replica_that_was_let_go_leads_no_more() -> None:
 
 
 def test_old_entries_are_read_by_workers_alone() -> None:
-    """A member that was away gets them from a leader, and applies them again after its restart; no loop waits for it.
+    """A lagging member receives and replays old entries without a disk read on any event loop.
 
     The caches hold less than one entry.
     """
@@ -211,7 +211,7 @@ def test_a_long_log_is_applied_in_pieces() -> None:
 
 @pytest.mark.parametrize("fast_path", [False, True], ids=["runs", "lone entries"])
 def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
-    """As after a restart: all of them together leave the loop to its other work."""
+    """This happens after a restart, when all groups together must still yield to other work."""
 
     async def main() -> None:
         groups, run_bytes = 12, 8 * KIB
@@ -221,7 +221,7 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
         driver, every = cluster.drivers[1], cluster.every[1]
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        applied: list[dict[int, int]] = [{}]  # in each turn: by group, bytes
+        applied: list[dict[int, int]] = [{}]  # bytes by group, for each turn
 
         def watch(
             number: int, apply: Callable[[Entries], list[ApplyOutcome]]
@@ -241,10 +241,10 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
             waiting = [driver.propose(group, some) for some in proposals for group in every.values()]
             await asyncio.gather(*chain.from_iterable(waiting))
         busy = [turn for turn in applied if turn]
-        # Where the last run goes beyond what a turn may apply, and one more, that has waited.
+        # Allow for one run that crosses the budget and one that was already waiting.
         assert max(sum(turn.values()) for turn in busy) <= (2 + 2) * run_bytes
         firsts = [next(at for at, turn in enumerate(busy) if number in turn) for number in every]
-        assert max(firsts) <= groups  # none waits until others are through
+        assert max(firsts) <= groups  # no group waits for the others to finish
         loop.set_turn(None)
         await cluster.close()
 
@@ -252,7 +252,7 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
 
 
 def test_a_leader_is_whole_when_it_has_applied_what_was_committed_before() -> None:
-    """After a restart it may lead, and know what is committed, long before it has applied that."""
+    """After a restart, a replica can become leader long before it has applied the committed entries."""
 
     async def main() -> None:
         cluster = Cluster(3, count=1, apply_bytes_max=64 * KIB)
@@ -330,7 +330,7 @@ def test_who_waits_for_an_index_and_gives_up_leaves_nothing_behind() -> None:
 
 
 def test_the_news_of_a_commit_goes_with_the_next_entry_or_soon_by_itself() -> None:
-    """With many busy groups the next entry takes it along; the last ones are told without waiting for a tick."""
+    """The last commits of busy groups are announced without waiting for a tick."""
 
     async def main() -> None:
         groups, entries = 40, 10
@@ -347,7 +347,7 @@ def test_the_news_of_a_commit_goes_with_the_next_entry_or_soon_by_itself() -> No
         cluster.delivered.clear()
         await asyncio.gather(*map(client, range(7, 7 + groups)))
         await asyncio.sleep(TICK_MS / 2000)
-        assert 0 < cluster.delivered["Commits"] < groups * entries  # each could be two: the members beside the leader
+        assert 0 < cluster.delivered["Commits"] < groups * entries  # otherwise two per entry
         for every in cluster.every.values():
             assert all(group.applied == group.raw.last_index for group in every.values())
         await cluster.close()

@@ -1,4 +1,4 @@
-"""Hashed heartbeats: quiet groups cost nothing, and everything else goes as with a heartbeat of each group's own."""
+"""Coalesced heartbeats: idle groups send no messages of their own, and otherwise behave as with plain heartbeats."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from iotdb_cluster.raft import MessageType, Role
 from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual
 
 TICK_S = TICK_MS / 1000
-ELECTION_TICKS = 5  # as the shell sets it; randomised to twice by the core
+ELECTION_TICKS = 5  # as in the test cluster; Raft randomizes it up to twice this
 HEARTBEATS = ("HEARTBEAT", "HEARTBEAT_RESP")
 
 
 class Watch:
-    """Notes who led when, and that no term of a group had two leaders."""
+    """Counts leader changes and asserts that no term of a group has two leaders."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -44,13 +44,13 @@ class Watch:
             assert self.leaders.setdefault((group.id, group.raw.term), node) == node
 
     def leader_of(self, group: int) -> int:
-        """The node that leads in the newest term, 0 where none does."""
+        """Return the node that leads a group in the highest term, or 0 if there is none."""
         leading = [(g[group].raw.term, node) for node, g in self.cluster.every.items() if g[group].leads]
         return max(leading)[1] if leading else 0
 
 
 async def all_led(cluster: Cluster, nodes: Iterable[int] = (1, 2, 3), limit_s: float = 30) -> None:
-    """Until one of the nodes leads each group, and the others of them follow it."""
+    """Wait until these nodes agree on one leader among them for every group."""
     async with asyncio.timeout(limit_s):
         while True:
             await asyncio.sleep(TICK_S / 4)
@@ -64,7 +64,7 @@ async def all_led(cluster: Cluster, nodes: Iterable[int] = (1, 2, 3), limit_s: f
 
 
 async def quiet_cluster(seed: int, group_count: int, *, plain: bool = False) -> tuple[Cluster, Watch]:
-    """Its groups have leaders, and nothing has happened for some seconds."""
+    """Start a cluster, and wait until its groups have leaders and are idle."""
     cluster = Cluster(seed, group_count=group_count, plain=plain)
     watch = Watch(cluster)
     await cluster.start()
@@ -74,7 +74,7 @@ async def quiet_cluster(seed: int, group_count: int, *, plain: bool = False) -> 
 
 
 def ticked(cluster: Cluster) -> int:
-    """How many groups have a deadline."""
+    """Return the number of replicas with a running timer."""
     return sum(bool(group.deadline) for groups in cluster.every.values() for group in groups.values())
 
 
@@ -93,7 +93,7 @@ def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
             assert ticked(cluster) == 0
             assert set(cluster.delivered) == {"HeartbeatAnswer", "CoalescedHeartbeat"}
             assert cluster.delivered["CoalescedHeartbeat"] <= 6 * 601
-        # What was left alone still decides, and all members soon know.
+        # Quiesced groups still commit, and all members soon apply the entry.
         for number in cluster.every[1]:
             node = watch.leader_of(number)
             (future,) = cluster.drivers[node].propose(cluster.every[node][number], [b"%d" % number])
@@ -117,7 +117,7 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=2)
-        for node in (2, 3):  # so that the nodes tick at different moments
+        for node in (2, 3):  # so that the nodes tick at different times
             await cluster.crash(node)
             await asyncio.sleep(TICK_S / 3)
             await cluster.start_node(node)
@@ -141,7 +141,7 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain: bool) -> None:
-    """The bounds are those of the core: a new leader after the followers' timers, the old one steps down by itself."""
+    """Raft's usual bounds apply: followers elect a leader after their timeout, and the old leader steps down."""
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=8, plain=plain)
@@ -156,7 +156,7 @@ def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain:
         await asyncio.sleep(7 * TICK_S)
         assert not any(group.leads for group in cluster.every[victim].values())
         await all_led(cluster, others, limit_s=3)
-        for number in elsewhere:  # their leaders hear of a majority still
+        for number in elsewhere:  # their leaders still reach a majority
             assert all(cluster.every[node][number].raw.term == before[node][number] for node in others)
         cluster.heal()
         await all_led(cluster, limit_s=3)
@@ -190,7 +190,7 @@ def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
 @pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("seed", range(6))
 def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed: int) -> None:
-    """Loss, reordering, cuts, restarts and proposals; at each equal hash the truth is looked up at both ends."""
+    """Under message loss, reordering, partitions and restarts, every matching hash is checked against both nodes."""
 
     async def main() -> None:
         cluster = Cluster(seed, group_count=5)
@@ -274,7 +274,7 @@ def pair_of(group: int, term: int = 1, commit: int = 1) -> GroupHeartbeat:
 @settings(max_examples=200, deadline=None)
 @given(st.integers(0, 1 << 32))
 def test_both_ends_under_any_order_of_messages(seed: int) -> None:
-    """What the sender counts as settled is known to the receiver as it stands; with order restored both agree."""
+    """The receiver never accepts a stale term, and both sides agree once messages arrive in order."""
     rng = random.Random(seed)
     sender, receiver = HeartbeatSender(1), HeartbeatReceiver(10)
     true: dict[int, int] = {}  # the term in which each replica at the receiver follows
@@ -322,7 +322,7 @@ def test_both_ends_under_any_order_of_messages(seed: int) -> None:
         for number in receiver.accepted_groups():
             assert true[number] == receiver.quiesced[number].term
     flying.clear()
-    sender.quiesce(pair_of(9))  # a sender that lost its peer says nothing until something is covered
+    sender.quiesce(pair_of(9))  # a sender that was reset is silent until a group quiesces
     for _ in range(6):
         heartbeat = sender.heartbeat()
         while heartbeat is not None or flying:
@@ -358,7 +358,7 @@ def test_beats_and_answers_as_bytes() -> None:
 
 
 def test_a_deposed_leader_hears_from_a_follower_that_its_beats_do_not_hold() -> None:
-    """The lead is handed over where the old leader cannot hear the new one: only the third node can tell it."""
+    """The old leader is cut off from the new one, so only the third node can reject its heartbeats."""
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(3, group_count=4)
@@ -382,7 +382,7 @@ def test_a_deposed_leader_hears_from_a_follower_that_its_beats_do_not_hold() -> 
         assert votes
         assert cluster.every[third][7].leader_node == watch.leader_of(7) != old
         assert group.raw.term > term
-        # The third node's word of the other groups went on counting.
+        # The third node's responses still count for the other groups.
         assert all(cluster.every[third][number].leader_node == node for number, node in others.items() if node != new)
         await cluster.settle()
         await cluster.close()
@@ -393,7 +393,7 @@ def test_a_deposed_leader_hears_from_a_follower_that_its_beats_do_not_hold() -> 
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("quiet", [False, True], ids=["at work", "covered by beats"])
 def test_a_leader_whose_process_has_ended_is_waited_for_no_longer(quiet: bool) -> None:
-    """Those who are told of it elect another soon, one after the other; one who is told alone changes little."""
+    """Notifying both followers shortens the outage. Notifying only one does not lengthen it much."""
 
     async def outage_s(seed: int, told: tuple[int, ...]) -> float:
         cluster = Cluster(seed)
@@ -427,7 +427,7 @@ def test_a_leader_whose_process_has_ended_is_waited_for_no_longer(quiet: bool) -
 
 
 def test_who_has_much_to_apply_does_not_hurry_to_lead() -> None:
-    """As after a restart: it could not serve before it has."""
+    """Such a replica, typically just restarted, could not serve until it has applied its backlog."""
 
     async def main() -> None:
         for seed in range(12):
@@ -456,7 +456,7 @@ async def _append(found: list[float], outage: Awaitable[float]) -> None:
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_a_leader_that_was_said_to_be_gone_and_is_not_is_followed_again(seed: int) -> None:
-    """Its beats went on all the time: they must not pass for being followed by whoever has stood for election."""
+    """The leader's coalesced heartbeats continue, and must not count as accepted by a node that has campaigned."""
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=8)

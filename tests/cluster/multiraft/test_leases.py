@@ -1,4 +1,4 @@
-"""Leaders' leases: reads without a round, and never an old answer, while clocks drift within the bound."""
+"""Leader leases allow reads without a quorum round, and never stale ones while clock drift is within its bound."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import node_settings
 from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual
 
-PROMISE_MS = 3 * TICK_MS  # an election timeout of the shell's groups has 5 ticks
+PROMISE_MS = 3 * TICK_MS  # the test cluster's election timeout is 5 ticks
 ABOUT_READS = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP, MessageType.READ_INDEX, MessageType.READ_INDEX_RESP)
 SEEDS = range(6)
 
@@ -96,7 +96,7 @@ def test_a_voter_that_has_restarted_keeps_what_it_promised() -> None:
 
 
 def test_who_promises_nothing_gives_no_lease() -> None:
-    """As a node of an earlier release, or one whose settings differ."""
+    """Nodes of an earlier release, or with other settings, make no such promise."""
 
     async def main() -> None:
         cluster, leader = await led(23)
@@ -130,7 +130,7 @@ def test_a_restart_with_other_settings_keeps_the_promises_of_before() -> None:
 
 
 class Trial:
-    """Writers at whoever leads, readers at all who think that they do, while leaders lose touch in every manner."""
+    """Writes to and reads from every node that acts as leader, while faults isolate and replace the leaders."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(f"lease:{seed}")
@@ -158,7 +158,7 @@ class Trial:
             self.acknowledged.add(payload)
 
     async def read(self) -> None:
-        """What was acknowledged when a read begins is there when it is allowed."""
+        """Assert repeatedly that a lease read includes all acknowledged writes."""
         while True:
             await asyncio.sleep(self.random.uniform(0.0, 0.01))
             for node, group in self.cluster.groups.items():
@@ -167,7 +167,7 @@ class Trial:
                     assert self.acknowledged <= set(self.cluster.machines[node].applied), f"node {node} reads old data"
 
     async def ask(self) -> None:
-        """Reads that wait, and so begin leases."""
+        """Issue read barriers repeatedly, because they start leases."""
         while True:
             await asyncio.sleep(self.random.uniform(0.0, 0.05))
             for node, group in list(self.cluster.groups.items()):
@@ -180,7 +180,7 @@ class Trial:
         carry = cluster.carry
 
         def late(source: int, target: int, group: int, data: object, kind: MessageType) -> None:
-            """Some messages come much later, when their connection is well again."""
+            """Deliver half of the messages much later while `slow` is set."""
             if self.slow and rng.random() < 0.5:
                 wait = rng.uniform(0.05, 1.5)
                 asyncio.get_running_loop().call_later(wait, cluster.deliver, source, target, group, data)
@@ -197,7 +197,7 @@ class Trial:
                 group = cluster.groups[leader]
                 cluster.drivers[leader].transfer_leader(group, 100 + rng.choice(others))
                 await asyncio.sleep(rng.uniform(0.0, 0.004))
-            if what == "restart":  # while another, which does not hear the leader, asks for votes
+            if what == "restart":  # while another node, cut off from the leader, campaigns
                 one = others.pop(rng.randrange(len(others)))
                 cluster.cut = {frozenset((leader, other)) for other in others}
                 await asyncio.sleep(rng.uniform(0.8, 1.6))

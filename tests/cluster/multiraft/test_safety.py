@@ -1,7 +1,7 @@
-"""What the driver may say only when it is true: that an entry is durable, and that a read is not stale.
+"""The driver acknowledges only durable entries and confirms only current reads.
 
-Each test holds back exactly what the promise rests on (a sync, an answer), makes the others decide without this node,
-and looks whether it speaks too early.
+Each test withholds the sync or response that a guarantee depends on, lets the other nodes proceed, and checks that the
+node does not respond too early.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from iotdb_cluster.raft import Entries, Message, MessageType
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from tests.support.raft_drivers import Cluster, run_virtual, world_of
 
-SOON_S = 0.3  # shorter than an election timeout, longer than any way
+SOON_S = 0.3  # shorter than an election timeout, longer than any message delay
 
 
 def hold_the_disk(cluster: Cluster, node: int) -> Callable[[], None]:
-    """Nothing that the node writes from now on becomes durable until the returned function is called."""
+    """Hold back a node's log writes until the returned function is called."""
     log = cluster.logs[node]
     submit = log.submit
     held: list[tuple[Sequence[Record], Callable[[], None]]] = []
@@ -36,7 +36,7 @@ def hold_the_disk(cluster: Cluster, node: int) -> Callable[[], None]:
     def hold(records: Sequence[Record], done: Callable[[], None]) -> None:
         if records or held:
             held.append((records, done))
-        else:  # an answer that waits for what was written before
+        else:  # an empty submission only waits for earlier writes
             submit(records, done)
 
     log.submit = hold  # type: ignore[method-assign]
@@ -50,7 +50,7 @@ def hold_the_disk(cluster: Cluster, node: int) -> Callable[[], None]:
 
 
 class HeldBack:
-    """Words on their way to a node: what `picks` says stays here until `release`, even if the node is cut off then."""
+    """Holds the messages to a node that `picks` selects. `release` delivers them even through a partition."""
 
     def __init__(self, cluster: Cluster, to: int, picks: Callable[[object, MessageType], bool]) -> None:
         self._cluster = cluster
@@ -80,7 +80,7 @@ class HeldBack:
 
 
 async def overtake(cluster: Cluster, old: int) -> None:
-    """The others elect one of theirs at once, which commits an entry; the old leader, cut off, knows nothing of it."""
+    """Isolate the leader, and have the others elect a new one and commit an entry before it steps down."""
     cluster.isolate(old)
     others = [node for node in cluster.groups if node != old]
     for node in others:
@@ -96,7 +96,7 @@ async def overtake(cluster: Cluster, old: int) -> None:
 
 
 async def led(seed: int, *, plain: bool = False) -> tuple[Cluster, int]:
-    """(three nodes that have the same, the one that leads)."""
+    """Start three nodes, wait until they are in sync, and return the cluster and its leader."""
     cluster = Cluster(seed, plain=plain)
     await cluster.start()
     leader = await cluster.leader()
@@ -105,7 +105,7 @@ async def led(seed: int, *, plain: bool = False) -> tuple[Cluster, int]:
 
 
 async def answered_with_the_newer(cluster: Cluster, old: int, read: asyncio.Future[int]) -> None:
-    """The old leader answers a read when it has what the others decided meanwhile; the end of a test."""
+    """Heal the network, assert that the pending read sees the new leader's entry, and close the cluster."""
     await cluster.settle()
     await read
     assert b"newer" in cluster.machines[old].applied
@@ -114,7 +114,7 @@ async def answered_with_the_newer(cluster: Cluster, old: int, read: asyncio.Futu
 
 @pytest.mark.parametrize("count", [1, 2])
 def test_nothing_is_acknowledged_before_it_is_on_a_majoritys_disks(count: int) -> None:
-    """One entry goes as a lone one, two as a message."""
+    """A single entry takes the fast path, and two are sent as a regular message."""
 
     async def main() -> None:
         cluster, leader = await led(11)
@@ -128,7 +128,7 @@ def test_nothing_is_acknowledged_before_it_is_on_a_majoritys_disks(count: int) -
         assert (await future).value == "written"
         releases[1]()
         await cluster.settle()
-        # The leader's own disk counts like a member's: with one follower's it is enough, alone it is nothing.
+        # The leader's own disk is one vote: with only one follower reachable, it is required.
         release = hold_the_disk(cluster, leader)
         cluster.isolate(followers[0])
         (future, *_) = cluster.drivers[leader].propose(cluster.groups[leader], [b"again"] * count)
@@ -165,7 +165,7 @@ def test_no_vote_is_given_before_it_is_on_disk() -> None:
 
 
 def test_a_vote_outlives_the_process() -> None:
-    """Also where the commit index that is stored with it lags behind."""
+    """This holds even if the commit index stored with the vote is behind."""
 
     async def main() -> None:
         cluster = Cluster(19)
@@ -208,7 +208,7 @@ def test_a_leader_that_was_overtaken_confirms_no_read(plain: bool) -> None:
 
 
 def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
-    """The answers to an earlier read's heartbeats were given before the others went on: they are too old."""
+    """Responses to an earlier read's heartbeats predate the new leader, so they cannot confirm a later read."""
 
     async def main() -> None:
         cluster, old = await led(14)
@@ -230,7 +230,7 @@ def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
 
 
 def test_the_hash_of_quiet_groups_confirms_no_read() -> None:
-    """Its answer may have been on its way while the others elected a leader and wrote."""
+    """The response may have been in flight while the others elected a leader and committed a write."""
 
     async def main() -> None:
         cluster, old = await led(15)
@@ -295,7 +295,7 @@ def test_nothing_is_applied_that_the_log_does_not_hold() -> None:
 
 
 class Listener:
-    """In place of a driver: remembers what it is given."""
+    """A fake driver that records the messages it receives."""
 
     def __init__(self, group: RaftGroup) -> None:
         self.groups = {group.id: group}
@@ -306,7 +306,7 @@ class Listener:
 
 
 def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
-    """A node that lost its disks has forgotten its votes: what it says under its old identifier must not count."""
+    """A node that lost its disks has lost its votes, so messages under its old id must be ignored."""
 
     async def main() -> None:
         cluster = Cluster(18)
@@ -332,8 +332,8 @@ def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
         assert said(2, 78, vote) == 0  # wiped
         assert said(2, 77, vote, generation=2) == 0
         assert said(2, 77, Message(MessageType.VOTE_RESP, 109, 102, 3)) == 0
-        assert said(2, 77, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0  # in another's name
-        assert said(3, 5, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 1  # not known yet: known from now on
+        assert said(2, 77, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0  # wrong sender
+        assert said(3, 5, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 1  # the first incarnation is recorded
         assert said(3, 6, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0
         await cluster.close()
 

@@ -1,4 +1,4 @@
-"""Backup and restore: a cluster in one directory, and from there into clusters of other sizes: the same content."""
+"""Backups of real clusters restore the same content into clusters of other sizes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Long work of operators: how it ends is always told, and what it pinned is let go."""
+"""Background jobs always report how they ended, and release the files that they pinned."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_how_a_job_ended_is_told(error: Exception | None, told: str, ends_node: 
 
 
 class Giver(Backup):
-    """The leader of group 7, whose copies are made at once, or when `made` says so."""
+    """A backup source that leads group 7 and awaits a callback before it creates each copy."""
 
     def __init__(self, made: Callable[[], Awaitable[None]]) -> None:
         async def barrier(*_: Any, **__: Any) -> int:
@@ -108,7 +108,7 @@ class Giver(Backup):
 
 
 def test_a_copy_that_nobody_fetches_any_more_is_let_go() -> None:
-    """Its taker is gone: what is pinned would keep its place on the disk until another backup is taken."""
+    """Otherwise the files pinned for a vanished receiver would occupy the disk until the next backup."""
 
     async def main() -> None:
         backup = Giver(lambda: asyncio.sleep(0))

@@ -1,4 +1,4 @@
-"""What nodes tell of themselves, compared with what clients have done."""
+"""The metrics and diagnostics of nodes, compared with what clients did."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.simulated_sessions import SqlSession
 
 
 def test_growth_by_what_is_there() -> None:
-    """A megabyte a day for 40 days into one database, which keeps them for ever, for 60 days, and for 20."""
+    """One database receives a megabyte a day for 40 days, with no TTL, a longer TTL and a shorter one."""
     day, week, now = 86_400_000, 604_800_000, 40 * 86_400_000
     sizes = {}
     for number in range(40):
@@ -63,14 +63,14 @@ def test_the_load_of_all_nodes_is_what_clients_did() -> None:
         ]  # fmt: skip
 
 
-EARLIER = {  # names of the first release: dashboards have them
+EARLIER = {  # names from the first release, which dashboards use
     "up", "memtable_bytes", "log_pinned_bytes", "open_cursors", "requests_open", "groups", "groups_led",
     "storage_groups",
 }  # fmt: skip
 
 
 def metrics(trial: Trial, number: int) -> dict[str, dict[tuple[str, ...], Any]]:
-    """By name and labels."""
+    """Return a node's metric values by name and labels."""
     found = trial.nodes[number].metrics()
     assert all(len(labels) == len(one.labels) for one in found for labels, _ in one.samples)
     return {one.name: {tuple(labels): value for labels, value in one.samples} for one in found}

@@ -1,4 +1,4 @@
-"""Whatever is sent to the nodetool port gets an answer, and the node lives on."""
+"""The nodetool port responds to any input, and the node keeps running."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ LINES = [
 
 class Asked(Trial):
     def answer(self, line: bytes) -> dict[str, Any]:
-        """What the port of node 1 answers to a line."""
+        """Send a raw line to the nodetool port of node 1 and return the response."""
         ended: asyncio.Future[bytes] = self.run(self._future())
 
         class Client(asyncio.Protocol):

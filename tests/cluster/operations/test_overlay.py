@@ -1,4 +1,4 @@
-"""The overlay through which a backup is opened, against a real directory on which the same is done."""
+"""The overlay file system through which backups are opened, compared with a real directory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NAMES = ("a", "b", "c.new", "d")
 
 
 def change(files: FileSystem, root: str, rng: random.Random) -> object:
-    """One random operation, and what came of it."""
+    """Perform one random file operation and return its result."""
     path, other = (f"{root}/{rng.choice(NAMES)}" for _ in range(2))
     what = rng.randrange(7)
     offset, data = rng.randrange(12), rng.randbytes(rng.randrange(9))

@@ -1,4 +1,4 @@
-"""Room for points: writers wait while memory is full, then hear why; a full disk is told at once."""
+"""Admission control: inserts wait while memory is full, and are rejected at once when disks are full."""
 
 import asyncio
 from types import SimpleNamespace
@@ -36,7 +36,7 @@ ME = 1
 
 
 class Fixture:
-    """A guard of node 1, and the group of nodes 1 to 3 that it leads; `free` is by node."""
+    """Admission control on node 1, which leads a group on nodes 1 to 3. `free` gives each node's free disk bytes."""
 
     def __init__(self, simulation: Simulation, **free: int) -> None:
         self.world = simulation.world("guard")
@@ -58,7 +58,7 @@ class Fixture:
         return self.free.get(node)
 
     def run(self, simulation: Simulation, payload: bytes) -> float:
-        """Virtual ms until the payload was admitted; raises what refused it."""
+        """Admit a payload and return the virtual milliseconds that it waited."""
 
         async def admit() -> float:
             began = simulation.now_ms
@@ -69,7 +69,7 @@ class Fixture:
 
 
 def test_a_refusal_is_the_same_at_home_as_over_the_wire() -> None:
-    """Of a kind of its own it would pass for an answer, also behind an attempt that may have taken effect."""
+    """A subclass would be treated as a final result, even after an attempt that may have taken effect."""
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
         fixture.used = 1_000_000
@@ -172,7 +172,6 @@ def test_room_that_comes_back_is_used_at_once() -> None:
 
 
 def test_a_writer_waits_for_the_window() -> None:
-    """As many entries of the group are on their way as may be."""
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
         fixture.raw.last_index += 5

@@ -1,4 +1,4 @@
-"""Which log counts after a forced reconfiguration: held against groups in which terms come and go at random."""
+"""The choice of a log in a forced recovery, checked against random Raft histories."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 def logs_of(rng: random.Random, size: int) -> tuple[list[list[int]], list[int]]:
-    """The terms of the entries in the logs of `size` members, and the log as far as it is committed.
+    """Generate a random history, and return the entry terms of each member's log and of the committed prefix.
 
-    In each term some member leads that a majority votes for, appends, and reaches whom it reaches.
+    In each term, a majority elects a leader, which appends entries and replicates them to random members.
     """
     logs: list[list[int]] = [[] for _ in range(size)]
     committed: list[int] = []
@@ -53,7 +53,7 @@ def test_the_log_that_wins_has_all_that_was_committed(seed: int) -> None:
         chosen = logs[most_current_replica(ends) - 10]
         assert chosen[: len(committed)] == committed
         shorter += len(chosen) < max(len(logs[one]) for one in survivors)
-    assert shorter  # the length of a log says nothing
+    assert shorter  # the longest log is not always the right one
 
 
 def test_a_later_generation_wins_whatever_its_terms() -> None:
@@ -61,7 +61,9 @@ def test_a_later_generation_wins_whatever_its_terms() -> None:
 
 
 def test_who_was_being_filled_is_behind_who_was_to_fill_it() -> None:
-    """Replica 2 began generation 2 with what it knew to be committed; replica 1, which has won it, had no time to."""
+    """Replica 2 entered generation 2 with only its committed prefix. Replica 1 won that generation but never began
+    it.
+    """
 
     async def main() -> None:
         logs = {1: (1, 100, ConfState((1, 2, 3, 4))), 2: (2, 60, ConfState((1,), (2,)))}
@@ -88,19 +90,19 @@ def test_who_was_being_filled_is_behind_who_was_to_fill_it() -> None:
 
         ends = {}
         for replica, view in views.items():
-            # it stands still, and waits for no other
+            # Stop the replica without waiting for the others.
             await forcing.start_generation(record, view, nothing, lambda: False)
             ends[replica] = await end(replica)
         assert ends == {1: LogEnd(1, 5, 100), 2: LogEnd(1, 5, 60)}
         assert most_current_replica(ends) == 1
-        views[2].initial_state = lambda: (None, ConfState((1, 2)))  # it was promoted: it has all of that
+        views[2].initial_state = lambda: (None, ConfState((1, 2)))  # promoted, so its log is complete
         assert (await end(2)).generation == 2
 
     run_virtual(main)
 
 
 async def test_a_log_is_applied_to_its_end_in_pieces() -> None:
-    """By a node that serves other groups meanwhile."""
+    """The node must keep serving other groups meanwhile."""
     last, runs = 3 * APPLY_ENTRIES_MAX, []
     machine: Any = SimpleNamespace(data=SimpleNamespace(applied=10))
 

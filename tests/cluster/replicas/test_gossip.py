@@ -1,4 +1,4 @@
-"""What nodes tell each other once a second: low water, free space, clocks and their median."""
+"""Gossip between nodes: low-water marks, free disk space, apply lag and the median clock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.raft_drivers import context_of
 
 
 class Telling:
-    """Two or more nodes whose calls go straight to each other; `cut` nodes answer nothing."""
+    """Gossiping nodes that call each other directly. Nodes in `cut` do not respond."""
 
     def __init__(self, simulation: Simulation, nodes: int) -> None:
         self.simulation = simulation
@@ -49,7 +49,7 @@ class Telling:
             )
 
     def hears(self, node: int, source: int, wall_ms: int) -> None:
-        """A node is told of the clock of another."""
+        """Deliver a gossip update with the clock of `source` to `node`."""
         told = GossipUpdate(wall_ms, 0, source, {})
         deadline = Deadline(self.simulation.world("client"), GOSSIP_MS)
         self.simulation.run(self.calls[node].call(node, GOSSIP, told, deadline), GOSSIP_MS)
@@ -86,14 +86,14 @@ def test_who_is_behind_in_a_group_is_known_and_an_old_word_counts_for_nothing() 
     with Simulation(1) as simulation:
         telling = Telling(simulation, 3)
         asked = telling.gossip[1]
-        assert not asked.has_applied(2, 7)  # never heard
+        assert not asked.has_applied(2, 7)  # no report yet
         assert asked.has_applied(1, 7)
         tasks = [simulation.spawn(gossip.run()) for gossip in telling.gossip.values()]
         telling.groups[2].behind = True
         simulation.run_until(2 * GOSSIP_MS)
         assert [asked.has_applied(node, 7) for node in (1, 2, 3)] == [True, False, True]
         telling.groups[2].behind = False
-        telling.cut.add(1)  # hears nothing any more
+        telling.cut.add(1)  # node 1 receives no more updates
         simulation.run_until(APPLIED_STALE_MS + 2 * GOSSIP_MS)
         assert [asked.has_applied(node, 7) for node in (1, 2, 3)] == [True, False, False]
         telling.cut.clear()
@@ -120,7 +120,7 @@ def test_a_node_that_tells_nothing_counts_for_the_clock_no_more() -> None:
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.integers(0, 10_000), min_size=1, max_size=7), st.sets(st.integers(0, 6)))
 def test_the_clock_never_runs_ahead_of_the_median(clocks: list[int], silent: set[int]) -> None:
-    """Whatever the clocks of those that were not heard of say."""
+    """This holds whatever the clocks of the silent nodes are."""
     with Simulation(1) as simulation:
         telling = Telling(simulation, 1)
         heard = [node for node in range(len(clocks)) if node not in silent]

@@ -1,4 +1,4 @@
-"""Who leads, and who does not come to: heads of groups, peers that take nothing, processes that stood still."""
+"""Leader balancing, stalled peers and paused processes."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ STEADY_S = leadership.STEADY_MS / 1000
 
 
 class Heads:
-    """The k-th group of the cluster is headed by node k; the product's groups have the number of their head."""
+    """Runs leader balancing on a test cluster in which node k is the header of the k-th group."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.moves: list[tuple[int, int]] = []
         self.tasks: dict[int, asyncio.Task[None]] = {}
-        self.behind: set[tuple[int, int]] = set()  # nodes, and groups of which they have much to apply there
+        self.behind: set[tuple[int, int]] = set()  # (node, group) pairs with an apply backlog
         cluster.leader_changed = self.changed
 
     def changed(self, node: int, group: RaftGroup) -> None:
@@ -63,7 +63,7 @@ def test_each_node_comes_to_lead_its_share_and_keeps_it(seed: int) -> None:
         await asyncio.sleep(10)
         assert heads.leaders() == {7: 1, 8: 2, 9: 3}
         assert len(heads.moves) == moves + wrong
-        # A head that was away gets its group back when it has been there for a while, and once.
+        # A restarted header regains its group once, after it has been up for a while.
         heads.tasks.pop(1).cancel()
         await cluster.crash(1)
         await asyncio.sleep(3)
@@ -150,7 +150,7 @@ def test_a_head_that_cannot_be_elected_is_not_tried_all_the_time() -> None:
         assert dropped == wrong > 0
         await asyncio.sleep(leadership.RETRY_MS / 2000)
         assert dropped == wrong
-        # Meanwhile the groups go on where they are.
+        # The groups keep working under their current leaders.
         for number, node in heads.leaders().items():
             (future,) = cluster.drivers[node].propose(cluster.every[node][number], [b"x"])
             assert (await future).value == "x"
@@ -222,7 +222,7 @@ def test_a_batch_that_is_not_taken_names_the_members_that_lack_entries() -> None
 
 
 def test_a_process_that_stood_still_hears_what_has_arrived_before_its_timers_run_out() -> None:
-    """A follower is stopped again and again, longer than its election time-out: no election, no second tick at once."""
+    """The follower is repeatedly paused for longer than its election timeout, and must not catch up on missed ticks."""
 
     async def main() -> None:
         loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""Snapshots of data groups: a member that fell behind the log comes back, whatever crashes on the way."""
+"""A replica that fell behind the log catches up by snapshot, despite crashes during the transfer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LOG_SEGMENT_BYTES = 128 * KIB
 
 
 class Behind(Trial):
-    """Three nodes with small logs; points of two storage groups."""
+    """Three simulated nodes with small logs, which receive points for two databases."""
 
     purpose = "snapshots"
 
@@ -48,7 +48,9 @@ class Behind(Trial):
             self.until(lambda batches=batches: all(one.done() for one in batches))
 
     def fall_behind(self, away: int, meanwhile: Callable[[], None] = lambda: None) -> None:
-        """Take a node away and write until no log holds what it lacks; the others' logs do not grow beyond bounds."""
+        """Crash a node, write until the others have compacted the entries it needs, and check that their logs stay
+        bounded.
+        """
         before = {group.id: group.raw.last_index for group in self.nodes[away].replicas()}
         self.crash(away)
         here = tuple(number for number in self.numbers if number != away)
@@ -61,16 +63,16 @@ class Behind(Trial):
                 break
         else:
             raise AssertionError("the logs keep what the node lacks")
-        self.simulation.run_until(7_000)  # a checkpoint for the log's sake is made every 5 s at most
+        self.simulation.run_until(7_000)  # log size triggers a checkpoint at most every 5 s
         for number in here:
             assert self.nodes[number].context.log.bytes_pinned() <= LOG_BYTES_MAX + 2 * LOG_SEGMENT_BYTES
 
     def forgotten(self, group: int, index: int) -> bool:
-        """Whether the logs of a group, any of which may lead it, begin behind what a node had that is away."""
+        """Return whether every running replica of a group has compacted the entry after `index`."""
         return all(one.log.first_index() > index + 1 for one in self.groups(group).values())
 
     def installed(self, number: int) -> list[int]:
-        """The data groups of a node whose directory is a received snapshot's."""
+        """Return the data groups of a node that run from a received snapshot."""
         machines = self.machines(number)
         return sorted(group for group, machine in machines.items() if machine.data.directory[-20:].isdigit())
 
@@ -84,7 +86,7 @@ def test_a_node_that_fell_behind_catches_up_by_snapshots() -> None:
         trial.write(50)
         trial.verify()
         assert trial.installed(3) == [1, 2, 3]
-        # What replaced its directories survives, and can itself give snapshots.
+        # Installed snapshots survive a restart, and the node can then send snapshots itself.
         trial.crash(3)
         trial.restart(3)
         trial.verify()
@@ -133,7 +135,7 @@ def test_the_sender_crashes_in_the_midst() -> None:
         disk = trial.disk(3)
 
         def staged() -> set[str]:
-            """Files of snapshots that are whole; pieces of others have another name."""
+            """Return the staged snapshot files that are complete."""
             return {path for path, _ in disk.files("/data/data") if ".stage/" in path and not path.endswith(".part")}
 
         for _ in range(3):
@@ -146,7 +148,7 @@ def test_the_sender_crashes_in_the_midst() -> None:
                 trial.simulation.run_until(trial.random.uniform(0, 1_500))
                 trial.restart(number)
             trial.verify()
-            assert trial.installed(3)  # of other groups the other node may have had the log
+            assert trial.installed(3)  # other groups may have caught up from a log
 
 
 @pytest.mark.slow(seconds=4)
@@ -197,7 +199,7 @@ def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
 
 
 def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
-    """The index of each checkpoint of meta that is written, and whether a worker does it."""
+    """Return a list that records each meta checkpoint's index and whether a worker wrote it."""
     run, stage, receive = SimulatedWorkers.run, MetaMachine.write_checkpoint, MetaMachine.receive
     found: list[tuple[int, bool]] = []
     working = False
@@ -227,7 +229,7 @@ def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
 
 
 def test_a_meta_member_behind_the_log_gets_the_state_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And the file that it is staged in is written by a worker, as those of its own checkpoints are."""
+    """The received snapshot must be written by a worker, like the node's own checkpoints."""
     written = watch_meta_writes(monkeypatch)
     with Behind(6) as trial:
         trial.write(50)
@@ -261,7 +263,7 @@ def test_a_meta_member_behind_the_log_gets_the_state_whole(monkeypatch: pytest.M
 
 BASE = "/data/group-1-1-7"
 MARK = "/data/mark"
-PIECE_BYTES = 64  # so that every file has some
+PIECE_BYTES = 64  # splits every file into several pieces
 
 
 class Source:
@@ -289,7 +291,7 @@ class Source:
 
 
 def receive(files: FileSystem, source: Source) -> int:
-    """What a node does from the offer to the installation; the bytes that had to be sent."""
+    """Stage and install a snapshot as a node would, and return the number of bytes transferred."""
     stage = SnapshotStage(files, BASE)
     sent = 0
     for number, offset, data in source.pieces(stage.begin([one for one, _ in source.files])):
@@ -298,7 +300,7 @@ def receive(files: FileSystem, source: Source) -> int:
     directory = stage.finish(source.index)
     received = DataGroup.open(1, files, directory)
     assert not received.store.corrupt
-    replace_file(files, MARK, b"%d" % source.index)  # stands for the log's Install record
+    replace_file(files, MARK, b"%d" % source.index)  # represents the log's install record
     assert received.digest() == source.digest
     received.close()
     files.remove_tree(BASE)
@@ -402,7 +404,7 @@ def test_which_directory_counts(mark: int, checkpoints: dict[str, int], live: st
         return staging.snapshot_directory(BASE, int(suffix[1:])) if suffix else BASE
 
     disk = SimulatedDisk(random.Random(1))
-    disk.make_directories("/data/group-1-1-71")  # another one, whatever its name begins with
+    disk.make_directories("/data/group-1-1-71")  # another replica with the same name prefix
     for suffix, index in checkpoints.items():
         disk.make_directories(path(suffix))
         disk.open(f"{path(suffix)}/state-{index:020d}.ckpt", create=True)

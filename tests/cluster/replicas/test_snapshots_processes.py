@@ -1,4 +1,4 @@
-"""A killed process whose lack no log holds any more comes back by snapshots, while the others serve."""
+"""A killed node whose missing entries were compacted catches up by snapshot while the others serve."""
 
 import re
 import time
@@ -17,7 +17,7 @@ AWAY_S_MAX = 60
 
 
 def installed(directory: Path) -> list[str]:
-    """The replicas of a node whose directory is a received snapshot's."""
+    """Return the replica directories of a node that come from a received snapshot."""
     return sorted(path.name for path in directory.rglob("group-*") if INSTALLED.fullmatch(path.name))
 
 
@@ -28,7 +28,7 @@ def test_a_killed_node_catches_up_by_snapshots(new_cluster: Callable[..., Proces
         time.sleep(1)
         killed = time.monotonic()
         cluster.kill(3)
-        time.sleep(12)  # for 3 s a member is not away yet, and checkpoints for the log's sake pause for 5 s
+        time.sleep(12)  # a member counts as absent after 3 s, and log checkpoints are 5 s apart
         while not installed(cluster.member(3).directory):
             assert time.monotonic() - killed < AWAY_S_MAX, "nobody sends a snapshot"
             cluster.launch(3)

@@ -1,4 +1,4 @@
-"""State machines in the shell, and what a node does unasked: checkpoints, the log's low water, deletes."""
+"""The replicas' state machines and background work: checkpoints, log compaction, deletes and reconcilers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ SETTINGS = Settings(ADDRESS, (ADDRESS,), "/d", memtable_bytes_max=10 * MIB, disk
 
 
 class MetaLog:
-    """The durable log as `recover` sees it: every entry is of the term that `terms` says."""
+    """A fake durable log with only the methods that `recover` uses."""
 
     def __init__(self) -> None:
         self.mark = (1, 1)
@@ -71,10 +71,10 @@ def applied(machine: MetaMachine, first: int, last: int, term: int) -> None:
 
 
 def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
-    """By two workers: both remove what is out of date."""
+    """Two workers run at once, and both remove outdated files."""
 
     class Beside(SimulatedDisk):
-        """A received snapshot is staged whole between a look at the directory and what follows from it."""
+        """A disk that stages a received snapshot right after a directory listing, which makes the listing stale."""
 
         received: RaftSnapshot | None = None
 
@@ -98,10 +98,10 @@ def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
 
 
 def test_a_leader_brings_up_a_member_that_it_takes_for_empty_however_young_the_group_is() -> None:
-    """It led the term before as well, and a member answers an append of that: as if it had nothing."""
+    """A late response from the previous term makes the member look empty, before any checkpoint exists."""
     with LoadedTrial(1) as trial:
         trial.simulation.run_until(1_000)
-        trial.stop = True  # an answer that is on its way would say what the member has
+        trial.stop = True  # a response in flight would reveal the member's real progress
         trial.simulation.run_until(1_000)
         drivers = [node.context.driver for node in trial.nodes.values()]
         leading = [(driver, group) for driver in drivers for group in driver.groups.values() if group.leads]
@@ -131,14 +131,14 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
         term = max(machine.term, 1) + (rng.random() < 0.3)
         if action < 0.4:
             first, last = machine.index + 1, machine.index + rng.randint(1, 900)
-            term += (last, term) in received_at  # else they would hold what that snapshot holds
+            term += (last, term) in received_at  # must differ from a snapshot received at this index
             log.entries = {index: one for index, one in log.entries.items() if index < first}
             log.entries.update(dict.fromkeys(range(first, last + 1), (term, b"")))
             applied(machine, last, last, term)
         elif action < 0.6 and machine.index > 1:
             snapshot = machine.snapshot()
             machine.write_checkpoint(snapshot)
-            if rng.random() < 0.7:  # else the power goes before anybody knew
+            if rng.random() < 0.7:  # otherwise the power fails before the checkpoint is recorded
                 machine.checkpointed = snapshot.index
                 keep = machine.compactable_index
                 if keep >= log.first_index():
@@ -165,7 +165,7 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
             machine = MetaMachine(disk.mount(), "/meta", lambda: None)
             machine.recover(log)  # type: ignore[arg-type]
             assert log.first_index() - 1 <= machine.index <= log.last_index()
-            # Beyond what was applied only where the log agrees with a staged snapshot: then all of it is committed.
+            # Recovery may pass the applied index only with a staged snapshot that matches the log, which is committed.
             assert machine.index <= before or machine.term == log.term(machine.index)
             if machine.index == before and machine.index > 1:
                 assert machine.state.dump() == state
@@ -248,7 +248,7 @@ def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerErr
         machines = {7: SimpleNamespace(data=SimpleNamespace(validate=validate), slowed={})}
 
         async def admit(*_: Any) -> None:
-            """There is room."""
+            """Admit every entry."""
 
         guard = SimpleNamespace(admit=admit)
         context = context_of(world, settings=SETTINGS, driver=driver, machines=machines)
@@ -301,12 +301,12 @@ class FakeJob:
 
 
 class Kept:
-    """Housekeeping of these groups. `pins` is how much of the log each replica pins."""
+    """A `Checkpointer` over fake groups. `pins` holds the log bytes that each replica pins."""
 
     def __init__(self, machines: dict[int, Any], groups: dict[int, Any], settings: Settings = SETTINGS) -> None:
         self.submitted: list[CompactRecord] = []
         self.pins: list[Any] = []
-        self.ended: list[str] = []  # cursors
+        self.ended: list[str] = []  # one item per closed cursor
         self.node = context_of(
             world_of(1),
             settings=settings,
@@ -323,20 +323,20 @@ class Kept:
         self.keeper = Checkpointer(self.node, meta, cursors)  # type: ignore[arg-type]
 
     def pin(self, replica: int, share: float) -> None:
-        """A replica pins so much of what the log may hold."""
+        """Make a replica pin this fraction of the log's size limit."""
         self.pins = [one for one in self.pins if one.replica != replica]
         self.pins.append(SimpleNamespace(replica=replica, bytes_behind=share * SETTINGS.log_bytes_max))
 
 
 def machine_of(data: Any, memory_bytes: int = 0, pinned_bytes: int = 0) -> Any:
-    """A replica whose memtables have that size."""
+    """Build a fake state machine whose memtables have the given size."""
     data.store = SimpleNamespace(memory_bytes=lambda: memory_bytes, pinned_bytes=lambda: pinned_bytes)
     data.last_drop = 0
     return SimpleNamespace(data=data, replaced=[])
 
 
 def checkpointed(numbers: list[int]) -> Callable[[int], Awaitable[bool]]:
-    """Checkpoints that are only noted."""
+    """Return a fake checkpoint function that appends each group id to `numbers`."""
 
     async def checkpoint(number: int) -> bool:
         numbers.append(number)
@@ -431,7 +431,7 @@ def test_the_log_forgets_nothing_that_is_needed(steps: list[tuple[int, int, bool
             if not leads:
                 kept.keeper.apply_low_water({"7": (match, 10_000)})
             await kept.keeper.run_once()
-            assert settled.pop() <= min(match, 2_000)  # what is in memory, too
+            assert settled.pop() <= min(match, 2_000)  # the cache keeps them too
             for record in kept.submitted:
                 assert forgotten < record.index <= min(published, match)
                 forgotten = record.index
@@ -529,7 +529,7 @@ def test_a_checkpoint_that_is_cancelled_leaves_no_memtable_without_a_job() -> No
 def reconcilers(
     register: Callable[[], Awaitable[None]], drop: Callable[[], Awaitable[None]] | None = None
 ) -> Reconcilers:
-    """Those of a node that registers, and drops a storage group."""
+    """Build the reconcilers of a node that runs `register` and, if given, `drop` for a dropped database."""
 
     async def propose_when_ready(*_: Any) -> None:
         assert drop is not None

@@ -81,7 +81,7 @@ def test_writes_resume_and_the_cut_node_does_not_lead_again(
         databases = [f"root.db{number}" for number in range(DATABASES + 1)]  # the new one needs the meta group
         assert trial.write(others, databases) < RESUME_MS
         trial.until(lambda: not trial.nodes[victim].leading(), 1_000)
-        for _ in range(150):  # longer than a group's head waits before it is offered the lead
+        for _ in range(150):  # longer than the delay before a header regains leadership
             trial.simulation.run_until(100)
             assert not trial.nodes[victim].leading()
         assert trial.write(others, databases[:DATABASES]) < 1_000

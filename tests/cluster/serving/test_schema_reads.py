@@ -16,7 +16,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 class Tree(SchemaTree):
-    """Gets another device right after each snapshot, as if the loop changed it during the search."""
+    """A schema tree that gains a device right after each snapshot, as if it changed during a search."""
 
     changing = True
 

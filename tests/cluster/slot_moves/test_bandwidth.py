@@ -1,4 +1,4 @@
-"""Copies within a bandwidth: however narrow it is, and however many copy, no piece's time is up before it comes."""
+"""File copies share a bandwidth limit without timing out, however low it is and however many run."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ GIVER, FILE_BYTES = 1, 10 * MIB
 
 
 class Giver:
-    """A node that gives a file of a unit. Calls reach it, and are given up when their time is up."""
+    """A fake source node that serves one shard file, and fails calls that exceed their timeout."""
 
     def __init__(self, megabytes: int, busy: bool) -> None:
         self.world = world_of(1)
@@ -54,7 +54,7 @@ class Giver:
             raise OutcomeUnknown(f"no answer to {method} within {timeout_ms:.0f} ms") from None
 
     async def give(self, number: int) -> None:
-        """The file goes to a node of that number, whose disk is its own."""
+        """Copy the file to a new node with this number, and verify its content."""
         world = world_of(number, SimulatedDisk(random.Random(number)))
         world.files.make_directories("/v")
         released: list[int] = []
@@ -63,7 +63,7 @@ class Giver:
         listing = self.given.share_shards(None, [(ShardId(1, 0), pinned)])  # type: ignore[arg-type]
         context = context_of(world, calls=Calls(number, self), settings=self._settings)
         fetcher = FileFetcher(context, Bandwidth(context, self._operations))
-        await asyncio.sleep(0.2)  # from then on it knows whether clients are served
+        await asyncio.sleep(0.2)  # enough to detect client load
         await fetcher.fetch(GIVER, listing.copy, [(listed_files(listing)[0], "/v/f")])
         await fetcher.end(GIVER, listing.copy)
         assert released
@@ -88,7 +88,7 @@ def test_five_voters_of_two_moves_copy_at_once(megabytes: int, busy: bool) -> No
 
 def test_who_is_served_is_noticed_within_a_tenth_of_a_second_and_forgotten_within_a_second() -> None:
     async def main() -> None:
-        count = [1_000]  # of the time before
+        count = [1_000]  # earlier operations
         settings = SimpleNamespace(migration_bytes_per_s=64 * MIB)
         bandwidth = Bandwidth(context_of(world_of(1), settings=settings), lambda: count[0])
 
@@ -99,7 +99,7 @@ def test_who_is_served_is_noticed_within_a_tenth_of_a_second_and_forgotten_withi
             return bandwidth.busy
 
         assert not await after(5)
-        count[0] += 2  # as a move does by itself
+        count[0] += 2  # a move's own operations
         assert not await after(0.2)
         assert not await after(2)
         count[0] += 3
@@ -119,7 +119,7 @@ def test_who_is_served_is_noticed_within_a_tenth_of_a_second_and_forgotten_withi
 def test_while_clients_are_served_little_waits_for_a_sync_at_once(
     monkeypatch: pytest.MonkeyPatch, busy: bool, syncs: int
 ) -> None:
-    """A log on the same disk waits for what others have written: all of a file at once is too much."""
+    """A log sync on the same disk waits for other unsynced data, so a whole file at once would stall it."""
     found: list[str] = []
     sync = SimulatedDisk.sync_data
 

@@ -1,4 +1,4 @@
-"""Rounds of a move at a voter of the receiver: one at a time works in the stage, the latest one counts."""
+"""Copy rounds at a move's target: only one uses the staging directory at a time, and the latest wins."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MOVE, GROUP, STOPS_S = 50, 7, 3.0
 
 
 class Slow(MoveTarget):
-    """A round takes a minute, and a while to stop: its worker waits for a disk."""
+    """A move target whose rounds take a minute, and several seconds to stop."""
 
     def __init__(self, world: World | None = None) -> None:
         self.faults: list[BaseException] = []
@@ -79,7 +79,7 @@ def test_rounds_that_come_while_another_stops_do_not_meet_in_the_stage() -> None
 
 
 class Working(Slow):
-    """Its worker cannot be stopped."""
+    """A move target whose rounds run on workers that cannot be interrupted."""
 
     def __init__(self) -> None:
         world, workers = world_of(1), SimpleNamespace(run=self._run)
@@ -120,7 +120,6 @@ def test_a_round_that_is_ended_by_several_is_waited_for_by_each() -> None:
 
 
 def test_what_is_over_ends_while_another_asks_for_it() -> None:
-    """The sweep stops a round that nobody asks for any more, and another round comes meanwhile."""
 
     async def main() -> None:
         receiving = Slow()

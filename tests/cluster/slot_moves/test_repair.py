@@ -1,4 +1,4 @@
-"""A flipped bit in a file of one node: no wrong answer, and the unit comes back whole; nodes in the simulation."""
+"""A corrupt file on one simulated node never causes a wrong result, and its shard is repaired from a replica."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.simulated_cluster import Trial
 
 
 class Damaged(Trial):
-    """Three nodes with points of two storage groups in files."""
+    """Three simulated nodes with two databases, and methods to corrupt their files."""
 
     purpose = "repair"
 
@@ -31,11 +31,11 @@ class Damaged(Trial):
         return [path for path, _ in files if "/units/" in path and path.endswith((suffix, f"{suffix}.copy"))]
 
     def damage(self, number: int, suffix: str) -> list[str]:
-        """Flip a bit in every file of a kind on one node, anywhere behind its first bytes."""
+        """Flip a random bit in each of a node's shard files with this suffix, and return their paths."""
         disk = self.disk(number)
         paths = self.unit_files(number, suffix)
         for path in paths:
-            # not in the last record of a manifest, which may be lost without harm: it promises nothing
+            # Avoid a manifest's last record, whose loss is harmless.
             size = disk.open(path).size() - (60 if suffix == "manifest" else 0)
             disk.flip(path, self.random.randrange(size), self.random.randrange(8))
         return paths
@@ -44,7 +44,7 @@ class Damaged(Trial):
         return sum(len(machine.data.store.corrupt) for machine in self.machines(number).values())
 
     def read_all(self, node: int) -> int:
-        """Read every series; how many reads were refused. A wrong answer fails the test."""
+        """Verify every series through a node, and return the number of reads that failed with an error."""
         refused = 0
         client = self.client(node, 30_000)
         for series, points in self.written.acknowledged.items():
@@ -60,7 +60,7 @@ class Damaged(Trial):
 
     def verify(self) -> None:
         self.until_serving()
-        self.simulation.run_until(2_000)  # whoever was started just now is connected to again
+        self.simulation.run_until(2_000)  # lets restarted nodes reconnect
         super().verify()
 
 
@@ -81,21 +81,21 @@ def test_a_node_with_damaged_files_is_whole_again(seed: int, suffix: str) -> Non
             trial.read_all(node)
         trial.write(3, range(5, 3_000, 300))
         trial.simulation.run_until(20_000)
-        assert trial.damaged_units(victim) == 0 or suffix == ".chunk"  # a page that nobody read is not noticed yet
+        assert trial.damaged_units(victim) == 0 or suffix == ".chunk"  # unread pages are not checked yet
         for node in (1, 2, 3):
-            assert trial.read_all(node) == 0 or suffix == ".chunk"  # who leads by now may be the first to meet it
-        # The damage may stand where no query looked: a digest of the replica reads all there is.
+            assert trial.read_all(node) == 0 or suffix == ".chunk"  # a new leader may hit it first
+        # No query may have read the corrupt bytes, but a digest reads everything.
         for _ in range(20):
             try:
                 trial.verify()
                 break
-            except (CallerError, KeyError):  # the answer says that the replica is damaged
+            except (CallerError, KeyError):  # the response reports a corrupt replica
                 trial.simulation.run_until(5_000)
         trial.verify()
         assert trial.damaged_units(victim) == 0
         for node in (1, 2, 3):
             assert trial.read_all(node) == 0
-        assert not set(damaged) & set(trial.unit_files(victim, suffix))  # each was noticed, and what it was in has gone
+        assert not set(damaged) & set(trial.unit_files(victim, suffix))  # all were replaced
         trial.crash(victim)
         trial.restart(victim)
         trial.verify()
@@ -130,7 +130,7 @@ def test_with_one_copy_the_lost_range_is_named_and_all_else_serves() -> None:
         disk.open(damaged[victim][0]).truncate(100)
         trial.restart(victim)
         trial.until_serving()
-        trial.write(1, range(5, 3_000, 35))  # writes to the damaged unit are taken
+        trial.write(1, range(5, 3_000, 35))  # writes to the corrupt shard are taken
         client = trial.client(1)
         refused = 0
         for series, points in trial.written.acknowledged.items():
@@ -161,7 +161,7 @@ def test_with_one_copy_the_lost_range_is_named_and_all_else_serves() -> None:
 
 
 def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is written while a unit is fetched stands in no file of the copy: until it does, the log alone has it."""
+    """Points written during a repair are not in the copied files, so the log must keep them."""
     with Damaged(5) as trial:
         trial.write(1, range(0, 3_000, 70))
         trial.execute("FLUSH")
@@ -181,7 +181,7 @@ def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: py
         trial.until_serving()
         trial.simulation.run_until(trial.simulation.now_ms + 2_000)
         assert begun
-        trial.write(1, range(24, 3_000, 70))  # to the units that are damaged
+        trial.write(1, range(24, 3_000, 70))  # to the shards that are corrupt
         trial.execute("FLUSH")
         held.set()
         trial.simulation.run_until(trial.simulation.now_ms + 300)

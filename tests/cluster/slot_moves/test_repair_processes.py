@@ -1,4 +1,4 @@
-"""A bit flips in a file of one node at rest: three real processes, no wrong answer, equal digests in the end."""
+"""A bit flip in one of three real nodes causes no wrong result, and the replicas end up equal."""
 
 from __future__ import annotations
 

@@ -27,14 +27,14 @@ MOVED_MS = 60_000
 
 
 class Moves(Trial):
-    """Three nodes; writers and readers."""
+    """Three simulated nodes with client workloads, and methods to start and observe slot moves."""
 
     purpose = "moves"
 
     def __init__(self, seed: int, replication: int = 3) -> None:
         self.time = 0
         self.stop = False
-        self.failed: list[tuple[int, CallerError]] = []  # (the node that was asked, what it said)
+        self.failed: list[tuple[int, CallerError]] = []  # with the node that returned the error
         self.killed = 0
         self.stall_ms = 0.0  # the longest insert through a node that was not killed
         self.reads = 0
@@ -61,7 +61,7 @@ class Moves(Trial):
             self.stall_ms = max(self.stall_ms, self.simulation.now_ms - began_ms)
 
     async def load(self, node: int) -> None:
-        """One client that writes a point and reads what it knows to be there, until told to stop."""
+        """Write points and check that all acknowledged ones are readable, until `stop` is set."""
         session = self.client(node, 30_000)
         series = f"root.load{node}.d.s1"
         mine = self.written.acknowledged.setdefault(series, {})
@@ -97,7 +97,7 @@ class Moves(Trial):
     # --- moves --------------------------------------------------------------------------------------------------------
 
     def phase(self, move: int) -> str:
-        """How far a move is, by those who drive it; "over" when meta has decided."""
+        """Return a move's current phase, or "over" once the meta group has decided it."""
         if self.is_over(move):
             return "over"
         for node in self.built():
@@ -107,7 +107,7 @@ class Moves(Trial):
         return ""
 
     def held(self, group: int) -> list[int]:
-        """Slots of a group that hold anything."""
+        """Return the slots of a group that are not empty."""
         return sorted(self.machines(self.leader(group))[group].data.slot_usage())
 
     def begin(self, source_group: int, target_group: int, slots: list[int]) -> int:
@@ -117,7 +117,7 @@ class Moves(Trial):
         return int(value["move"])
 
     def crash_at(self, move: int, phase: str, victim: str, power_cut: bool = True) -> int:
-        """Crash who leads one of the groups when the move has come to a phase, or is over; the node."""
+        """Wait for a move to reach a phase or end, crash the leader that `victim` names, and return its node."""
         self.simulation.run_until(lambda: self.phase(move) in (phase, "over"), MOVED_MS)
         state = self.state().move(move)
         group = 0 if victim == "meta" or state is None else state.source if victim == "giver" else state.target
@@ -131,10 +131,10 @@ class Moves(Trial):
         self.simulation.run_until(lambda: all(client.done() for client in clients), MOVED_MS)
 
     def until_over(self, move: int) -> None:
-        self.simulation.run_until(lambda: self.is_over(move), MOVED_MS)  # raises where it is not by then
+        self.simulation.run_until(lambda: self.is_over(move), MOVED_MS)
 
     def is_over(self, move: int) -> bool:
-        """Whether meta has decided; a node that has not heard of the beginning knows nothing."""
+        """Return whether any node has applied both the start of a move and its decision."""
         known = [node.context.meta for node in self.built()]
         return any(meta.index > move and meta.state.move(move) is None for meta in known)
 
@@ -146,7 +146,7 @@ class Moves(Trial):
         raise AssertionError("a group's log lacks what meta has decided")
 
     def settled(self) -> bool:
-        """Every group's log says what meta has decided, on every node."""
+        """Return whether every replica has applied all slot decisions of the meta group."""
         state = self.state()
         for number in self.numbers:
             if not self.is_up(number):
@@ -187,7 +187,7 @@ def test_slots_move_with_all_that_is_in_them(replication: int) -> None:
 
 
 def test_a_file_of_another_replica_is_not_taken_for_the_one_that_is_wanted() -> None:
-    """Replicas call their files alike, and what is in them differs: of one name and size only the checksum tells."""
+    """Files of different replicas can have the same name and size, so only the checksum distinguishes them."""
     disk = SimulatedDisk()
     stage = MoveStage(disk, "/d/moves/5")
     stage.begin([])
@@ -225,7 +225,7 @@ def test_a_majority_with_the_same_files_is_enough_where_this_node_is_among_them(
 def test_a_backup_waits_until_slots_that_meta_has_decided_about_are_where_they_belong(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The receiver's log lacks them yet, and the giver may have dropped them: they would be in no copy."""
+    """Until the target owns the slots, the source may already have dropped them, and no copy would contain them."""
     held_up = [False]
     tell = Reconcilers._reconcile_slots
 
@@ -258,8 +258,7 @@ VICTIMS = ("giver", "receiver", "meta")
     [("copying", "giver"), (PHASES[1], "receiver"), (PHASES[2], "giver"), ("decision", "meta"), ("over", "receiver")],
 )
 def test_a_crash_at_any_phase_loses_nothing(phase: str, victim: str) -> None:
-    """The leader of a group that takes part dies at once when the move has come so far; clients of others notice
-    nothing but a pause."""
+    """A participating leader crashes in the given phase. Clients of other nodes see only a pause."""
     with Moves(10 * PHASES.index(phase) + VICTIMS.index(victim)) as trial:
         trial.run(trial.write(120, 1))
         clients = [trial.simulation.spawn(trial.load(number)) for number in (1, 2, 3)]
@@ -279,8 +278,7 @@ def test_a_crash_at_any_phase_loses_nothing(phase: str, victim: str) -> None:
 
 
 def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever asked for the decision may not hear of it, while it is on its way: it finds the stages whole, or else
-    every voter would own units without files."""
+    """The decision may take effect although its response is lost. Restaging then would leave shards without files."""
     finals: list[bool] = []
     asked: list[str] = []
     round_, decide = moves.SlotMoves._run_round, moves.SlotMoves._decide
@@ -309,7 +307,7 @@ def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MOVE_SEEDS", "2"))))
 def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
-    """More with MOVE_SEEDS=n in the environment."""
+    """Set MOVE_SEEDS=n in the environment to run more seeds."""
     with Moves(1_000 + seed, replication=3 if seed % 3 else 2) as trial:
         rng = trial.random
         trial.run(trial.write(120, 1))
@@ -346,7 +344,7 @@ def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
 
 @pytest.mark.slow(seconds=4)
 def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No round shrinks here: the giver lets writes of the moving slots wait, longer and longer, and no others."""
+    """The copy rounds never shrink, so the source delays writes to the moving slots more and more."""
     monkeypatch.setattr(moves, "MOVE_ROUND_BYTES", 0)
     monkeypatch.setattr(moves, "MOVE_ROUNDS_MAX", 6)
     monkeypatch.setattr(moves, "SHRINK_RATIO_MAX", -1.0)
@@ -385,12 +383,12 @@ def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeyp
 def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
     monkeypatch: pytest.MonkeyPatch, voters: int
 ) -> None:
-    """The receiver's leader gives its wish up, and stages anew; it takes effect when so many voters do.
+    """The target's leader gives up on its ready entry and restages. The entry commits once `voters` nodes restage.
 
-    Were the move decided then, they would own units without files, and the giver would drop them.
+    If the move were decided then, they would own shards without files while the source dropped them.
     """
     late: list[asyncio.Task[None]] = []
-    again: list[str] = []  # stages that are worked on behind the wish
+    again: list[str] = []  # stages modified after the proposal
     propose, lacking = moves.SlotMoves._propose, target._missing_files
 
     async def once_more(work: Any) -> None:
@@ -410,7 +408,7 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
             again.append(stage.directory)
         return found
 
-    monkeypatch.setattr(source, "FENCE_MS_MAX", 5_000)  # meta does not hear the giver
+    monkeypatch.setattr(source, "FENCE_MS_MAX", 5_000)  # keeps the source from aborting first
     monkeypatch.setattr(moves.SlotMoves, "_propose", heard_late)
     monkeypatch.setattr(target, "_missing_files", watched)
     with Moves(3) as trial:
@@ -424,7 +422,7 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("silent", ["giver", "receiver"])
 def test_a_move_of_which_a_group_has_no_leader_waits_and_says_so_and_holds_up_nothing_else(silent: str) -> None:
-    """One replica a group: the groups of the node that is down have no leader, all others go on."""
+    """With one replica per group, only the crashed node's group has no leader."""
     with Moves(1, replication=1) as trial:
         trial.run(trial.write(60, 1))
         down, up, other = trial.leader(1), trial.leader(2), trial.leader(3)

@@ -69,7 +69,10 @@ def test_an_answer_is_told_from_a_failure() -> None:
 def leaders_run(
     answers: Callable[[int, int], object], known: Callable[[int], int] = lambda _: 0, limit_ms: float = 1_000
 ) -> tuple[object, list[tuple[float, int]]]:
-    """(the outcome, when each node was asked); `answers(node, how many before)` is raised where it is an error."""
+    """Run a leader search, and return its outcome and the time and node of each attempt.
+
+    The callback takes the node and the attempt's index, and returns a response or an error to raise.
+    """
     asked: list[tuple[float, int]] = []
 
     async def main() -> object:
@@ -249,7 +252,10 @@ class NoPeers:
 def identified(
     answer: Callable[[int], object], opening: Callable[[], Awaitable[None]] | None = None
 ) -> tuple[object, list[bytes], RequestIds]:
-    """(the outcome, the entries that were proposed, the ids): `answer(how many before)` is the group's."""
+    """Propose one entry, and return the outcome, the proposed payloads and the request ids.
+
+    The callback returns the group's response to the attempt with the given index.
+    """
     seen: list[bytes] = []
     ids = RequestIds(1, 1)
 
@@ -323,7 +329,7 @@ def test_the_id_stays_when_the_unit_has_to_be_opened() -> None:
 
 
 def test_only_the_groups_own_log_refuses_an_entry_for_good_that_may_be_in_it() -> None:
-    """One of its units cannot be opened, since its slot has moved: an attempt that was lost may write the others."""
+    """One shard cannot be opened because its slot moved, but the lost attempt may still write the others."""
 
     async def opening() -> None:
         raise Moved("another group says so")
@@ -347,7 +353,10 @@ def test_waiting_ends_with_the_time() -> None:
 def together(
     attempts: list[object], later: Callable[[bytes], object] = lambda _: "later", count: int = 3
 ) -> tuple[list[Any], list[list[bytes]], list[bytes], RequestIds]:
-    """(outcomes, the entries of each joint attempt, those that went alone, the ids): `attempts` are the answers."""
+    """Propose a batch whose successive responses are `attempts`.
+
+    Return the outcomes, the entries of each batch, the entries retried singly, and the request ids.
+    """
     joint: list[list[bytes]] = []
     alone: list[bytes] = []
     ids = RequestIds(1, 1)
@@ -415,7 +424,7 @@ def test_an_attempt_that_ends_because_another_node_leads_may_have_taken_effect()
     refused = CallerError(Status.WRITE_PROCESS_REJECT, "no room")
 
     class Silent:
-        """Node 2 has the entries in its log, and answers nothing."""
+        """A transport whose peer receives the entries and never responds."""
 
         async def call(self, *_: object) -> memoryview:
             asyncio.get_running_loop().call_soon(another_leads)

@@ -1,4 +1,4 @@
-"""What a coordinator remembers of where a group's leader was, from call to call (found by seeds of the simulation)."""
+"""The leader hints that a coordinator keeps between calls."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ GROUP = 7
 
 
 def test_a_node_that_is_cut_off_does_not_eat_every_calls_time() -> None:
-    """Node 1 swallows what it is sent until the call's time is up: the second call has to begin with another."""
+    """Node 1 never responds, so the second call must start with another node."""
     asked: list[int] = []
 
     async def main() -> list[object]:
@@ -99,7 +99,7 @@ def test_nobody_waits_for_a_node_that_fell_silent_once_another_leads() -> None:
         assert loop.time() - began < 0.8
         assert cancelled == [1, 1, 1]
         with pytest.raises(OutcomeUnknown):
-            await once  # not repeatable: its outcome is its own
+            await once  # not repeatable, so it is not redirected
         assert not any(leaders._running.values())
 
     run_virtual(main)
@@ -108,7 +108,7 @@ def test_nobody_waits_for_a_node_that_fell_silent_once_another_leads() -> None:
 @pytest.mark.parametrize("how", ["leader", "nearest"])
 @pytest.mark.parametrize("dies_at_s", [1_000, 12])
 def test_a_long_computation_is_followed_while_its_node_lives(how: str, dies_at_s: float) -> None:
-    """It is not begun a second time: not after `ATTEMPT_MS_MAX`, and not where another node leads meanwhile."""
+    """Neither `ATTEMPT_MS_MAX` nor a leader change may start the call a second time."""
     asked: list[int] = []
 
     async def main() -> int:

@@ -1,6 +1,6 @@
-"""Calls between nodes have the bytes of the first release: nodes of both programs meet during an upgrade.
+"""Peer messages stay compatible with the first release, because releases are mixed during an upgrade.
 
-What that release wrote, and what it needs to find, stands here as it was.
+The tables below hold that release's encodings and must not change.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ READ_POINTS = m.ReadPoints(
     interval=1000,
     buffers=REQUEST,
 )
-# The method's name; the release's JSON, or all bytes of what is no packed message; the same as a typed message.
+# Each row has the method name, the released JSON (or raw bytes), and the equivalent typed message.
 QUESTIONS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
@@ -401,7 +401,7 @@ def name_of(value: object) -> str:
 
 
 def has_all_of(new: Any, old: Any) -> bool:
-    """Whether all fields of `old` are in `new`, each as it was; there may be others."""
+    """Return whether `new` contains every field of `old` unchanged. It may have more."""
     if isinstance(old, dict) and isinstance(new, dict):
         return all(name in new and has_all_of(new[name], value) for name, value in old.items())
     if isinstance(old, list) and isinstance(new, list) and len(new) == len(old):
@@ -410,13 +410,13 @@ def has_all_of(new: Any, old: Any) -> bool:
 
 
 def check(read: Callable[[memoryview], Any], old: str | bytes, message: Any) -> None:
-    """The release's bytes are read as this message, and the release finds in the message's all that it looks for."""
+    """Assert that the released bytes decode to `message`, and that its encoding keeps all released fields."""
     if isinstance(old, bytes):
         assert encode_body(message) == old
         assert read(memoryview(old)) == old
         return
     buffers = getattr(message, "buffers", [])
-    assert read(memoryview(join(old.encode(), buffers))) == message  # so what is new in a message has a default
+    assert read(memoryview(join(old.encode(), buffers))) == message  # new fields need defaults
     body = memoryview(encode_body(message))
     assert encode_body(read(body)) == body
     head, found = unpack(body)

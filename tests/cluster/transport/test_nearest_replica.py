@@ -1,4 +1,4 @@
-"""Reads that need no leader go to the member that answers soonest, by what was measured."""
+"""Reads that need no leader go to the replica with the lowest measured latency."""
 
 from __future__ import annotations
 

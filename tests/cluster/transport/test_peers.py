@@ -1,4 +1,4 @@
-"""Connections of a node to its peers: those that lead to no member any more are closed."""
+"""A node closes its connections to addresses that no longer belong to a member."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_connections_to_who_left_or_moved_are_closed_a_while_later() -> None:
             members[2] = members[2]._replace(data_port=50010)
             assert not peers.send_raft(3, Channel.META, b"x")
             await asyncio.sleep(SWEEP_S)
-            assert places() == every  # what was sent last may be on its way still
+            assert places() == every  # the last messages may still be in flight
             await asyncio.sleep(SWEEP_S)
             assert places() == {"node2:9003"}
             assert set(peers._node_by_endpoint) == {("node2", 9003)}

@@ -1,7 +1,7 @@
-"""What each RPC and each statement needs: one row for every one that there is, which the test demands.
+"""The privileges that each RPC and statement requires. A test checks that the table is complete.
 
-A need is the name of a privilege, ADMIN (nobody but the administrator) or OPEN (everybody). Calls are made over a
-`Sessions` of the test: `session` is of release 0.12, `later` of 1.0.
+A requirement is a privilege name, ADMIN (only the administrator) or OPEN (every user). RPCs are sent over a connection
+with two sessions: `session` uses the 0.12 dialect, and `later` the 1.0 dialect.
 """
 
 import struct
@@ -17,21 +17,22 @@ SG = "root.auth"
 
 @dataclass(frozen=True)
 class Row:
-    """`needs`: names of privileges of which one suffices, or (ADMIN,) or (OPEN,); `empty`: lacking is no refusal.
+    """A statement or RPC with the privileges that it requires; any one of `needs` is enough.
 
-    `later`: the statement is of the tree dialect, for sessions of 1.0.
+    With `empty`, a user without the privilege gets an empty result instead of an error. With `later`, the statement
+    runs in the 1.0 session.
     """
 
     name: str
     needs: tuple[str, ...]
-    text: str = ""  # of a statement
-    call: Callable[[Any], Any] | None = None  # of an RPC, over a `Sessions`: its answer
+    text: str = ""  # the SQL of a statement
+    call: Callable[[Any], Any] | None = None  # sends an RPC over a `Sessions` and returns the response
     empty: bool = False
     later: bool = False
 
     @property
     def kind(self) -> str:
-        """The class of the statement, or the method."""
+        """The name of the statement's class or of the RPC method."""
         return self.name.partition("/")[0]
 
 
@@ -168,7 +169,7 @@ def _rpc(name: str, need: str, make: Callable[[Any, Any], tuple[Any, ...]]) -> R
 
 
 def _query(name: str, make: Callable[[Any, Any], tuple[Any, ...]]) -> Row:
-    """Of release 1.0: who may not read sees nothing."""
+    """Describe a 1.0 query RPC, which returns no rows to a user without the read privilege."""
     return replace(_rpc(name, "READ_TIMESERIES", make), empty=True)
 
 

@@ -1,6 +1,6 @@
-"""Every RPC and every statement against every privilege: who lacks what it needs gets 602, and nothing has changed.
+"""Every RPC and statement against every privilege: an unauthorized call fails with 602 and changes nothing.
 
-Users are made and changed through node 1, their calls go through the other nodes.
+Users are created and changed through node 1, and their calls go through the other nodes.
 """
 
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ from tests.cluster.coordinator.access import required_privileges
 from tests.support.processes import Processes
 
 PRIVILEGES = list(Privilege)
-NO_PERMISSION = {803: 602, 817: 602}  # as clients of 1.0 and later are told
+NO_PERMISSION = {803: 602, 817: 602}  # maps 1.0+ status codes to the 0.12 code
 SETUP = [
     "SET STORAGE GROUP TO root.auth",
     "CREATE TIMESERIES root.auth.d.s WITH DATATYPE=FLOAT",
@@ -59,7 +59,7 @@ FACTS = [
 
 
 class Sessions(ServerConnection):
-    """A connection with two sessions of one user: of release 0.12, and `later` of 1.0, as calls in V2 make theirs."""
+    """A connection with two sessions of one user: `session` in the 0.12 dialect and `later` in the 1.0 dialect."""
 
     later: int
 
@@ -80,7 +80,7 @@ def cells(results: RemoteResultSet) -> list[Any]:
 
 
 def code_of(connection: Sessions, row: Any) -> int:
-    """The status of a row's call or statement, by its number of 0.12; 0 for a table without rows."""
+    """Run a row's call or statement and return its 0.12 status code, or 0 for an empty result."""
     if row.call is None:
         older = connection.session
         connection.session = connection.later if row.later else older
@@ -104,7 +104,7 @@ def code_of(connection: Sessions, row: Any) -> int:
 
 
 class Users:
-    """Connections of users that have one privilege each, spread over the nodes that are not asked for changes."""
+    """Creates users and connects them in turn to nodes other than the one that created them."""
 
     def __init__(self, root: ServerConnection, ports: list[int], ends: ExitStack) -> None:
         self.root = root
@@ -142,7 +142,7 @@ def facts(root: ServerConnection) -> list[Any]:
 
 
 def serves(privilege: Privilege, row: Any) -> bool:
-    """Whether who has this privilege on root may do what the row does."""
+    """Return whether this privilege, granted on `root`, permits the row's operation."""
     if row.needs[0] in ("everybody", "administrator"):
         return row.needs[0] == "everybody"
     return privilege is Privilege.ALL or privilege.name in row.needs
@@ -197,7 +197,7 @@ def test_the_rows_are_what_they_say_and_agree_with_the_programs_table() -> None:
 def test_who_lacks_the_privilege_is_refused_and_changes_nothing(users: Users) -> None:
     table = [*required_privileges.STATEMENTS, *required_privileges.RPCS]
     before = facts(users.root)
-    tried = PRIVILEGES if users.several else PRIVILEGES[::5]  # all of them together: the next test
+    tried = PRIVILEGES if users.several else PRIVILEGES[::5]  # the next test covers all privileges together
     for privilege in tried:
         name = f"has_{privilege.name.lower()}"
         user = users.make(name, privilege.name)
@@ -253,7 +253,7 @@ def test_a_dropped_users_session_may_do_nothing(users: Users) -> None:
 
 @pytest.mark.slow(seconds=5)
 def test_who_has_just_the_privilege_is_not_refused(users: Users) -> None:
-    """Also through a role, from the moment that node 1 has answered."""
+    """The privilege is granted through a role, and applies on all nodes as soon as node 1 responds."""
     needs = sorted(
         {name for row in required_privileges.STATEMENTS for name in row.needs} - {"everybody", "administrator"}
     )

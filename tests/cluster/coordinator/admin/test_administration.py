@@ -1,4 +1,4 @@
-"""Administrative statements on a cluster of three processes: each concerns all of it, whichever node is asked."""
+"""Administrative statements on three node processes. They apply to the whole cluster through any node."""
 
 import os
 import select
@@ -23,7 +23,7 @@ WAIT_S = 30
 
 
 def until(condition: Callable[[], Any]) -> Any:
-    """What the condition gives, once it gives anything."""
+    """Poll a condition and return its first true result."""
     deadline = time.monotonic() + WAIT_S
     while not (found := condition()):
         assert time.monotonic() < deadline, "it never came true"
@@ -46,7 +46,7 @@ def nodes(cluster: Processes) -> Iterator[list[ServerConnection]]:
 
 
 def rows(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
-    """All cells of a result, with the Time column where it has one."""
+    """Run a query and return its rows, including the time column if there is one."""
     found = connection.execute(text)
     assert isinstance(found, RemoteResultSet), found
     cells = [list(zip(*(one.cells.tolist() for one in page.columns), strict=True)) for page in found.pages()]
@@ -54,7 +54,7 @@ def rows(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
 
 
 def said(connection: ServerConnection, text: str) -> str:
-    """The message of a statement without a result set, of a refusal with its code."""
+    """Run a non-query statement and return its message, or "code: message" if it fails."""
     try:
         answer = connection.execute(text)
     except RequestRefused as refused:
@@ -70,7 +70,7 @@ def conf(cluster: Processes, node: int, file: str = ENGINE_FILE) -> Path:
 
 @contextmanager
 def written(path: Path, text: str) -> Iterator[None]:
-    """A property file with these lines behind its own."""
+    """Append text to a property file for the duration of the block."""
     before = path.read_text() if path.exists() else None
     path.write_text((before or "") + text)
     try:
@@ -119,7 +119,7 @@ def test_global_gives_the_asked_nodes_values_to_all(cluster: Processes, nodes: l
         connection.execute(f"INSERT INTO root.conf.d(timestamp, g{node}) VALUES (1, 1)")
         (series,) = rows(connection, f"SHOW TIMESERIES root.conf.d.g{node}")
         assert series[3] == b"INT64"
-    for connection in nodes:  # each has its own file's values again
+    for connection in nodes:  # restores each node's own values
         connection.execute("LOAD CONFIGURATION")
     nodes[0].execute("INSERT INTO root.conf.d(timestamp, g9) VALUES (1, 1)")
     assert rows(nodes[0], "SHOW TIMESERIES root.conf.d.g9")[0][3] == b"FLOAT"
@@ -147,7 +147,7 @@ def fill(connection: ServerConnection, device: str, count: int = 3_000) -> None:
 
 
 def open_cursors(cluster: Processes) -> float:
-    """Of all nodes, by what each tells on its web port."""
+    """Return the number of open cursors on all nodes, from their metrics."""
     from urllib.request import urlopen
 
     total = 0.0
@@ -159,7 +159,7 @@ def open_cursors(cluster: Processes) -> float:
 
 
 def begun(connection: ServerConnection, text: str) -> RemoteResultSet:
-    """A query of which some rows are read, with more to come."""
+    """Start a query and leave its result partly fetched."""
     connection.fetch_rows = 10
     results = connection.execute(text)
     assert isinstance(results, RemoteResultSet)
@@ -205,7 +205,7 @@ def test_a_cursor_goes_with_its_session_on_every_node(
 
 @contextmanager
 def standing_still(cluster: Processes, *numbers: int) -> Iterator[None]:
-    """Nodes that neither answer nor end: queries that need them wait."""
+    """Suspend these nodes with SIGSTOP for the duration of the block."""
     pids = [cluster.pid(number) for number in numbers]
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
@@ -225,7 +225,8 @@ def test_a_running_query_is_cancelled_from_its_own_connection(
     with standing_still(cluster, 2, 3):
         connection.send("executeStatement", request)
         asked = 0
-        while not select.select([connection.socket], [], [], 0.3)[0]:  # it may not have begun before the first one
+        # a cancellation may arrive before the query starts
+        while not select.select([connection.socket], [], [], 0.3)[0]:
             connection.send("cancelOperation", client().TSCancelOperationReq(connection.session, 0))
             asked += 1
             assert asked < 100

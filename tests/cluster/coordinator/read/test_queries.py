@@ -1,4 +1,4 @@
-"""Queries at the coordinator and cursors at the data groups: time-outs, cancellations and ends never meet a worker."""
+"""Timeouts and cancellation of queries and cursors. Resources are never released while a worker uses them."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 class SlowWorkers(SimulatedWorkers):
-    """Work takes `seconds`, and up to as many until its end is noticed; until it has ended it counts as running."""
+    """Simulated workers whose tasks each take `seconds`. `running` counts the unfinished tasks."""
 
     def __init__(self, seconds: float) -> None:
         loop = asyncio.get_running_loop()
@@ -75,7 +75,7 @@ LIMITS = SimpleNamespace(query_memory_bytes=1 << 28, node_query_memory_bytes=1 <
 
 
 class Reader:
-    """A unit's points, one a batch; `let_go` gets how many workers run when its pins are."""
+    """A fake shard reader that yields one point per batch and records how many workers run when it is closed."""
 
     def __init__(self, workers: SlowWorkers, batches: int) -> None:
         self.workers = workers
@@ -91,7 +91,7 @@ class Reader:
 
 
 class Serving:
-    """What serves points of one unit, and who asks it."""
+    """A `PointServing` over one fake shard, with methods that send it requests."""
 
     def __init__(self, seconds: float, batches: int = 3) -> None:
         world, self.workers = slow_world(seconds)
@@ -220,7 +220,7 @@ def test_an_aggregation_that_is_cancelled_keeps_its_pins_until_the_worker_is_don
         serving = Serving(1.0)
         reading = serving.read(
             messages.POINTS, Latest(state_parts([series("root.sg.d1.s1")]))
-        )  # which fails: `Reader` has none
+        )  # fails, because the fake reader has no latest values
         task = asyncio.create_task(reading)
         await asyncio.sleep(0.1)
         task.cancel()
@@ -244,7 +244,7 @@ class FakeReads:
         self.node: Any = None
 
     def extend(self, deadline: Deadline) -> None:
-        """No matter."""
+        """Ignore the new deadline."""
 
     async def answer(self, request: Any) -> Any:
         if isinstance(request, MatchSeries):

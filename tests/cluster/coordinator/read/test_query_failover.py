@@ -1,4 +1,4 @@
-"""A node is killed, or leaves, while queries read from it: all rows come, from others."""
+"""Queries return all rows when a node that they read from is killed or removed."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def begin(peer: Peer, sql: str = SQL) -> Any:
 
 
 def rest(peer: Peer, answer: Any, seen: int, pause_s: float = 0) -> tuple[int, str]:
-    """(rows read to the end, or until an error; its text)."""
+    """Fetch the rest of a result, and return the total row count and the error message, if any."""
     while True:
         time.sleep(pause_s)
         more = peer.client.fetchResults(peer.types.TSFetchResultsReq(peer.session, SQL, BLOCK, answer.queryId, True))

@@ -1,4 +1,4 @@
-"""Admission of queries and the memory watch, in virtual time and with a stated resident size."""
+"""Query admission and the memory watch, in virtual time and with a fake resident size."""
 
 import asyncio
 from functools import wraps

@@ -1,4 +1,4 @@
-"""Scans go on where their data are: cursors are lost and slots move at random, and every row comes once, in order."""
+"""Scans resume after cursors are lost and slots move at random, and return every row once and in order."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 LOST = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
 GROUP = DatabaseRef(1, "root.sg", None)
-PARTITION = 100  # times
+PARTITION = 100  # the length of a time partition
 
 
 class Cluster(SchemaCatalog):
-    """Data groups 1 to 3, each on the node of its number. It is catalog, owners and calls in one."""
+    """A fake catalog, group reader and transport for data groups 1 to 3, each on the node with its number."""
 
     def __init__(self, seed: int, partitions: int, losses: float) -> None:
         self.random = random.Random(seed)
@@ -80,7 +80,7 @@ class Cluster(SchemaCatalog):
         return codec.encode_response(Pull((0,)), [rows])
 
     def scan(self, ascending: bool, low: int, high: int) -> RemoteCursor:
-        """A scan of the units that group 1 owns."""
+        """Create a cursor over the shards that group 1 owns."""
         units = tuple((partition, partition, 1) for partition, owner in self.owner.items() if owner == 1)
         context = ScanContext(context_of(world_of(1), calls=self), self, self, Counter())  # type: ignore[arg-type]
         return RemoteCursor(

@@ -1,4 +1,4 @@
-"""Changes of schema at the coordinator, and reads by consistency level."""
+"""Schema changes at the coordinator, and reads at each consistency level."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SETTINGS = Settings(ADDRESS, (ADDRESS,), "/d")
 
 
 class Fakes(SchemaCatalog):
-    """A catalog whose storage group was deleted and made again, and a group that knows it; both in one."""
+    """A fake catalog with a stale reference to a recreated database, and a fake data group that rejects it."""
 
     def __init__(self) -> None:
         self.seen = DatabaseRef(5, "root.sg", None)
@@ -77,7 +77,7 @@ def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_cou
 
 
 def test_what_a_backup_holds_goes_back_unchanged() -> None:
-    """It is written as by a client of 0.12, also into series of later types."""
+    """A restore writes like a 0.12 client, also into series of the newer types."""
     known = SchemaLookup(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
     exact = known.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
@@ -132,7 +132,7 @@ def test_mid_reads_what_a_member_has_where_no_leader_answers(consistency: str) -
 
 
 class _Groups(SchemaCatalog):
-    """Meta with storage groups a to d, and their leaders; deletes in b and c fail."""
+    """A fake meta state and data groups for databases a to d. Deletes fail in the databases listed in `failures`."""
 
     slots_version = 1  # type: ignore[assignment]
 

@@ -1,4 +1,4 @@
-"""A delete that stands in the log is never answered as if it had been refused."""
+"""A delete whose intent is in the log is never reported as rejected."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class NoPeers:
 
 
 class OneGroup:
-    """Meta with one storage group, whose slots belong to group 1."""
+    """A fake meta state with one database, whose slots belong to group 1."""
 
     members_changed = 1
     partition_interval = 604_800_000
@@ -39,7 +39,6 @@ class OneGroup:
     "lost", [NotLeader(0, "no leader"), CallerError(Status.NO_CONNECTION, "gone"), CallerError(Status.TIME_OUT, "late")]
 )
 def test_a_leader_that_is_lost_after_the_intent(lost: CallerError) -> None:
-    """The intent is logged; then nobody can say when the delete has ended, until the time is up."""
 
     async def main() -> object:
         world = world_of(1)
@@ -54,7 +53,7 @@ def test_a_leader_that_is_lost_after_the_intent(lost: CallerError) -> None:
             return {"intent": 4}
 
         async def barrier(_: Deadline) -> None:
-            """Everything is known here."""
+            """Return at once, because the fake state is always current."""
 
         node = context_of(
             world,

@@ -1,4 +1,4 @@
-"""The bytes of blocks with several devices, and of packed rows with nulls and texts, in a log entry."""
+"""The bytes of blocks with several devices, and of packed rows with nulls and strings, in a log entry."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_packed_rows_keep_their_nulls_and_texts() -> None:
         ("11 0001", "01 0001"),  # nulls without their flag
         ("fe 00 05", "fd 00 05"),  # an unknown type
         ("02 00 01 05", "02 00 02 05"),  # neither true nor false
-        ("05 00000001", "05 00000002"),  # lengths beyond the texts
+        ("05 00000001", "05 00000002"),  # lengths beyond the strings
         ("05 00000002 00 01 05 00000001", "05 00000001 00 01 05 00000002"),  # a text that ends within a character
     ],
 )

@@ -1,4 +1,4 @@
-"""From the frame to the rows of the log entries, compared with a model that applies one cell after another."""
+"""The insert path from Thrift frame to log entry, compared with a model that applies one cell at a time."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, BLOB, NULL = 0, 1, 2, 3, 4, 5, 8, 10, 254
 FORMATS = {BOOLEAN: "?", INT32: "i", INT64: "q", FLOAT: "f", DOUBLE: "d", TIMESTAMP: "q"}
-NOW, TTL = 1_000, 990  # of root.b: times below 10 have expired
+NOW, TTL = 1_000, 990  # in root.b, times below 10 have expired
 GROUPS = {"a": DatabaseRef(1, "root.a", None), "b": DatabaseRef(2, "root.b", TTL)}
 ALIAS, WIDENED = {"alias": "s0"}, (INT32, INT64)
 Points = dict[tuple[str, str, int], Any]

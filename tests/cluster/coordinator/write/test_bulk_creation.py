@@ -1,4 +1,4 @@
-"""Rows that name different columns create and write the same, in one request or one by one."""
+"""Rows with different columns create the same series and points, whether sent together or one by one."""
 
 import random
 from collections.abc import Sequence

@@ -170,7 +170,7 @@ def test_creating_schema_needs_its_privilege(interface: type[Interface], needs: 
     user, points = target.user(f"{has} ON {path}.**"), [Point(f"{path}.d", T0, 1.5)]
     before = series_of(target, f"{path}.**"), rows_of(target.admin, f"SHOW DATABASES {path}")
     with closing(interface(target, points, user)) as request:
-        # A sender that cannot be told keeps the write, because releases that did not check this have stored it.
+        # An interface that cannot report errors retries the write, because earlier releases accepted it.
         assert request.send() is (Reply.REJECTED if interface.reports_errors else Reply.SEND_AGAIN)
         assert (series_of(target, f"{path}.**"), rows_of(target.admin, f"SHOW DATABASES {path}")) == before
         target.run(f"GRANT {missing} TO USER {user}")

@@ -1,4 +1,4 @@
-"""Calls just below, at and above the limit of one log entry: they are cut, whole in effect, or refused by the row."""
+"""Inserts near the size limit of a log entry are split and stored in full. Only oversized rows are rejected."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_tablet_near_the_limit_is_there_whole(peer: Peer, rows: int) -> None:
 
 @pytest.mark.parametrize("over", [-200, -1, 0, 1, 200, MIB])
 def test_texts_near_the_limit_are_there_whole(peer: Peer, over: int) -> None:
-    """Four rows of 1 MB each and one that brings them to the limit."""
+    """Four rows have 1 MB each, and a fifth brings the total to the limit."""
     device = f"root.limit.t{over + 1000}"
     sizes = [MIB - 100] * 4 + [max(1, 400 + over)]
     texts = [bytes([97 + place]) * size for place, size in enumerate(sizes)]

@@ -75,7 +75,7 @@ def restart(target: Target, *numbers: int) -> None:
 
 @dataclass
 class Outage:
-    """What one interface replied without a quorum, and after it had returned."""
+    """One interface's replies during and after the loss of the quorum."""
 
     points: list[Point]
     during: Reply

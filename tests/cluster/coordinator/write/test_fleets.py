@@ -1,4 +1,4 @@
-"""Calls with many devices on a real node: failures stay with their rows, and no row creates a series of another."""
+"""Multi-device inserts on a real node: errors and series creation apply only to the rows that cause them."""
 
 from __future__ import annotations
 

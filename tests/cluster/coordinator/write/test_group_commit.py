@@ -1,4 +1,4 @@
-"""Concurrent clients of simulated nodes share rounds, and lose nothing if a node fails during one."""
+"""Group commit on simulated nodes: concurrent inserts share syncs and survive a node failure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def write(trial: Trial, client: SimulatedClient, number: int) -> None:
 
 
 async def write_concurrently(trial: Trial, rows: int, *, may_fail: bool = False) -> None:
-    """Clients on all nodes insert rows one after another."""
+    """Insert `rows` rows from each of several concurrent clients, spread over all nodes."""
 
     async def insert_rows(number: int) -> None:
         client = trial.client(number % 3 + 1)

@@ -1,4 +1,4 @@
-"""The coordinator of inserts: what is outdated is planned anew, and every failure names the right rows."""
+"""Routing of inserts: stale routes are planned again, and every failure identifies the right rows."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class FakeCatalog(SchemaCatalog):
         self.epoch = 1
         self.types: dict[str, int] = {"s1": int(DataType.INT64), "s2": int(DataType.INT64)}
         self.refreshed = 0
-        self.asked = 0  # how often the schema was
+        self.asked = 0  # the number of schema lookups
         self.broken: dict[str, CallerError] = {}
 
     def partition_location(self, _: DatabaseRef, partition: int) -> SlotLocation:
@@ -90,7 +90,7 @@ class FakeProposals:
         self.sequence = 0
         self.written: list[int] = []
         self.opened: list[int] = []  # partitions
-        self.entries: list[tuple[EntryKind, int]] = []  # with how many units
+        self.entries: list[tuple[EntryKind, int]] = []  # each entry's kind and shard count
         self.at_once = self.most = self.calls_together = 0
 
     async def propose_once(self, _group: Callable[[], int], wanted: ProposedEntry, _deadline: Deadline) -> Any:
@@ -200,7 +200,7 @@ def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(out
 
 @pytest.mark.parametrize(("outdated", "asked"), [(Moved("m"), 1), (StaleSchema("s"), 2)], ids=["moved", "stale"])
 def test_a_slot_that_moves_takes_series_and_open_units_along(outdated: CallerError, asked: int) -> None:
-    """The schema slot is not asked again: it may be fenced for a move of its own, and the call would wait for both."""
+    """The schema slot may be fenced for its own move, so another lookup would make the insert wait for both moves."""
     catalog, refused = FakeCatalog(), []
 
     def refuse(*_: Any) -> CallerError | None:
@@ -299,7 +299,7 @@ def test_one_outdated_unit_neither_delays_nor_fails_the_others(outdated: CallerE
 
 @pytest.mark.parametrize("against", ["", "another leader", "a move that lags", "no memory", "a delete", "a lost lead"])
 def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_it(against: str) -> None:
-    """Then the ordinary way says what to do."""
+    """A result of None makes the caller fall back to the regular request path."""
 
     def unless(reason: str) -> Any:
         def check(*_: Any) -> None:
@@ -350,7 +350,8 @@ def test_an_insert_is_checked_after_it_has_waited_for_its_round(change: str) -> 
         node = context_of(world_of(1), driver=SimpleNamespace(groups=groups, propose=propose), machines=machines)
         serving = WriteServing(node, SimpleNamespace(check_insert=lambda *_: None))  # type: ignore[arg-type]
         committed.set_result(ApplyOutcome("done"))
-        await serving.propose_locally(7, [b"earlier"], [None], node.deadline(1_000))  # an idle leader lets nothing wait
+        # an idle leader would not delay the next insert
+        await serving.propose_locally(7, [b"earlier"], [None], node.deadline(1_000))
         committed = asyncio.get_running_loop().create_future()
         appended.clear()
         first, second = (

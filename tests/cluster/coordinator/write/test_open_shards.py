@@ -1,4 +1,4 @@
-"""New time partitions: many are opened by few calls, and one that has to wait holds up no other."""
+"""Shards for new time partitions are opened in batches, and one that must wait does not delay the others."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.raft_drivers import run_virtual, world_of
 
 
 class Watched(FakeProposals):
-    """Counts entries that went alone; refuses to open some partitions together with others."""
+    """Fake proposals that record unbatched entries and reject the partitions in `refused` within a batch."""
 
     def __init__(self, refused: dict[int, CallerError]) -> None:
         super().__init__(lambda *_: None)

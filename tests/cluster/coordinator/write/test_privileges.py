@@ -24,7 +24,7 @@ DENIED = (602, 803)
 
 @pytest.fixture
 def login(target: Target) -> Iterator[Callable[..., ServerConnection]]:
-    """Logs in a new user with these grants."""
+    """A function that creates a user with the given grants and logs in."""
     with ExitStack() as stack:
         yield lambda dialect, *grants: stack.enter_context(closing(connect(target.port, target.user(*grants), dialect)))
 

@@ -1,4 +1,4 @@
-"""Inserts of several clients: they share entries, and each is told what became of its own rows."""
+"""Concurrent inserts share log entries, and each gets the outcome of its own rows."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Inserts = Callable[[BlockWriter, World], Awaitable[Any]]
 
 
 def run(work: Inserts, refuse: Refuse = lambda *_: None) -> tuple[Any, FakeProposals]:
-    """What `work` returns; its writer has a unit open already, so that all its entries are inserts."""
+    """Run `work` with a writer whose shards are already open, and return its result and the recorded proposals."""
     proposals = FakeProposals(refuse)
 
     async def main() -> Any:
@@ -48,7 +48,7 @@ def run(work: Inserts, refuse: Refuse = lambda *_: None) -> tuple[Any, FakePropo
 
 
 def clients(*calls: Sequence[int]) -> Inserts:
-    """Each inserts rows at these times, all at the same moment; their failures."""
+    """Return a workload that inserts each list of timestamps concurrently and returns each insert's failures."""
 
     async def work(writer: BlockWriter, world: World) -> list[list[WriteFailure]]:
         inserts = (writer.insert(batch_of([tablet(list(times))]), 0, Deadline(world, 1_000)) for times in calls)
@@ -118,7 +118,7 @@ def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
 
 
 def test_a_call_with_many_rows_does_not_wait() -> None:
-    """One with fewer waits for the first entry; nobody waits for the long one."""
+    """A small insert waits for the first entry, but not for the large one."""
     many = list(range(INTERVAL)) * (WAITING_BYTES_MAX // (16 * INTERVAL) + 1)
     _, proposals = run(clients([1], many, [2]))
     assert proposals.most > 16 * len(many)

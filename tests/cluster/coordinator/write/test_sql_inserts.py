@@ -1,4 +1,4 @@
-"""INSERT of later clients on three nodes: what it stores, and its codes, which are those of a real 2.0.1."""
+"""INSERT statements of 1.0+ clients on three nodes. Values and status codes match Apache IoTDB 2.0.1."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Ask = Callable[[str], list[str]]
 
 @pytest.fixture(scope="module")
 def ask(cluster: Processes) -> Iterator[Ask]:
-    """Each statement goes to another node than the one before; SELECT and SHOW by a client of 0.12."""
+    """A function that runs statements on the nodes in turn. SELECT, SHOW and CREATE use a 0.12 session."""
     pytest.importorskip("thrift")
     later = [Peer("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
     early = Peer("127.0.0.1", cluster.ports[0], {})
@@ -55,7 +55,6 @@ def test_types_of_new_series(ask: Ask) -> None:
 
 
 def test_values_that_are_none_of_the_type(ask: Ask) -> None:
-    """The others of the same statement are stored."""
     for name, kind in (("i", "INT32"), ("l", "INT64"), ("d", "DOUBLE"), ("b", "BOOLEAN"), ("t", "TEXT")):
         assert ask(f"CREATE TIMESERIES root.ins.d.{name} WITH DATATYPE={kind}, ENCODING=PLAIN") == ["ok"]
     assert ask(f"{INTO}(time, i, l, t) VALUES (1, 1.5, 2.5, 3), (2, 1, 2.5, 4), (3, 1, 2, 5)") == [
@@ -113,7 +112,7 @@ def test_times_that_are_no_milliseconds(ask: Ask) -> None:
 
 
 def test_thousands_of_rows(ask: Ask) -> None:
-    """More than are read on the event loop, over several time partitions."""
+    """The statement is too long to parse on the event loop, and spans several time partitions."""
     rows = ", ".join(f"({i * 3_600_000}, {i / 7}, 'text {i}', {i})" for i in range(8_000))
     assert ask(f"INSERT INTO root.ins.many(time, a, b, c) VALUES {rows}") == ["ok"]
     assert ask("SELECT count(a), count(b), last_value(b), sum(c) FROM root.ins.many")[1:] == [

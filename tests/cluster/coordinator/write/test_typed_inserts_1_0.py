@@ -1,4 +1,4 @@
-"""Typed inserts of clients of 1.0 and later on three nodes; codes and values are those of a real 2.0.1."""
+"""Typed inserts of 1.0+ clients on three nodes. Values and status codes match Apache IoTDB 2.0.1."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ VALUES: dict[str, tuple[str, Any]] = {
     "BLOB": ("", b"\x01\xff"),
     "STRING": ("", b"str"),
 }
-# Which types a series of each takes besides its own.
+# The value types that a series of each type accepts, besides its own.
 TAKES = {
     "INT64": "INT32 TIMESTAMP",
     "FLOAT": "INT32",
@@ -44,7 +44,7 @@ def cell(kind: str) -> bytes:
 
 
 class Client(ServerConnection):
-    """A session of a client of 1.0 or later (`version`), or of one before."""
+    """A session that logs in with a chosen client version."""
 
     session = 0
 
@@ -99,7 +99,6 @@ def test_which_types_a_series_takes(clients: list[Client], call: str) -> None:
 
 
 def test_values_are_those_of_the_series(clients: list[Client], ask: Any) -> None:
-    """What is written as a narrower type reads as the series' own."""
     device = "root.widen.d"
     assert set(clients[0].run(*(f"CREATE TIMESERIES {device}.{kind.lower()}x {kind}" for kind in VALUES))) == {200}
     names = ["int64x", "floatx", "doublex", "textx", "timestampx", "datex", "stringx"]
