@@ -25,7 +25,7 @@ from typing import Any
 
 from tests.support import processes
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import Peer, first_bad
 
 KINDS = ("tablet", "records", "sql")
 ROWS = 20  # per tablet or batch of records
@@ -88,7 +88,7 @@ class Writer(threading.Thread):
                 self._peer = self._trial.connect(self._port)
                 began = time.monotonic()  # the login does not count towards the latency
             self.written.attempted.update(points)
-            bad = self._trial.replay.first_bad(self._send(points))
+            bad = first_bad(self._send(points))
             error = "" if bad is None else f"{bad.code}: {bad.message}"
         except Exception as failed:  # whatever the client's libraries raise when the node goes away
             self._drop()
@@ -251,7 +251,7 @@ class Trial:
                 )
             alien = [when for when, value in found.items() if written.attempted.get(when) != value]
             if alien:
-                yield f"port {port}: {written.device} has {len(alien)} points that nobody wrote, such as {alien[:3]}"
+                yield f"port {port}: {written.device} has {len(alien)} points that no client wrote, such as {alien[:3]}"
         peer.close()
 
     def _fair(self) -> Iterator[tuple[Call, Writer]]:
@@ -300,7 +300,7 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="leave the data and logs where they are")
     options = parser.parse_args()
     began = time.monotonic()
-    print(f"three nodes, nine writers, misfortunes for {options.minutes:g} minutes", file=sys.stderr)
+    print(f"three nodes, nine writers, faults for {options.minutes:g} minutes", file=sys.stderr)
     directory = Path(tempfile.mkdtemp(prefix="durability-"))
     with Processes(directory) as cluster:
         trial = Trial(cluster, options.seed)

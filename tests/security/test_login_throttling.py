@@ -170,7 +170,7 @@ async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monke
 
 
 @pytest.mark.parametrize(
-    ("address", "place"),
+    ("address", "host"),
     [
         ("10.0.0.1:5000", "10.0.0.1"),
         ("::ffff:10.0.0.1:5000", "10.0.0.1"),
@@ -180,5 +180,5 @@ async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monke
         ("node1:5000", "node1"),
     ],
 )
-def test_a_place_is_what_one_owner_has(address: str, place: str) -> None:
-    assert client_host(address) == place
+def test_a_place_is_what_one_owner_has(address: str, host: str) -> None:
+    assert client_host(address) == host

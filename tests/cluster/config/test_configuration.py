@@ -64,7 +64,7 @@ def test_values_with_units() -> None:
 
 
 @pytest.mark.parametrize(
-    ("cluster", "engine", "said"),
+    ("cluster", "engine", "message"),
     [
         ("internal_meta_port=x", "", "c.properties:1: internal_meta_port=x: expected a port"),
         ("\n\ninternal_meta_port=70000", "", "c.properties:3: internal_meta_port=70000: expected a port"),
@@ -80,10 +80,10 @@ def test_values_with_units() -> None:
         ("", "admin_name=abc", "admin_name=abc: expected a name of at least 4 characters"),
     ],
 )
-def test_refusals_name_key_value_file_and_line(cluster: str, engine: str, said: str) -> None:
+def test_refusals_name_key_value_file_and_line(cluster: str, engine: str, message: str) -> None:
     with pytest.raises(BadConfiguration) as refused:
         of(cluster, engine)
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
 def test_notices_never_silence() -> None:

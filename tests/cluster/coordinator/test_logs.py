@@ -14,7 +14,7 @@ from tests.support.simulated_cluster import Trial
 
 
 @pytest.fixture
-def told(caplog: pytest.LogCaptureFixture) -> Any:
+def logged(caplog: pytest.LogCaptureFixture) -> Any:
     """A function that returns the structured fields of the records sent to a named logger."""
     caplog.set_level(logging.INFO)
 
@@ -28,13 +28,13 @@ def told(caplog: pytest.LogCaptureFixture) -> Any:
     return found
 
 
-def test_slow_and_traced_queries(told: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_slow_and_traced_queries(logged: Any, caplog: pytest.LogCaptureFixture) -> None:
     with Trial(1, slow_query_threshold_ms=1) as trial:
         for row in range(3):
             trial.execute(f"INSERT INTO root.a.d(timestamp, x) VALUES ({row}, 1)")
         query = "SELECT x FROM root.a.d" + " " * 2_000
         trial.run(trial.client(1).query(query))
-        (slow,) = told("slow_sql")
+        (slow,) = logged("slow_sql")
         assert (slow["rows"], slow["user"], slow["statement"]) == (3, "root", "SELECT x FROM root.a.d ...")
         assert slow["client"].startswith("client:")
         assert slow["ms"] >= 1
@@ -42,14 +42,14 @@ def test_slow_and_traced_queries(told: Any, caplog: pytest.LogCaptureFixture) ->
 
         trial.execute("TRACING ON")
         trial.run(trial.client(1).query("SELECT count(x) FROM root.a.d"))
-        facts = told("tracing")
+        facts = logged("tracing")
         assert {"MatchSeries", "Aggregate"} <= facts[-2]["stages"].keys() | facts[0]["stages"].keys()
         nodes = {one["node"]: one["calls"] for one in facts if "node" in one}
         assert nodes.keys() <= set(trial.numbers)
         assert {"read schema", "points"} <= set().union(*nodes.values())
 
 
-def test_the_audit_log(told: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_audit_log(logged: Any, caplog: pytest.LogCaptureFixture) -> None:
     with Trial(2, nodes=1, replication=1) as trial:
         trial.execute("CREATE USER evelyn 'opensesame'")
         trial.execute("INSERT INTO root.a.d(timestamp, x) VALUES (1, 1)")
@@ -60,7 +60,7 @@ def test_the_audit_log(told: Any, caplog: pytest.LogCaptureFixture) -> None:
         stranger = SimulatedClient(trial.world, node_name(1), CLIENT_PORT, user="evelyn\nroot", password="guessed")
         with pytest.raises(CallerError):
             trial.run(stranger.execute("FLUSH"))
-        found = [(one["event"], one["user"], one.get("outcome") or one["reason"]) for one in told("audit")]
+        found = [(one["event"], one["user"], one.get("outcome") or one["reason"]) for one in logged("audit")]
         assert [one for one in found if one[0] == "administration"] == [
             ("administration", "root", "done"),
             ("administration", "nodetool", "failed: no membership change is in progress"),
@@ -77,4 +77,4 @@ def test_the_audit_log(told: Any, caplog: pytest.LogCaptureFixture) -> None:
         trial.nodes[1].context.settings.audit_log = False
         count = len(lines)
         trial.execute("CREATE USER robert 'opensesame'")
-        assert len(told("audit")) == count
+        assert len(logged("audit")) == count

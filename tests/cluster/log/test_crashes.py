@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.log import DurableLog
+from iotdb_cluster.cluster.log.record import StateRecord
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import PowerCut
 from tests.support import log_model
@@ -26,7 +27,7 @@ async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: li
 
     for _ in range(bench.rng.randint(1, 60)):
         records = generator.submission(model)
-        for record in sorted(records, key=lambda record: type(record).__name__ != "State"):
+        for record in sorted(records, key=lambda record: not isinstance(record, StateRecord)):
             model.apply(record)
         states.append(copy.deepcopy(model))
         log.submit(records, answered)

@@ -68,7 +68,7 @@ class Space(Trial):
 
 
 @pytest.mark.slow(seconds=6)
-@pytest.mark.parametrize("shared_units_min", [1, 100], ids=["shared files", "own files"])
+@pytest.mark.parametrize("shared_shards_min", [1, 100], ids=["shared files", "own files"])
 @pytest.mark.parametrize(
     "statement",
     [
@@ -82,8 +82,8 @@ class Space(Trial):
         "SET TTL TO root.big.d 1000",
     ],
 )
-def test_an_idle_cluster_frees_space(statement: str, shared_units_min: int) -> None:
-    with Space(shared_units_min=shared_units_min) as trial:
+def test_an_idle_cluster_frees_space(statement: str, shared_shards_min: int) -> None:
+    with Space(shared_shards_min=shared_shards_min) as trial:
         trial.fill("root.other.d", rows=10)
         trial.fill("root.big.d", days=2)
         before, start = trial.flush(), trial.today - 10 * DAY

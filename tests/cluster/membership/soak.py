@@ -6,7 +6,7 @@ The run starts three nodes with their own ports and data. Writers and readers us
 is added, removed, killed and restarted, or killed and then removed. `--script` runs a fixed sequence instead: add nodes
 4 and 5, remove node 1, kill and remove node 2, and add another. These properties must hold:
 
-* every acknowledged point is there at the end, through every port, and none that nobody wrote;
+* every acknowledged point is there at the end, through every port, and none that no client wrote;
 * a strong read shows every point acknowledged before it began;
 * a call fails only on a connection to a node that was killed, or has left; of a failed call each atomic unit (the rows
   of one time partition) is there wholly or not at all;
@@ -33,7 +33,7 @@ from typing import Any
 from tests.cluster import durability
 from tests.support import processes
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import Peer, first_bad
 
 STALL_S_MAX = 2.0
 WRITERS, READERS = 6, 3
@@ -103,11 +103,11 @@ class Writer(Client):
         super().__init__(trial, number)
         self.device = f"root.soak{number}.d"
         self.acknowledged: dict[int, float] = {}
-        self._send = trial.durability.Writer._send
-        self._kinds = itertools.cycle(trial.durability.KINDS)
+        self._send = durability.Writer._send
+        self._kinds = itertools.cycle(durability.KINDS)
         self._times = itertools.count(1)
         self._values = itertools.count(number * 1_000_000_000)
-        self.written = trial.durability.Written(self.device)
+        self.written = durability.Written(self.device)
         self._kind = ""
 
     @property
@@ -116,13 +116,13 @@ class Writer(Client):
 
     def one_call(self) -> None:
         self._kind = next(self._kinds)
-        rows = 1 if self._kind == "sql" else self.trial.durability.ROWS
-        week = self.trial.durability.WEEK_MS
+        rows = 1 if self._kind == "sql" else durability.ROWS
+        week = durability.WEEK_MS
         times = [n + (n % 4 == 0) * week * (n % 5) for n in itertools.islice(self._times, rows)]
         points = dict(zip(times, map(float, itertools.islice(self._values, rows)), strict=True))
         call = Call(self.node, time.monotonic(), 0.0, points=points)
         try:
-            bad = self.trial.replay.first_bad(self._send(self, points))
+            bad = first_bad(self._send(self, points))
             call.error = "" if bad is None else f"{bad.code}: {bad.message}"
         except Exception as failed:  # whatever the client's libraries raise when the node goes away
             self.drop()
@@ -148,8 +148,8 @@ class Reader(Client):
             time.sleep(0.05)
             return
         # Read a few rows of one week, so that they fit into the first response. Further fetches may fail.
-        week = self.random.choice(list(known)) // self.trial.durability.WEEK_MS
-        known = {when: value for when, value in known.items() if when // self.trial.durability.WEEK_MS == week}
+        week = self.random.choice(list(known)) // durability.WEEK_MS
+        known = {when: value for when, value in known.items() if when // durability.WEEK_MS == week}
         call = Call(self.node, time.monotonic(), 0.0)
         try:
             answer = self.peer.answer(
@@ -385,7 +385,7 @@ class Soak:
                     yield f"{writer.device}: a part of an atomic unit is there, of a call that ended with {call.error}"
             alien = [when for when, value in rows.items() if attempted.get(when) != value]
             if alien:
-                yield f"{writer.device} has {len(alien)} points that nobody wrote, such as {alien[:3]}"
+                yield f"{writer.device} has {len(alien)} points that no client wrote, such as {alien[:3]}"
 
     def _tool(self, *words: str) -> Any:
         run = self.cluster.nodetool("--json", *words, node=min(self.serving), timeout_s=120)
@@ -425,11 +425,11 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--replication", type=int, default=3)
-    parser.add_argument("--script", action="store_true", help="what the release asks for, once")
+    parser.add_argument("--script", action="store_true", help="run a fixed sequence of changes once")
     parser.add_argument("--keep", action="store_true", help="leave the data and logs where they are")
     options = parser.parse_args()
     began = time.monotonic()
-    what = "the script of the release" if options.script else f"changes at random for {options.minutes:g} minutes"
+    what = "a fixed sequence of changes" if options.script else f"changes at random for {options.minutes:g} minutes"
     print(f"three nodes, {WRITERS} writers, {READERS} readers, {what}; 20 minutes more at most", file=sys.stderr)
     directory = Path(tempfile.mkdtemp(prefix="membership-"))
     with Processes(directory, 3, options.replication) as cluster:

@@ -35,7 +35,7 @@ def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:
         state = SimpleNamespace(
             bootstrapped=True,
             groups=groups,
-            storage_groups=lambda **_: list(going),
+            databases=lambda **_: list(going),
             owner_of_slot=lambda slot: (groups[1], slot),
             slot_map=SimpleNamespace(schema_slot_of=len),
         )

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from iotdb_cluster.cluster.multiraft.deferral import DEFERRED_ENTRIES_MAX, PERIOD_MS
+from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices
 from iotdb_cluster.common.limits import KIB
 from tests.support.raft_drivers import Cluster, run_virtual
 
@@ -38,7 +39,7 @@ async def stream(cluster: Cluster, leader: int, count: int) -> list[bytes]:
 def test_a_stream_needs_no_commit_notices_and_followers_apply_it_in_bulk() -> None:
     async def scenario(cluster: Cluster, leader: int) -> None:
         payloads = await stream(cluster, leader, 200)
-        assert cluster.delivered["Commits"] <= 2  # for the first entry
+        assert cluster.delivered[CommitNotices.__name__] <= 2  # for the first entry
         for node, machine in cluster.machines.items():
             assert len(machine.applied) >= len(payloads) - DEFERRED_ENTRIES_MAX
             assert node == leader or len(machine.runs) < len(payloads) / 2

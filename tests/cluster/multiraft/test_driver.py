@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.cluster.log import CompactRecord
 from iotdb_cluster.cluster.multiraft import apply_budget
 from iotdb_cluster.cluster.multiraft.group import ApplyOutcome
+from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices
 from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
@@ -347,7 +348,7 @@ def test_the_news_of_a_commit_goes_with_the_next_entry_or_soon_by_itself() -> No
         cluster.delivered.clear()
         await asyncio.gather(*map(client, range(7, 7 + groups)))
         await asyncio.sleep(TICK_MS / 2000)
-        assert 0 < cluster.delivered["Commits"] < groups * entries  # otherwise two per entry
+        assert 0 < cluster.delivered[CommitNotices.__name__] < groups * entries  # otherwise two per entry
         for every in cluster.every.values():
             assert all(group.applied == group.raw.last_index for group in every.values())
         await cluster.close()

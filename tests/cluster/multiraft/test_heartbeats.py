@@ -91,8 +91,8 @@ def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
             assert sum(cluster.delivered[kind] for kind in HEARTBEATS) >= 20 * 2 * 2 * 590
         else:
             assert ticked(cluster) == 0
-            assert set(cluster.delivered) == {"HeartbeatAnswer", "CoalescedHeartbeat"}
-            assert cluster.delivered["CoalescedHeartbeat"] <= 6 * 601
+            assert set(cluster.delivered) == {HeartbeatResponse.__name__, CoalescedHeartbeat.__name__}
+            assert cluster.delivered[CoalescedHeartbeat.__name__] <= 6 * 601
         # Quiesced groups still commit, and all members soon apply the entry.
         for number in cluster.every[1]:
             node = watch.leader_of(number)

@@ -26,7 +26,7 @@ HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
 
 
 @pytest.mark.parametrize(
-    ("error", "told", "ends_node"),
+    ("error", "failure", "ends_node"),
     [
         (None, "", False),
         (CallerError(Status.ILLEGAL_PARAMETER, "not so"), "not so", False),
@@ -35,7 +35,7 @@ HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
         (InvariantViolation("1 is not 2"), "internal error: InvariantViolation('1 is not 2')", True),
     ],
 )
-def test_how_a_job_ended_is_told(error: Exception | None, told: str, ends_node: bool) -> None:
+def test_how_a_job_ended_is_told(error: Exception | None, failure: str, ends_node: bool) -> None:
     async def main() -> None:
         faults: list[BaseException] = []
         jobs = JobRunner(context_of(world_of(1), fault=faults.append))
@@ -51,7 +51,7 @@ def test_how_a_job_ended_is_told(error: Exception | None, told: str, ends_node: 
             jobs.start("restore", work)
         await asyncio.sleep(0.1)
         seen = jobs.progress()
-        assert (seen["ended"], seen["failure"], seen["result"]) == (True, told, None if error else {"done": True})
+        assert (seen["ended"], seen["failure"], seen["result"]) == (True, failure, None if error else {"done": True})
         assert faults == ([error] if ends_node else [])
         await jobs.close()
 
@@ -77,7 +77,7 @@ class Giver(Backup):
             tables=SimpleNamespace(all_tables=list),
             dump=lambda: b"meta",
         )
-        data = SimpleNamespace(number=7, slots=dict, imports=dict, moves_away=list)
+        data = SimpleNamespace(number=7, slots=dict, imports=dict, outgoing_moves=list)
         self.context = context_of(
             world_of(1),
             settings=Settings(address=HERE, seeds=(HERE,), directory="/d"),

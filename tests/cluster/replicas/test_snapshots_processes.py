@@ -41,6 +41,7 @@ def test_a_killed_node_catches_up_by_snapshots(new_cluster: Callable[..., Proces
         trial.end()
         figures = trial.verify()
         print(figures)
+        assert figures["points"] > 0
         assert figures["problems"] == 0, "\n".join(figures["examples"])
         cluster.kill(3)
         cluster.launch(3)

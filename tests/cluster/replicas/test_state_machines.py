@@ -173,7 +173,7 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
                 applied(machine, before, before, log.term(before))
 
 
-# --- deletes that somebody waits for ----------------------------------------------------------------------------------
+# --- waiting for deletes ----------------------------------------------------------------------------------------------
 
 
 class FakeData:
@@ -245,7 +245,7 @@ def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerErr
 
         group = SimpleNamespace(id=7, leads=True)
         driver = SimpleNamespace(groups={7: group}, read_barrier=read_barrier, propose=propose)
-        machines = {7: SimpleNamespace(data=SimpleNamespace(validate=validate), slowed={})}
+        machines = {7: SimpleNamespace(data=SimpleNamespace(validate=validate), write_delays_ms={})}
 
         async def admit(*_: Any) -> None:
             """Admit every entry."""
@@ -274,7 +274,7 @@ def test_who_waited_for_room_and_lost_the_lead_names_who_leads_now() -> None:
             raise CallerError(Status.WRITE_PROCESS_REJECT, "leadership is moving to another node, try again")
 
         driver, guard = SimpleNamespace(groups={7: group}), SimpleNamespace(admit=admit)
-        node = context_of(world_of(1), driver=driver, machines={7: SimpleNamespace(slowed={})})
+        node = context_of(world_of(1), driver=driver, machines={7: SimpleNamespace(write_delays_ms={})})
         serving = WriteServing(node, guard)  # type: ignore[arg-type]
         with pytest.raises(NotLeader, match="node 2 leads"):
             await serving.propose(memoryview(GROUP_PREFIX.pack(7) + b"entry"), node.deadline(1_000))
@@ -297,7 +297,7 @@ class FakeJob:
     def finish(self) -> None:
         self.finished = True
 
-    give_up = finish
+    abort = finish
 
 
 class Kept:
@@ -378,7 +378,7 @@ def test_the_largest_is_flushed_first_and_in_a_log_that_is_full_the_oldest(crowd
     async def main() -> None:
         machines, groups, flushed = {}, {}, []
         kept = Kept(machines, groups, replace(SETTINGS, memtable_flush_bytes=0))
-        log = SimpleNamespace(first_index=lambda: 1, last_index=lambda: 0, settle=lambda _: None)
+        log = SimpleNamespace(first_index=lambda: 1, last_index=lambda: 0, evict_through=lambda _: None)
         for number, (size, behind) in {7: (9, 0.2), 8: (5, 1.4), 9: (1, 0.9)}.items():
             machines[number] = machine_of(SimpleNamespace(applied=5, published=1), size)
             groups[number] = SimpleNamespace(id=number, replica=10 * number, leads=False, log=log, applied=5)
@@ -444,7 +444,9 @@ def test_a_crowded_log_forgets_what_a_member_that_is_away_lacks() -> None:
     async def main() -> None:
         here, away = SimpleNamespace(match=900, active=True), SimpleNamespace(match=5, active=True)
         status = SimpleNamespace(progress={3: here, 2: away})
-        log = SimpleNamespace(first_index=lambda: 1, last_index=lambda: 0, term=lambda _: 1, settle=lambda _: None)
+        log = SimpleNamespace(
+            first_index=lambda: 1, last_index=lambda: 0, term=lambda _: 1, evict_through=lambda _: None
+        )
         raw = SimpleNamespace(status=lambda: status, term=1)
         group = SimpleNamespace(id=7, replica=3, leads=True, log=log, raw=raw, applied=2_000)
         data = SimpleNamespace(applied=800, published=800)
@@ -476,7 +478,7 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
     async def main() -> None:
         jobs = [FakeJob() for _ in range(5)]
         published: list[int] = []
-        store = SimpleNamespace(memory_bytes=lambda: 0, pinned_bytes=lambda: 0, collect=lambda: 0)
+        store = SimpleNamespace(memory_bytes=lambda: 0, pinned_bytes=lambda: 0, collect_garbage=lambda: 0)
         store.corrupt, store.is_repairing = {}, False
         checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
         data = SimpleNamespace(
@@ -506,7 +508,7 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
 def test_a_checkpoint_that_is_cancelled_leaves_no_memtable_without_a_job() -> None:
     async def main() -> None:
         jobs = [FakeJob() for _ in range(3)]
-        store = SimpleNamespace(corrupt={}, mirroring=False)
+        store = SimpleNamespace(corrupt={}, is_repairing=False)
 
         def publisher(_: object) -> Callable[[], None]:
             running.cancel()
@@ -523,7 +525,7 @@ def test_a_checkpoint_that_is_cancelled_leaves_no_memtable_without_a_job() -> No
     run_virtual(main)
 
 
-# --- duties -----------------------------------------------------------------------------------------------------------
+# --- reconcilers ------------------------------------------------------------------------------------------------------
 
 
 def reconcilers(
@@ -537,7 +539,7 @@ def reconcilers(
 
     state = SimpleNamespace(
         bootstrapped=True,
-        storage_groups=lambda dropping, **_: [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=dropping)],
+        databases=lambda dropping, **_: [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=dropping)],
         owner_of_slot=lambda _: (SimpleNamespace(id=7), 1),
         slot_map=SimpleNamespace(schema_slot_of=len),
     )

@@ -52,8 +52,8 @@ def test_a_failure_survives_the_wire(failure: CallerError) -> None:
     assert type(found) is type(failure)
     assert (found.code, found.message) == (failure.code, failure.message)
     assert [type(part) for part in found.parts] == [type(part) for part in failure.parts]
-    for name in ("leader", "unit_closed", "number", "partitions"):
-        assert getattr(found, name, None) == getattr(failure, name, None)
+    for name in vars(failure).keys() - {"parts"}:
+        assert getattr(found, name) == getattr(failure, name)
 
 
 def test_an_answer_is_told_from_a_failure() -> None:

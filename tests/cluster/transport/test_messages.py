@@ -424,14 +424,14 @@ def check(read: Callable[[memoryview], Any], old: str | bytes, message: Any) -> 
     assert has_all_of(head, json.loads(old)), head
 
 
-@pytest.mark.parametrize(("name", "old", "question"), QUESTIONS, ids=name_of)
-def test_a_question_is_that_of_the_release(name: str, old: str | bytes, question: Any) -> None:
-    check(METHODS[name].decode_request, old, question)
+@pytest.mark.parametrize(("name", "old", "message"), QUESTIONS, ids=name_of)
+def test_a_question_is_that_of_the_release(name: str, old: str | bytes, message: Any) -> None:
+    check(METHODS[name].decode_request, old, message)
 
 
-@pytest.mark.parametrize(("name", "old", "answer"), ANSWERS, ids=name_of)
-def test_an_answer_is_that_of_the_release(name: str, old: str | bytes, answer: Any) -> None:
-    check(METHODS[name].decode_response, old, answer)
+@pytest.mark.parametrize(("name", "old", "message"), ANSWERS, ids=name_of)
+def test_an_answer_is_that_of_the_release(name: str, old: str | bytes, message: Any) -> None:
+    check(METHODS[name].decode_response, old, message)
 
 
 def test_every_method_is_here() -> None:

@@ -106,8 +106,8 @@ class Serving:
         )
         self.points = PointServing(self.node)
 
-    async def ask(self, method: PeerMethod[RequestT, ResponseT], question: RequestT) -> ResponseT:
-        return await self.node.send(self.node.id, method, question, LIMIT_MS)
+    async def ask(self, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
+        return await self.node.send(self.node.id, method, request, LIMIT_MS)
 
     async def read(
         self, method: PeerMethod[messages.ReadPoints, ResponseT], request: Request, client: str = "127.0.0.1:50000"
@@ -246,7 +246,7 @@ class FakeReads:
     def extend(self, deadline: Deadline) -> None:
         """Ignore the new deadline."""
 
-    async def answer(self, request: Any) -> Any:
+    async def execute(self, request: Any) -> Any:
         if isinstance(request, MatchSeries):
             return [[series(path) for path in self.known]]
         await asyncio.sleep(0.001)

@@ -57,7 +57,7 @@ class Cluster(SchemaCatalog):
     async def wait_for_newer_slots(self, *_: object) -> None:
         await asyncio.sleep(0.01)
 
-    async def points(self, share: OwnedShards, _: Any, wanted: requests.Scan) -> tuple[int, messages.CursorId]:
+    async def read_points(self, share: OwnedShards, _: Any, wanted: requests.Scan) -> tuple[int, messages.CursorId]:
         if any(self.owner[partition] != share.owner for partition, _, _ in share.shards):
             raise Moved("slots have moved")
         times = [time for partition, _, _ in share.shards for time in self.times[partition]]
@@ -68,11 +68,11 @@ class Cluster(SchemaCatalog):
         self.cursors[number] = [rows[at : at + 3] for at in range(0, len(rows), 3)]
         return share.owner, messages.CursorId(number)
 
-    async def call(self, _: int, __: Any, question: messages.CursorId, ___: Deadline) -> bytes:
+    async def call(self, _: int, __: Any, request: messages.CursorId, ___: Deadline) -> bytes:
         if self.random.random() < self.losses:
             self.owner[self.random.choice(list(self.owner))] = self.random.randint(1, 3)
             raise CallerError(self.random.choice(LOST), "lost")
-        left = self.cursors[question.cursor]
+        left = self.cursors[request.cursor]
         rows = None
         if left:
             times = left.pop(0)

@@ -139,7 +139,7 @@ class _Groups(SchemaCatalog):
     def __init__(self, failures: dict[str, CallerError]) -> None:
         self.failures = failures
         touched = [_group(name) for name in "abcd"]
-        self.state = SimpleNamespace(storage_groups_touched=lambda _: touched, partition_interval=100)
+        self.state = SimpleNamespace(databases_touched=lambda _: touched, partition_interval=100)
         self.asked: list[str] = []
         self._node = context_of(world_of(1), proposals=self, settings=SETTINGS)
 

@@ -28,7 +28,7 @@ class OneGroup:
     partition_interval = 604_800_000
     slot_map = SimpleNamespace(schema_slot_of=lambda _: 0)
 
-    def storage_groups_touched(self, _: object) -> list[Any]:
+    def databases_touched(self, _: object) -> list[Any]:
         return [SimpleNamespace(id=1, path="root.a", ttl_ms=None, dropping=False)]
 
     def owner_of_slot(self, _: int) -> tuple[Any, int]:

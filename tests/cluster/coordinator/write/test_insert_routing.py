@@ -198,8 +198,8 @@ def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(out
     assert sorted(proposals.written) == [10, 20, 30, 250]
 
 
-@pytest.mark.parametrize(("outdated", "asked"), [(Moved("m"), 1), (StaleSchema("s"), 2)], ids=["moved", "stale"])
-def test_a_slot_that_moves_takes_series_and_open_units_along(outdated: CallerError, asked: int) -> None:
+@pytest.mark.parametrize(("outdated", "lookups"), [(Moved("m"), 1), (StaleSchema("s"), 2)], ids=["moved", "stale"])
+def test_a_slot_that_moves_takes_series_and_open_units_along(outdated: CallerError, lookups: int) -> None:
     """The schema slot may be fenced for its own move, so another lookup would make the insert wait for both moves."""
     catalog, refused = FakeCatalog(), []
 
@@ -209,7 +209,7 @@ def test_a_slot_that_moves_takes_series_and_open_units_along(outdated: CallerErr
 
     failures, proposals = insert([tablet([1, 2])], catalog, refuse)
     assert not failures
-    assert (catalog.asked, len(proposals.opened), len(refused)) == (asked, asked, 2)
+    assert (catalog.asked, len(proposals.opened), len(refused)) == (lookups, lookups, 2)
 
 
 def test_what_stays_outdated_fails_at_the_deadline_and_is_not_tried_in_a_hot_loop() -> None:
@@ -321,7 +321,7 @@ def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_
         node = context_of(
             world_of(1),
             driver=SimpleNamespace(groups={7: group}, propose=propose),
-            machines={7: SimpleNamespace(slowed=slowed, data=SimpleNamespace(validate=unless("a delete")))},
+            machines={7: SimpleNamespace(write_delays_ms=slowed, data=SimpleNamespace(validate=unless("a delete")))},
         )
         WriteServing(node, SimpleNamespace(check_insert=unless("no memory")))  # type: ignore[arg-type]
         assert node.proposals.propose_locally is not None
@@ -346,7 +346,7 @@ def test_an_insert_is_checked_after_it_has_waited_for_its_round(change: str) -> 
                 raise StaleSchema("the series was deleted")
 
         groups = {n: SimpleNamespace(id=n, leads=True, raw=SimpleNamespace(other_members=(2, 3))) for n in (7, 8)}
-        machines = dict.fromkeys(groups, SimpleNamespace(slowed={}, data=SimpleNamespace(validate=validate)))
+        machines = dict.fromkeys(groups, SimpleNamespace(write_delays_ms={}, data=SimpleNamespace(validate=validate)))
         node = context_of(world_of(1), driver=SimpleNamespace(groups=groups, propose=propose), machines=machines)
         serving = WriteServing(node, SimpleNamespace(check_insert=lambda *_: None))  # type: ignore[arg-type]
         committed.set_result(ApplyOutcome("done"))

@@ -17,7 +17,7 @@ Ask = Callable[[str], list[str]]
 
 
 @pytest.fixture(scope="module")
-def ask(cluster: Processes) -> Iterator[Ask]:
+def execute(cluster: Processes) -> Iterator[Ask]:
     """A function that runs statements on the nodes in turn. SELECT, SHOW and CREATE use a 0.12 session."""
     pytest.importorskip("thrift")
     later = [Peer("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
@@ -39,10 +39,10 @@ def code(answer: list[str]) -> str:
 
 
 @pytest.mark.slow(seconds=5)
-def test_types_of_new_series(ask: Ask) -> None:
+def test_types_of_new_series(execute: Ask) -> None:
     text = "(time, a, b, c, d, e, f, g) VALUES (1, 1, 1.5, true, 'x', 10000000000, 1e2, 2024-01-01)"
-    assert ask(f"INSERT INTO root.ins.new{text}") == ["ok"]
-    shown = [line.split(" | ") for line in ask("SHOW TIMESERIES root.ins.new")[1:]]
+    assert execute(f"INSERT INTO root.ins.new{text}") == ["ok"]
+    shown = [line.split(" | ") for line in execute("SHOW TIMESERIES root.ins.new")[1:]]
     assert [(row[0][-2], *row[3:6]) for row in shown] == [
         ("a", '"DOUBLE"', '"GORILLA"', '"LZ4"'),
         ("b", '"DOUBLE"', '"GORILLA"', '"LZ4"'),
@@ -54,22 +54,22 @@ def test_types_of_new_series(ask: Ask) -> None:
     ]
 
 
-def test_values_that_are_none_of_the_type(ask: Ask) -> None:
+def test_values_that_are_none_of_the_type(execute: Ask) -> None:
     for name, kind in (("i", "INT32"), ("l", "INT64"), ("d", "DOUBLE"), ("b", "BOOLEAN"), ("t", "TEXT")):
-        assert ask(f"CREATE TIMESERIES root.ins.d.{name} WITH DATATYPE={kind}, ENCODING=PLAIN") == ["ok"]
-    assert ask(f"{INTO}(time, i, l, t) VALUES (1, 1.5, 2.5, 3), (2, 1, 2.5, 4), (3, 1, 2, 5)") == [
+        assert execute(f"CREATE TIMESERIES root.ins.d.{name} WITH DATATYPE={kind}, ENCODING=PLAIN") == ["ok"]
+    assert execute(f"{INTO}(time, i, l, t) VALUES (1, 1.5, 2.5, 3), (2, 1, 2.5, 4), (3, 1, 2, 5)") == [
         "error 507",
         "# Fail to insert measurements [i, l] caused by [data type is not consistent, input 1.5, registered INT32, "
         "data type is not consistent, input 2.5, registered INT64]",
     ]
     for wrong in ("i) VALUES (9, 2147483648)", "i) VALUES (9, true)", "d) VALUES (9, '1.5')", "d) VALUES (9, 1e400)"):
-        assert code(ask(f"{INTO}(time, {wrong}")) == "error 507"
-    assert ask(f"{INTO}(time, b) VALUES (9, 'true')") == [
+        assert code(execute(f"{INTO}(time, {wrong}")) == "error 507"
+    assert execute(f"{INTO}(time, b) VALUES (9, 'true')") == [
         "error 507",
         "# Fail to insert measurements [b] caused by [The BOOLEAN should be true/TRUE, false/FALSE or 0/1]",
     ]
-    assert ask(f"{INTO}(time, b, d) VALUES (3, 0, 123456789012345678), (4, TRUE, NaN)") == ["ok"]
-    assert ask("SELECT i, l, d, b, t FROM root.ins.d")[1:] == [
+    assert execute(f"{INTO}(time, b, d) VALUES (3, 0, 123456789012345678), (4, TRUE, NaN)") == ["ok"]
+    assert execute("SELECT i, l, d, b, t FROM root.ins.d")[1:] == [
         '1 | null | null | null | null | "3"',
         '2 | 1 | null | null | null | "4"',
         '3 | 1 | 2 | 1.2345678901234568e+17 | false | "5"',
@@ -77,14 +77,14 @@ def test_values_that_are_none_of_the_type(ask: Ask) -> None:
     ]
 
 
-def test_null_is_no_value(ask: Ask) -> None:
-    assert ask("INSERT INTO root.ins.n(time, a, b) VALUES (1, null, 1), (2, 5, null), (3, null, null)") == ["ok"]
-    assert ask("INSERT INTO root.ins.n(time, a) VALUES (1, null)") == ["ok"]
-    assert ask("INSERT INTO root.ins.n(time, a, c) VALUES (4, 6, null)") == [
+def test_null_is_no_value(execute: Ask) -> None:
+    assert execute("INSERT INTO root.ins.n(time, a, b) VALUES (1, null, 1), (2, 5, null), (3, null, null)") == ["ok"]
+    assert execute("INSERT INTO root.ins.n(time, a) VALUES (1, null)") == ["ok"]
+    assert execute("INSERT INTO root.ins.n(time, a, c) VALUES (4, 6, null)") == [
         "error 507",
         "# Fail to insert measurements [c] caused by [Path [root.ins.n.c] does not exist]",
     ]
-    assert ask("SELECT * FROM root.ins.n") == [
+    assert execute("SELECT * FROM root.ins.n") == [
         "Time:INT64 | root.ins.n.a:DOUBLE | root.ins.n.b:DOUBLE",
         "1 | null | 1.0",
         "2 | 5.0 | null",
@@ -92,12 +92,12 @@ def test_null_is_no_value(ask: Ask) -> None:
     ]
 
 
-def test_the_earliest_value_decides_the_type(ask: Ask) -> None:
-    assert ask("INSERT INTO root.ins.first(time, a, b) VALUES (3, 1, 'x'), (1, 'y', null), (2, 2, 5)") == [
+def test_the_earliest_value_decides_the_type(execute: Ask) -> None:
+    assert execute("INSERT INTO root.ins.first(time, a, b) VALUES (3, 1, 'x'), (1, 'y', null), (2, 2, 5)") == [
         "error 507",
         "# Fail to insert measurements [b] caused by [data type is not consistent, input 'x', registered DOUBLE]",
     ]
-    assert ask("SELECT a, b FROM root.ins.first") == [
+    assert execute("SELECT a, b FROM root.ins.first") == [
         "Time:INT64 | root.ins.first.a:TEXT | root.ins.first.b:DOUBLE",
         '1 | "y" | null',
         '2 | "2" | 5.0',
@@ -105,22 +105,22 @@ def test_the_earliest_value_decides_the_type(ask: Ask) -> None:
     ]
 
 
-def test_times_that_are_no_milliseconds(ask: Ask) -> None:
-    assert ask("INSERT INTO root.ins.t(time, a) VALUES (10000000000000, 1)") == ["ok"]
-    assert code(ask("INSERT INTO root.ins.t(time, a) VALUES (1, 1), (10000000000001, 1)")) == "error 701"
-    assert ask("SELECT a FROM root.ins.t")[1:] == ["10000000000000 | 1.0"]
+def test_times_that_are_no_milliseconds(execute: Ask) -> None:
+    assert execute("INSERT INTO root.ins.t(time, a) VALUES (10000000000000, 1)") == ["ok"]
+    assert code(execute("INSERT INTO root.ins.t(time, a) VALUES (1, 1), (10000000000001, 1)")) == "error 701"
+    assert execute("SELECT a FROM root.ins.t")[1:] == ["10000000000000 | 1.0"]
 
 
-def test_thousands_of_rows(ask: Ask) -> None:
+def test_thousands_of_rows(execute: Ask) -> None:
     """The statement is too long to parse on the event loop, and spans several time partitions."""
     rows = ", ".join(f"({i * 3_600_000}, {i / 7}, 'text {i}', {i})" for i in range(8_000))
-    assert ask(f"INSERT INTO root.ins.many(time, a, b, c) VALUES {rows}") == ["ok"]
-    assert ask("SELECT count(a), count(b), last_value(b), sum(c) FROM root.ins.many")[1:] == [
+    assert execute(f"INSERT INTO root.ins.many(time, a, b, c) VALUES {rows}") == ["ok"]
+    assert execute("SELECT count(a), count(b), last_value(b), sum(c) FROM root.ins.many")[1:] == [
         f'8000 | 8000 | "text 7999" | {float(sum(range(8_000)))}'
     ]
 
 
-def test_a_batch_is_written_in_order(cluster: Processes, ask: Ask) -> None:
+def test_a_batch_is_written_in_order(cluster: Processes, execute: Ask) -> None:
     peer = Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
     texts = [
         "INSERT INTO root.ins.batch(time, a) VALUES (1, 1)",
@@ -130,4 +130,4 @@ def test_a_batch_is_written_in_order(cluster: Processes, ask: Ask) -> None:
     status = peer.client.executeBatchStatement(peer.types.TSExecuteBatchStatementReq(peer.session, texts))
     peer.close()
     assert [part.code for part in status.subStatus] == [200, 507, 200]
-    assert ask("SELECT a FROM root.ins.batch")[1:] == ["1 | 3.0", "3 | 4.0"]
+    assert execute("SELECT a FROM root.ins.batch")[1:] == ["1 | 3.0", "3 | 4.0"]

@@ -79,7 +79,7 @@ def clients(cluster: Processes) -> Iterator[list[Client]]:
 
 
 @pytest.fixture(scope="module")
-def ask(cluster: Processes) -> Iterator[Any]:
+def execute(cluster: Processes) -> Iterator[Any]:
     pytest.importorskip("iotdb.thrift.rpc.TSIService")
     peer = Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
     yield peer.answer
@@ -98,7 +98,7 @@ def test_which_types_a_series_takes(clients: list[Client], call: str) -> None:
             assert code == (200 if taken else 507), (kind, written)
 
 
-def test_values_are_those_of_the_series(clients: list[Client], ask: Any) -> None:
+def test_values_are_those_of_the_series(clients: list[Client], execute: Any) -> None:
     device = "root.widen.d"
     assert set(clients[0].run(*(f"CREATE TIMESERIES {device}.{kind.lower()}x {kind}" for kind in VALUES))) == {200}
     names = ["int64x", "floatx", "doublex", "textx", "timestampx", "datex", "stringx"]
@@ -113,13 +113,13 @@ def test_values_are_those_of_the_series(clients: list[Client], ask: Any) -> None
         ("doublex", "DOUBLE", ["1 | 1.5", "2 | 8.0"]),
         ("textx", "TEXT", ['1 | "str"', '2 | "txt"']),
     ):
-        assert ask(f"SELECT {name} FROM {device}") == [f"Time:INT64 | {device}.{name}:{kind}", *rows]
+        assert execute(f"SELECT {name} FROM {device}") == [f"Time:INT64 | {device}.{name}:{kind}", *rows]
 
 
-def test_new_series_have_the_types_that_the_client_names(clients: list[Client], ask: Any) -> None:
+def test_new_series_have_the_types_that_the_client_names(clients: list[Client], execute: Any) -> None:
     kinds = list(VALUES)
     assert clients[0].tablet("root.fresh.d", [f"{kind.lower()}x" for kind in kinds], kinds).code == 200
-    shown = [line.split(" | ") for line in ask("SHOW TIMESERIES root.fresh.d.*")[1:]]
+    shown = [line.split(" | ") for line in execute("SHOW TIMESERIES root.fresh.d.*")[1:]]
     found = {row[0].strip('"').rsplit(".", 1)[1]: (row[3], row[4], row[5]) for row in shown}
     assert found == {
         f"{kind.lower()}x": (f'"{kind}"', f'"{encoding}"', '"LZ4"')
@@ -144,7 +144,7 @@ def test_bytes_come_back(clients: list[Client], cluster: Processes) -> None:
     before.close()
 
 
-def test_aligned_devices(clients: list[Client], ask: Any) -> None:
+def test_aligned_devices(clients: list[Client], execute: Any) -> None:
     one, two, _ = clients
     assert one.record("root.align.a", ["x"], ["DOUBLE"], aligned=True).code == 200
     assert two.tablet("root.align.p", ["x"], ["DOUBLE"]).code == 200
@@ -152,7 +152,7 @@ def test_aligned_devices(clients: list[Client], ask: Any) -> None:
     for client in clients:
         assert client.record("root.align.a", ["y"], ["DOUBLE"]).code == 609
         assert client.tablet("root.align.p", ["y"], ["DOUBLE"], aligned=True).code == 609
-    assert ask("SHOW DEVICES root.align.*")[1:] == [
+    assert execute("SHOW DEVICES root.align.*")[1:] == [
         '"root.align.a" | "true" | null | "INF"',
         '"root.align.p" | "false" | null | "INF"',
     ]
@@ -167,7 +167,7 @@ def test_aligned_devices(clients: list[Client], ask: Any) -> None:
     assert create("root.align.f", ["a", "a"], [1, 1], [4, 4]) == 701
     assert create("root.align.p", ["a"], [1], [4]) == 609
     assert one.run("CREATE TIMESERIES root.align.c.plain INT32") == [609]
-    shown = ask("SHOW TIMESERIES root.align.c.*")[1:]
+    shown = execute("SHOW TIMESERIES root.align.c.*")[1:]
     assert [line.split(" | ")[3:6] for line in shown] == [
         ['"INT32"', '"TS_2DIFF"', '"ZSTD"'],
         ['"TIMESTAMP"', '"ZIGZAG"', '"ZSTD"'],
@@ -230,11 +230,11 @@ def test_the_first_failure_is_the_answer(clients: list[Client]) -> None:
     assert "inserting type TEXT" in status.message
 
 
-def test_texts_get_the_types_of_statements(clients: list[Client], ask: Any) -> None:
+def test_texts_get_the_types_of_statements(clients: list[Client], execute: Any) -> None:
     client = clients[0]
     texts = {"a": "1", "b": "true", "c": "abc", "d": "'x'", "e": "X'0a'", "f": "null", "g": "2024-01-01"}
     request = idl().TSInsertStringRecordReq(client.session, "root.words.d", list(texts), list(texts.values()), 1, True)
     assert client.call("insertStringRecord", request).code == 507, "null alone makes no series"
-    shown = [line.split(" | ") for line in ask("SHOW TIMESERIES root.words.d.*")[1:]]
+    shown = [line.split(" | ") for line in execute("SHOW TIMESERIES root.words.d.*")[1:]]
     assert [row[3].strip('"') for row in shown] == ["DOUBLE", "BOOLEAN", "TEXT", "TEXT", "BLOB", "TEXT"]
-    assert ask("SELECT c, d, g FROM root.words.d")[1:] == ['1 | "abc" | "x" | "2024-01-01"']
+    assert execute("SELECT c, d, g FROM root.words.d")[1:] == ['1 | "abc" | "x" | "2024-01-01"']
