@@ -1,9 +1,9 @@
 // Keeps the current view in the URL fragment, which can be shared and is never sent to the node.
 
-/** Returns the current location as { view: "explore", words: URLSearchParams }. */
-export function here() {
+/** Returns the current location as { view: "explore", params: URLSearchParams }. */
+export function currentLocation() {
   const [view, params] = location.hash.slice(1).split("?");
-  return { view: view || "explore", words: new URLSearchParams(params) };
+  return { view: view || "explore", params: new URLSearchParams(params) };
 }
 
 /** Navigates to a view. If `push` is false, it replaces the current history entry. */

@@ -31,7 +31,7 @@ export function fill(element, ...children) {
 
 const SVG = "http://www.w3.org/2000/svg";
 
-export function drawn(tag, attributes = {}, ...children) {
+export function makeSvg(tag, attributes = {}, ...children) {
   const element = document.createElementNS(SVG, tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   element.append(...visibleChildren(children));
@@ -54,10 +54,10 @@ const ICONS = {
 };
 
 export function icon(name) {
-  return drawn(
+  return makeSvg(
     "svg",
     { viewBox: "0 0 16 16", class: "icon", "aria-hidden": "true" },
-    drawn("path", { d: ICONS[name] }),
+    makeSvg("path", { d: ICONS[name] }),
   );
 }
 

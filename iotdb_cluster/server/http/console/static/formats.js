@@ -36,7 +36,7 @@ const THOUSANDS = [
 ];
 
 /** Formats numeric axis ticks that are `step` apart, with enough digits to distinguish them. */
-export function marks(values, step) {
+export function numberTicks(values, step) {
   const largest = Math.max(...values.map(Math.abs));
   const [size, unit] = THOUSANDS.find(
     ([scale]) => scale === 1 || (largest >= Math.max(scale, 10_000) && step >= scale / 10),
@@ -78,10 +78,10 @@ export function age(ms) {
 const twoDigits = (value) => String(value).padStart(2, "0");
 
 /** Formats a time in ms in the browser's zone, as 2026-12-24 18:30:05 with any fraction of a second. */
-export const moment = (ms) => exactMoment(Math.round(ms * 1000), 1000);
+export const formatTime = (ms) => formatTimestamp(Math.round(ms * 1000), 1000);
 
 /** Formats a timestamp in the browser's zone at full precision. */
-export function exactMoment(time, unitsPerMs) {
+export function formatTimestamp(time, unitsPerMs) {
   const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);
   if (Number.isNaN(dateTime.getTime())) return String(time);
   const day = `${dateTime.getFullYear()}-${twoDigits(dateTime.getMonth() + 1)}-${twoDigits(dateTime.getDate())}`;
@@ -90,7 +90,7 @@ export function exactMoment(time, unitsPerMs) {
 }
 
 /** Formats a timestamp for exported files: 2026-12-24T17:30:05.25Z. */
-export function isoMoment(time, unitsPerMs) {
+export function isoTimestamp(time, unitsPerMs) {
   const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);
   return Number.isNaN(dateTime.getTime()) ? String(time) : `${dateTime.toISOString().slice(0, -5)}${fraction}Z`;
 }
@@ -125,5 +125,5 @@ export function ticks(times, step) {
   });
 }
 
-export const many = (count, singular, plural = `${singular}s`) =>
+export const countOf = (count, singular, plural = `${singular}s`) =>
   `${integerFormat.format(count)} ${count === 1 ? singular : plural}`;

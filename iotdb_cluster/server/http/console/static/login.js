@@ -1,7 +1,7 @@
 // The login page.
 
 import { fill, make } from "./dom.js";
-import { Refused, login } from "./server.js";
+import { RequestError, login } from "./server.js";
 
 export function showLogin(view, onLogin) {
   const name = make("input", {
@@ -38,7 +38,9 @@ export function showLogin(view, onLogin) {
       await login(name.value, password.value);
     } catch (error) {
       errorText.textContent =
-        error instanceof Refused && error.status === 401 ? "Incorrect user name or password." : `${error.message}.`;
+        error instanceof RequestError && error.status === 401
+          ? "Incorrect user name or password."
+          : `${error.message}.`;
       submitButton.disabled = false;
       password.select();
       return;

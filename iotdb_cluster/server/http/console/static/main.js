@@ -1,6 +1,6 @@
 // The application shell: tracks the login and shows the view that the URL names.
 
-import { go, here } from "./address.js";
+import { currentLocation, go } from "./address.js";
 import { showCluster } from "./cluster/cluster.js";
 import { button, fill, make } from "./dom.js";
 import { showExplore } from "./explore/explore.js";
@@ -11,7 +11,7 @@ import { logout, user } from "./server.js";
 const VIEWS = { explore: ["Explore", showExplore], query: ["Query", showQuery], cluster: ["Cluster", showCluster] };
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");
-let activeView = null; // { name, leave(), follow(words) }
+let activeView = null; // { name, leave(), follow(params) }
 
 function tabs() {
   const links = Object.entries(VIEWS).map(([name, [title]], index) =>
@@ -48,7 +48,7 @@ const lastParams = {}; // the last URL parameters of each view, restored when th
 
 function route() {
   if (user() === null) return;
-  const { view: requested, words: params } = here();
+  const { view: requested, params } = currentLocation();
   const name = requested in VIEWS ? requested : "explore";
   if (activeView?.name === name) {
     activeView.follow?.(params);
@@ -57,7 +57,7 @@ function route() {
   activeView?.leave?.();
   if (!params.toString() && lastParams[name]) {
     go(name, lastParams[name], false);
-    return show(name, here().words);
+    return show(name, currentLocation().params);
   }
   show(name, params);
 }

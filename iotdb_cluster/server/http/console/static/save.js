@@ -42,7 +42,7 @@ export function csv(names, columns) {
 }
 
 /** Returns a file name with the current time: iotdb-chart-20261224-183005.csv. */
-export function named(subject, extension) {
+export function fileName(subject, extension) {
   const now = new Date();
   const local = new Date(now - now.getTimezoneOffset() * 60_000).toISOString();
   return `iotdb-${subject}-${local.slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-")}.${extension}`;

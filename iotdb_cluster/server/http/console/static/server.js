@@ -7,7 +7,7 @@ const LOGIN = "iotdb.login";
 const base = new URL("..", document.baseURI);
 
 /** An error response from the node. `code` is the status code for 1.0+ clients in docs/status-codes.md. */
-export class Refused extends Error {
+export class RequestError extends Error {
   constructor(message, code, status = 200) {
     super(message);
     this.code = code;
@@ -16,7 +16,7 @@ export class Refused extends Error {
 }
 
 /** The node did not respond. */
-export class Away extends Error {}
+export class NodeUnreachable extends Error {}
 
 const toBase64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 
@@ -27,7 +27,7 @@ export function logout() {
   dispatchEvent(new Event("logout"));
 }
 
-/** Logs in. Throws Refused for a wrong password. */
+/** Logs in. Throws RequestError for a wrong password. */
 export async function login(name, password) {
   const key = `Basic ${toBase64(`${name}:${password}`)}`;
   await readResponse(await send("grafana/v2/login", { headers: { Authorization: key } }));
@@ -39,18 +39,18 @@ async function send(path, options) {
     return await fetch(new URL(path, base), { credentials: "omit", cache: "no-store", ...options });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new Away("this node is not responding");
+    throw new NodeUnreachable("this node is not responding");
   }
 }
 
 async function readResponse(response) {
   const text = await response.text().catch((error) => {
-    throw error.name === "AbortError" ? error : new Away("the response was cut off");
+    throw error.name === "AbortError" ? error : new NodeUnreachable("the response was cut off");
   });
   const body = parse(text);
   const failed = body.code !== undefined && body.code !== 200;
   if (failed || !response.ok)
-    throw new Refused(body.message ?? `status ${response.status}`, body.code, response.status);
+    throw new RequestError(body.message ?? `status ${response.status}`, body.code, response.status);
   return body;
 }
 
@@ -90,7 +90,7 @@ export async function table(sql, limit = 1000, signal = undefined) {
   return Object.assign(records, { more });
 }
 
-export const change = (sql, database = undefined) =>
+export const executeUpdate = (sql, database = undefined) =>
   call(database === undefined ? "rest/v2/nonQuery" : "rest/table/v1/nonQuery", { sql, database });
 
 let precision;
@@ -110,7 +110,7 @@ export async function perMs() {
 }
 
 /** Converts fractional milliseconds to a timestamp literal. */
-export function stamp(ms, unitsPerMs) {
+export function toTimestamp(ms, unitsPerMs) {
   const full = Math.floor(ms);
   return String(BigInt(full) * BigInt(unitsPerMs) + BigInt(Math.round((ms - full) * unitsPerMs)));
 }

@@ -1,6 +1,6 @@
 // Describes the cluster's problems and their remedies.
 
-import { many, span } from "../formats.js";
+import { countOf, span } from "../formats.js";
 
 const DAY = 86_400;
 const FULL_S = 14 * DAY; // a disk that fills up sooner needs attention
@@ -45,7 +45,7 @@ function* groupAdvice({ groups, nodes, findings }) {
   if (behind.length) {
     const maxLag = Math.max(...behind.map((row) => row.lag));
     yield {
-      what: `${many(behind.length, "replica")} behind by up to ${many(maxLag, "entry", "entries")}`,
+      what: `${countOf(behind.length, "replica")} behind by up to ${countOf(maxLag, "entry", "entries")}`,
       todo: "They catch up automatically. If the lag grows, that node's disk or network is too slow.",
     };
   }
@@ -86,7 +86,7 @@ function* activityAdvice({ migration, warnings, queries }) {
   const long = queries.filter((query) => query.seconds > SLOW_QUERY_S);
   if (long.length)
     yield {
-      what: `${many(long.length, "query", "queries")} running for more than a minute`,
+      what: `${countOf(long.length, "query", "queries")} running for more than a minute`,
       todo: "You can stop them in the list below.",
     };
   for (const text of warnings) {

@@ -1,14 +1,14 @@
 // The Cluster view: the health of the cluster and the load on each node.
 
-import { button, drawn, empty, fill, make } from "../dom.js";
-import { bytes, many, short, span } from "../formats.js";
-import { Away, Refused, call, user } from "../server.js";
+import { button, empty, fill, make, makeSvg } from "../dom.js";
+import { bytes, countOf, short, span } from "../formats.js";
+import { NodeUnreachable, RequestError, call, user } from "../server.js";
 import { repeat } from "../ticking.js";
 import { adviceOn, fromDoctor } from "./advice.js";
 import { showMoves } from "./moves.js";
 import { showGroups, showNodes } from "./nodes.js";
 import { runningQueries, showQueries } from "./queries.js";
-import { Rates, disksLast } from "./rates.js";
+import { Rates, secondsUntilFull } from "./rates.js";
 import { showSlots } from "./slots.js";
 
 const POLL_MS = 5_000;
@@ -62,7 +62,7 @@ function clusterOf(overview, queries, rates) {
     nodes,
     queries,
     all: rates.take(nodes, overview.bounds_ms),
-    lasting: disksLast(nodes),
+    lasting: secondsUntilFull(nodes),
     groups: [...groups.values()].sort((a, b) => a.id - b.id),
     findings: overview.findings,
     busiest: overview.hottest.devices ?? [],
@@ -78,10 +78,10 @@ function sparkline(values) {
   const points = values
     .map((value, index) => `${(index / Math.max(1, values.length - 1)) * 100},${27 - (value / maximum) * 25}`)
     .join(" ");
-  return drawn(
+  return makeSvg(
     "svg",
     { viewBox: "0 0 100 28", preserveAspectRatio: "none", class: "curve", "aria-hidden": "true" },
-    values.length > 1 && drawn("polyline", { points }),
+    values.length > 1 && makeSvg("polyline", { points }),
   );
 }
 
@@ -156,8 +156,8 @@ export function showCluster(view) {
   function showVerdict(cluster) {
     const advice = adviceOn(cluster);
     const worst = advice.some((item) => item.bad) ? "bad" : advice.length ? "warn" : "good";
-    const title = advice.length ? `${many(advice.length, "issue")} to review` : "The cluster is healthy";
-    const facts = `${many(cluster.nodes.length, "node")}, ${many(cluster.replication, "replica")} of all data`;
+    const title = advice.length ? `${countOf(advice.length, "issue")} to review` : "The cluster is healthy";
+    const facts = `${countOf(cluster.nodes.length, "node")}, ${countOf(cluster.replication, "replica")} of all data`;
     parts.verdict.className = `verdict card ${worst}`;
     const check = button("Check the machines", checkUp, {
       title: "clocks, disks, memory, ports, settings: the checks of iotdb doctor",
@@ -181,7 +181,7 @@ export function showCluster(view) {
     try {
       const findings = fromDoctor((await call("console/checkup")).findings, nodes);
       const title = findings.length
-        ? `Machine check: ${many(findings.length, "finding")}`
+        ? `Machine check: ${countOf(findings.length, "finding")}`
         : "No problems found on the machines";
       fill(parts.checkup, make("h2", {}, title, close), adviceList(findings));
     } catch (error) {
@@ -241,11 +241,11 @@ export function showCluster(view) {
       show(clusterOf(await call("console/overview", {}, signal), queries, rates));
     } catch (error) {
       if (error.name === "AbortError") return;
-      if (error instanceof Refused && error.code === DENIED) return showDenied();
+      if (error instanceof RequestError && error.code === DENIED) return showDenied();
       parts.verdict.className = "verdict card bad";
       view.classList.add("away");
       const advice =
-        error instanceof Away
+        error instanceof NodeUnreachable
           ? "The information below is stale. Open the console on the web port of another node."
           : error.message;
       fill(

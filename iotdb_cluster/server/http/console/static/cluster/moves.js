@@ -1,7 +1,7 @@
 // Shows the data transfers between nodes, with their progress and remaining time.
 
 import { fill, make } from "../dom.js";
-import { bytes, many, span } from "../formats.js";
+import { bytes, countOf, span } from "../formats.js";
 
 function transferItem(title, { done, total, rate, left, text }) {
   const bar = total > 0 && make("progress", { max: total, value: done, "aria-label": title });
@@ -19,7 +19,7 @@ export function showMoves(parent, { migration, snapshots, nodes }) {
   const nameByAddress = (text) => nodes.find((node) => node.node === text)?.name ?? text;
   const change = migration.change;
   const moves = (migration.moves ?? []).map((move) =>
-    transferItem(`${many(move.count, "slot")} from ${nameById(move.giver)} to ${nameById(move.receiver)}`, {
+    transferItem(`${countOf(move.count, "slot")} from ${nameById(move.giver)} to ${nameById(move.receiver)}`, {
       done: move.bytes_done,
       total: move.bytes_total,
       rate: move.bytes_per_s,
@@ -48,7 +48,7 @@ export function showMoves(parent, { migration, snapshots, nodes }) {
   fill(
     parent,
     make("h2", {}, title),
-    change && make("p", { class: "soft" }, `${many(migration.slots_left, "slot")} left to move`),
+    change && make("p", { class: "soft" }, `${countOf(migration.slots_left, "slot")} left to move`),
     make("ul", { class: "moves" }, moves, copies, steps),
   );
 }

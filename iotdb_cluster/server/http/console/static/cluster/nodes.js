@@ -1,7 +1,7 @@
 // The table of nodes, with the load and free resources of each.
 
 import { fill, make } from "../dom.js";
-import { bytes, many, short, span } from "../formats.js";
+import { bytes, countOf, short, span } from "../formats.js";
 
 const STATES = { on: "good", off: "bad" };
 
@@ -65,7 +65,7 @@ export function showNodes(parent, { nodes, lasting }) {
   });
   fill(
     parent,
-    make("h2", {}, many(nodes.length, "node")),
+    make("h2", {}, countOf(nodes.length, "node")),
     make(
       "table",
       { class: nodes.length > DENSE_ABOVE ? "nodes dense" : "nodes" },
@@ -92,14 +92,14 @@ export function showGroups(parent, { groups, nodes }) {
         "span",
         { class: row.role === "leader" ? "member leads" : "member", title: `${row.role}, applied ${row.applied}` },
         name(row.node),
-        row.lag > 0 && make("small", {}, ` ${many(row.lag, "entry", "entries")} behind`),
+        row.lag > 0 && make("small", {}, ` ${countOf(row.lag, "entry", "entries")} behind`),
       ),
     );
     return make(
       "tr",
       {},
       make("td", {}, group.id ? `group ${group.id}` : "meta group"),
-      make("td", {}, many(group.slots, "slot")),
+      make("td", {}, countOf(group.slots, "slot")),
       make("td", {}, group.leader ? name(group.leader) : make("b", { class: "wrong" }, "none")),
       make("td", { class: "members" }, members),
     );

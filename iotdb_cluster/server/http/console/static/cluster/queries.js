@@ -2,7 +2,7 @@
 
 import { button, fill, make, note } from "../dom.js";
 import { span } from "../formats.js";
-import { change, table } from "../server.js";
+import { executeUpdate, table } from "../server.js";
 
 const SLOW_S = 5;
 const LIST_QUERIES = "show query processlist";
@@ -24,7 +24,7 @@ export async function runningQueries(signal) {
 async function kill(id, stopButton) {
   stopButton.disabled = true;
   try {
-    await change(`KILL QUERY ${id}`);
+    await executeUpdate(`KILL QUERY ${id}`);
     note("The query was stopped.");
   } catch (error) {
     stopButton.disabled = false;

@@ -60,7 +60,7 @@ export class Rates {
 }
 
 /** Maps each node to the seconds until its disk is full at the current rate; Infinity if usage is not growing. */
-export function disksLast(nodes) {
+export function secondsUntilFull(nodes) {
   const reporting = nodes.filter(({ figures }) => figures.disk_growth_bytes_per_day !== undefined);
   return new Map(
     reporting.map(({ node, figures }) => [

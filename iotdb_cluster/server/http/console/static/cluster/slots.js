@@ -1,7 +1,7 @@
 // Draws the placement of the 10,000 slots, with one row per node: solid for a leader, pale for a follower.
 
-import { drawn, fill, make } from "../dom.js";
-import { many } from "../formats.js";
+import { fill, make, makeSvg } from "../dom.js";
+import { countOf } from "../formats.js";
 
 const SLOTS = 10_000;
 const ROW_PX = 14;
@@ -18,14 +18,14 @@ export function showSlots(parent, { groups, nodes }) {
       left += (group.slots / total) * 1000;
       if (!row) return null;
       const role = node.state === "off" ? "off" : row.role === "leader" ? "leads" : "copy";
-      const title = `group ${group.id}, ${many(group.slots, "slot")}: ${node.name} ${ROLES[role]}`;
-      return drawn(
+      const title = `group ${group.id}, ${countOf(group.slots, "slot")}: ${node.name} ${ROLES[role]}`;
+      return makeSvg(
         "rect",
         { x: x + 0.75, y: 1, width: Math.max(0.5, left - x - 1.5), height: ROW_PX - 2, rx: 2, class: role },
-        drawn("title", {}, title),
+        makeSvg("title", {}, title),
       );
     });
-    const picture = drawn(
+    const picture = makeSvg(
       "svg",
       {
         viewBox: `0 0 1000 ${ROW_PX}`,

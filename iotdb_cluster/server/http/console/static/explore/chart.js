@@ -1,9 +1,9 @@
 // A line chart with a band between the lowest and highest values. It uses the global `uPlot`, loaded by index.html.
 
-import { marks, number, ticks } from "../formats.js";
+import { number, numberTicks, ticks } from "../formats.js";
 import { gapsOf } from "./gaps.js";
-import { drawLanes, LANE_PX } from "./lanes.js";
-import { lastNode, plain } from "./paths.js";
+import { LANE_PX, drawLanes } from "./lanes.js";
+import { lastNode, unquote } from "./paths.js";
 
 const AXES_MAX = 4;
 const NARROW_PX = 560;
@@ -13,7 +13,7 @@ export const colorOf = (index) => css(`--line-${(index % 8) + 1}`);
 
 /** Groups lines into axes by unit, or else by measurement name, which is b for avg(root.a.b). */
 function scalesOf(lines) {
-  const nameOf = ({ unit, path }) => unit || plain(lastNode(path)).replace(/\)+$/, "");
+  const nameOf = ({ unit, path }) => unit || unquote(lastNode(path)).replace(/\)+$/, "");
   const names = [...new Set(lines.map(({ series }) => nameOf(series)))];
   return (series) => {
     const index = names.indexOf(nameOf(series));
@@ -152,7 +152,7 @@ export class Chart {
       labelFont: font,
       labelSize: 18,
       labelGap: 2,
-      values: (_, values, __, ___, step) => marks(values, step),
+      values: (_, values, __, ___, step) => numberTicks(values, step),
     }));
     return [time, ...(others.length ? others : [{ scale: "y0", show: false }])];
   }

@@ -1,16 +1,16 @@
 // The Explore view, for finding series and charting them.
 
 import { button, empty, fill, make, note } from "../dom.js";
-import { age, isoMoment, moment } from "../formats.js";
-import { csv, named, save } from "../save.js";
+import { age, formatTime, isoTimestamp } from "../formats.js";
+import { csv, fileName, save } from "../save.js";
 import { table } from "../server.js";
 import { repeat } from "../ticking.js";
 import { Chart } from "./chart.js";
 import { Legend, markOf } from "./legend.js";
 import { extent, load, loadNew } from "./points.js";
-import { HOUR, LASTS, rangeOf, writeRange } from "./ranges.js";
+import { HOUR, RECENT_RANGES, rangeOf, writeRange } from "./ranges.js";
 import { makeSearch } from "./search.js";
-import { lastTold, newestOf, resolve } from "./series.js";
+import { cachedNewest, newestOf, resolve } from "./series.js";
 import { makeToolbar } from "./toolbar.js";
 
 const LIVE_MS_MIN = 2_000;
@@ -18,7 +18,7 @@ const LIVE_MS_MAX = 60_000;
 const NEWEST_MS = 5_000;
 const FULL_RELOAD_MS = 300_000; // interval between full reloads, because points may arrive late
 
-const spanOf = (range) => LASTS.find(([name]) => name === range.last)[2];
+const spanOf = (range) => RECENT_RANGES.find(([name]) => name === range.last)[2];
 
 export function showExplore(view, params, updateUrl) {
   let picked = params.getAll("s");
@@ -144,7 +144,7 @@ export function showExplore(view, params, updateUrl) {
   }
 
   async function refreshNewest() {
-    const isCached = picture.lines.every((line) => lastTold(line.series.path));
+    const isCached = picture.lines.every((line) => cachedNewest(line.series.path));
     if (isCached && Date.now() - newestAt < NEWEST_MS) return legend.point(null);
     newestAt = Date.now();
     await newestOf(picture.lines.map((line) => line.series.path)).catch(() => {}); // keep the cached points
@@ -156,7 +156,7 @@ export function showExplore(view, params, updateUrl) {
     const dataRange = await extent(series, signal);
     const now = Date.now();
     if (!dataRange || dataRange.to < now - HOUR || dataRange.to > now + HOUR) return { all: true };
-    const [name] = LASTS.find(([, , span]) => span >= Math.min(HOUR, now - dataRange.from));
+    const [name] = RECENT_RANGES.find(([, , span]) => span >= Math.min(HOUR, now - dataRange.from));
     return { last: name };
   }
 
@@ -175,7 +175,7 @@ export function showExplore(view, params, updateUrl) {
     const around = Math.max(60_000, (picture.to - picture.from) / 2);
     fill(
       message,
-      make("p", {}, `No points in this range. The latest is at ${moment(newest)}, ${age(newest)}.`),
+      make("p", {}, `No points in this range. The latest is at ${formatTime(newest)}, ${age(newest)}.`),
       button("Go to latest", () => choose({ from: Math.floor(newest - around), to: Math.ceil(newest + around / 10) })),
     );
   }
@@ -245,16 +245,16 @@ export function showExplore(view, params, updateUrl) {
   function saveCsv() {
     if (!picture) return;
     const names = ["time"];
-    const columns = [picture.times.map((time) => isoMoment(Math.round((time - picture.step / 2) * 1000), 1000))];
+    const columns = [picture.times.map((time) => isoTimestamp(Math.round((time - picture.step / 2) * 1000), 1000))];
     for (const { series, values, lows, highs } of picture.lines) {
       names.push(series.path, ...(lows ? [`lowest ${series.path}`, `highest ${series.path}`] : []));
       columns.push(values, ...(lows ? [lows, highs] : []));
     }
-    save(named("chart", "csv"), csv(names, columns), "text/csv");
+    save(fileName("chart", "csv"), csv(names, columns), "text/csv");
   }
 
   async function savePng() {
-    if (picture) save(named("chart", "png"), await chart.png());
+    if (picture) save(fileName("chart", "png"), await chart.png());
   }
 
   async function share() {

@@ -1,7 +1,7 @@
 // Draws each string or boolean series as a lane below the chart, with one block per run of equal values.
 
 import { gapsOf } from "./gaps.js";
-import { lastNode, plain } from "./paths.js";
+import { lastNode, unquote } from "./paths.js";
 
 export const LANE_PX = 24;
 
@@ -58,7 +58,7 @@ export function drawLanes(plot, picture, lanes, css, colorOf) {
     }
     ctx.fillStyle = css("--soft");
     ctx.textAlign = "right";
-    ctx.fillText(plain(lastNode(line.series.path)).slice(0, 10), bbox.left - 6 * scale, top + height / 2);
+    ctx.fillText(unquote(lastNode(line.series.path)).slice(0, 10), bbox.left - 6 * scale, top + height / 2);
     ctx.textAlign = "left";
   });
   ctx.restore();

@@ -1,10 +1,10 @@
 // The chart's legend, with each line's statistics and its value under the pointer.
 
 import { button, fill, make } from "../dom.js";
-import { moment, number } from "../formats.js";
+import { formatTime, number } from "../formats.js";
 import { colorOf } from "./chart.js";
-import { above } from "./paths.js";
-import { lastTold } from "./series.js";
+import { parentPath } from "./paths.js";
+import { cachedNewest } from "./series.js";
 
 const hasValue = (value) => value !== null && value !== undefined;
 
@@ -58,8 +58,8 @@ export class Legend {
           on: { click: () => this.toggle(path) },
         },
         make("span", { class: "mark", style: { "--mark": markOf(line, index) } }),
-        make("span", { class: "above soft" }, above(path) && `${above(path)}.`),
-        make("span", {}, path.slice(above(path).length && above(path).length + 1)),
+        make("span", { class: "above soft" }, parentPath(path) && `${parentPath(path)}.`),
+        make("span", {}, path.slice(parentPath(path).length && parentPath(path).length + 1)),
         unit && make("span", { class: "soft" }, unit),
       );
       const [low, mean, high] = statistics(line);
@@ -92,7 +92,7 @@ export class Legend {
   point(index) {
     if (!this.picture) return;
     const timeIndex = index ?? this.picture.times.length - 1;
-    this.when.textContent = index === null ? "newest" : moment(Math.round(this.picture.times[timeIndex] ?? 0));
+    this.when.textContent = index === null ? "newest" : formatTime(Math.round(this.picture.times[timeIndex] ?? 0));
     this.picture.lines.forEach(
       (line, lineIndex) =>
         (this.cells[lineIndex].textContent = index === null ? newest(line) : text(valueAt(line, timeIndex))),
@@ -101,6 +101,6 @@ export class Legend {
 }
 
 function newest({ series }) {
-  const value = lastTold(series.path)?.value;
+  const value = cachedNewest(series.path)?.value;
   return value === undefined ? "" : series.isNumber ? number(Number(value)) : String(value);
 }

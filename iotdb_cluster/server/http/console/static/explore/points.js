@@ -6,7 +6,7 @@
 
 import { belowRoot } from "./paths.js";
 import { stepOf } from "./ranges.js";
-import { perMs, rows, stamp, toMs } from "../server.js";
+import { perMs, rows, toMs, toTimestamp } from "../server.js";
 
 const RAW_PER_PIXEL = 2; // up to this many points per pixel are drawn without aggregation
 const ROWS_MAX = 100_000;
@@ -34,8 +34,8 @@ async function loadWindows(series, from, to, step, signal) {
   });
   const unit = { 1: "ms", 1000: "us", 1_000_000: "ns" }[unitsPerMs];
   const [first, end] = [Math.floor(from / step) * step, Math.ceil(to / step) * step];
-  const width = `${stamp(step, unitsPerMs)}${unit}`;
-  const interval = `[${stamp(first, unitsPerMs)}, ${stamp(end, unitsPerMs)})`;
+  const width = `${toTimestamp(step, unitsPerMs)}${unit}`;
+  const interval = `[${toTimestamp(first, unitsPerMs)}, ${toTimestamp(end, unitsPerMs)})`;
   const sql = `SELECT ${selected.join(", ")} FROM root GROUP BY (${interval}, ${width})`;
   const { times, columns } = await rows(sql, ROWS_MAX, signal);
   let index = 0;
@@ -53,7 +53,7 @@ async function loadWindows(series, from, to, step, signal) {
 async function loadPoints(series, from, to, signal) {
   const unitsPerMs = await perMs();
   const selected = series.map(({ path }) => belowRoot(path)).join(", ");
-  const condition = `time >= ${stamp(from, unitsPerMs)} AND time < ${stamp(to, unitsPerMs)}`;
+  const condition = `time >= ${toTimestamp(from, unitsPerMs)} AND time < ${toTimestamp(to, unitsPerMs)}`;
   const sql = `SELECT ${selected} FROM root WHERE ${condition}`;
   const { times, columns } = await rows(sql, ROWS_MAX, signal);
   const lines = series.map((entry, index) => {

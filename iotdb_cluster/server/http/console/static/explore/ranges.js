@@ -5,7 +5,7 @@ const MINUTE = 60 * SECOND;
 export const HOUR = 60 * MINUTE;
 const DAY = 24 * HOUR;
 
-export const LASTS = [
+export const RECENT_RANGES = [
   ["5m", "5 min", 5 * MINUTE],
   ["15m", "15 min", 15 * MINUTE],
   ["1h", "1 hour", HOUR],
@@ -33,7 +33,7 @@ export function rangeOf(params) {
   if (params.has("all")) return { all: true };
   const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
   if (from < to) return { from, to };
-  return LASTS.some(([name]) => name === params.get("last")) ? { last: params.get("last") } : null;
+  return RECENT_RANGES.some(([name]) => name === params.get("last")) ? { last: params.get("last") } : null;
 }
 
 export function writeRange(params, range) {

@@ -1,7 +1,7 @@
 // The sidebar: a search field above the series tree or the search results.
 
 import { button, empty, fill, icon, make } from "../dom.js";
-import { many } from "../formats.js";
+import { countOf } from "../formats.js";
 import { repeat } from "../ticking.js";
 import { isPattern } from "./paths.js";
 import { list } from "./series.js";
@@ -71,7 +71,7 @@ export function makeSearch(parent, pick) {
     const page = async (offset) => {
       const series = await list(pattern, { limit: PAGE, offset, containing, signal });
       if (!offset) results.replaceChildren();
-      const count = many(offset + series.length, "series", "series");
+      const count = countOf(offset + series.length, "series", "series");
       const draw = isPath(text) && isPattern(text) && series.length > 0;
       fill(
         statusLine,

@@ -67,7 +67,7 @@ async function newest(operand, from, limit, signal) {
 }
 
 /** Returns the cached newest point of a series, or undefined if it has not been fetched. */
-export const lastTold = (path) => points.get(path);
+export const cachedNewest = (path) => points.get(path);
 
 export const newestOf = (paths, signal) => newest(paths.map(belowRoot).join(", "), "root", paths.length, signal);
 

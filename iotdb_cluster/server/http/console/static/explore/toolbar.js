@@ -1,17 +1,17 @@
 // The toolbar above the chart, for choosing the time range, exporting and sharing.
 
 import { button, fill, make } from "../dom.js";
-import { moment } from "../formats.js";
-import { LASTS } from "./ranges.js";
+import { formatTime } from "../formats.js";
+import { RECENT_RANGES } from "./ranges.js";
 
-const local = (ms) => moment(Math.floor(ms / 1000) * 1000).replace(" ", "T");
+const local = (ms) => formatTime(Math.floor(ms / 1000) * 1000).replace(" ", "T");
 
 /** Creates the toolbar, with the callbacks `chosen(range)`, `back()`, `csv()`, `png()` and `share()`. */
 export function makeToolbar(parent, { chosen, back, csv, png, share }) {
   const select = make(
     "select",
     { "aria-label": "Time range", on: { change: onSelect } },
-    ...LASTS.map(([name, text]) => make("option", { value: name }, `last ${text}`)),
+    ...RECENT_RANGES.map(([name, text]) => make("option", { value: name }, `last ${text}`)),
     make("option", { value: "all" }, "all data"),
     make("option", { value: "own" }, "from ... to ..."),
   );

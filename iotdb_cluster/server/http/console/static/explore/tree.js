@@ -3,7 +3,7 @@
 import { button, icon, make } from "../dom.js";
 import { age, number } from "../formats.js";
 import { table } from "../server.js";
-import { lastNode, plain } from "./paths.js";
+import { lastNode, unquote } from "./paths.js";
 import { SERIES_MAX, list, newestBelow, newestOf } from "./series.js";
 
 export const LEVEL_MAX = 500; // nodes of a level per page
@@ -48,7 +48,7 @@ export class Tree {
   /** Creates the tree. `pick(path)` receives a clicked series, or a pattern for all series of a device. */
   constructor(parent, pick) {
     Object.assign(this, { parent, pick, colors: new Map() });
-    parent.addEventListener("keydown", (event) => this.keyed(event));
+    parent.addEventListener("keydown", (event) => this.onKeyDown(event));
   }
 
   /** Shows the tree from its root, and returns whether it has any nodes. */
@@ -82,7 +82,7 @@ export class Tree {
   async openSeries(device, container, limit, offset) {
     const series = await list(`${device}.*`, { limit, offset });
     series.sort((entry, other) => byName(entry.path, other.path));
-    const rows = series.map((entry) => leaf(entry, plain(lastNode(entry.path)), this));
+    const rows = series.map((entry) => leaf(entry, unquote(lastNode(entry.path)), this));
     const all = !offset && !series.more && rows.length > 1 && rows.length <= SERIES_MAX;
     if (all) container.append(button(`Draw all ${rows.length}`, () => this.pick(`${device}.*`), { class: "link all" }));
     container.append(...rows);
@@ -105,7 +105,7 @@ export class Tree {
         "aria-expanded": "false",
       },
       icon("open"),
-      make("span", { class: "name" }, plain(lastNode(path))),
+      make("span", { class: "name" }, unquote(lastNode(path))),
     );
     row.addEventListener("click", async () => {
       const opens = below.hidden;
@@ -164,7 +164,7 @@ export class Tree {
     }
   }
 
-  keyed(event) {
+  onKeyDown(event) {
     const rows = this.rows();
     const index = rows.indexOf(document.activeElement);
     if (index < 0) return;

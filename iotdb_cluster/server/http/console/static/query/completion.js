@@ -26,7 +26,7 @@ export class Completion {
     Object.assign(this, { editor, words, choices: [], at: 0, turn: 0 });
     this.list = make("ul", { class: "choices card", role: "listbox", hidden: true });
     editor.field.parentElement.append(this.list);
-    editor.field.addEventListener("keydown", (event) => this.keyed(event), { capture: true });
+    editor.field.addEventListener("keydown", (event) => this.onKeyDown(event), { capture: true });
     editor.field.addEventListener("blur", () => this.close());
   }
 
@@ -107,7 +107,7 @@ export class Completion {
     this.close();
   }
 
-  keyed(event) {
+  onKeyDown(event) {
     if (event.key === " " && event.ctrlKey) this.offer(true);
     else if (this.list.hidden || event.ctrlKey) return;
     else if (event.key === "ArrowDown") this.point(this.at + 1);

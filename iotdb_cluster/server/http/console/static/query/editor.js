@@ -17,7 +17,7 @@ export class Editor {
       "aria-label": "SQL",
       rows: 5,
       placeholder: "SELECT * FROM root.factory.boiler1 ORDER BY TIME DESC LIMIT 100",
-      on: { input: () => (this.paint(), changed()), keydown: (event) => this.keyed(event, run) },
+      on: { input: () => (this.paint(), changed()), keydown: (event) => this.onKeyDown(event, run) },
     });
     fill(parent, make("div", { class: "editor" }, this.colours, this.field));
   }
@@ -31,7 +31,7 @@ export class Editor {
     this.paint();
   }
 
-  keyed(event, run) {
+  onKeyDown(event, run) {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
     run();

@@ -7,12 +7,12 @@ const HISTORY_MAX = 100;
 const key = () => `iotdb.history.${user()}`;
 
 /** Returns the stored statements, newest first. */
-export const past = () => JSON.parse(localStorage.getItem(key()) ?? "[]");
+export const loadHistory = () => JSON.parse(localStorage.getItem(key()) ?? "[]");
 
-export function keep(sql) {
+export function addToHistory(sql) {
   if (hasPassword(sql)) return;
-  const all = [sql, ...past().filter((entry) => entry !== sql)].slice(0, HISTORY_MAX);
+  const all = [sql, ...loadHistory().filter((entry) => entry !== sql)].slice(0, HISTORY_MAX);
   localStorage.setItem(key(), JSON.stringify(all));
 }
 
-export const forget = () => localStorage.removeItem(key());
+export const clearHistory = () => localStorage.removeItem(key());

@@ -1,13 +1,13 @@
 // The Query view, which runs statements and shows their results.
 
 import { button, empty, fill, make } from "../dom.js";
-import { many, span } from "../formats.js";
-import { Refused, change, rows, table } from "../server.js";
-import { showAnswer } from "./answer.js";
+import { countOf, span } from "../formats.js";
+import { RequestError, executeUpdate, rows, table } from "../server.js";
+import { showResult } from "./result.js";
 import { Completion } from "./completion.js";
 import { Editor } from "./editor.js";
-import { forget, keep, past } from "./history.js";
-import { hasPassword, isRepeatable, placeOf, split } from "./statements.js";
+import { addToHistory, clearHistory, loadHistory } from "./history.js";
+import { hasPassword, isRepeatable, locateError, split } from "./statements.js";
 
 const ROWS = 1000;
 const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
@@ -36,9 +36,9 @@ async function executeStatement(sql, limit, signal, database) {
   try {
     return await rows(sql, limit, signal, database);
   } catch (error) {
-    if (!(error instanceof Refused) || error.code !== NOT_A_QUERY) throw error;
+    if (!(error instanceof RequestError) || error.code !== NOT_A_QUERY) throw error;
   }
-  await change(sql, database); // a write is not cancelled once it has started
+  await executeUpdate(sql, database); // a write is not cancelled once it has started
   return null;
 }
 
@@ -91,11 +91,11 @@ export function showQuery(view, params, updateUrl) {
       editor.text = sql;
       editor.field.focus();
     };
-    const all = past();
+    const all = loadHistory();
     const old = all.map((sql) =>
       make("li", {}, make("button", { type: "button", class: "code", title: sql, on: { click: take(sql) } }, sql)),
     );
-    const clear = all.length > 0 && button("Clear", () => (forget(), showHistory()), { class: "link" });
+    const clear = all.length > 0 && button("Clear", () => (clearHistory(), showHistory()), { class: "link" });
     const examples = EXAMPLES.map(([title, sql]) =>
       make("li", {}, make("button", { type: "button", on: { click: () => (take(sql)(), run()) } }, title)),
     );
@@ -135,18 +135,18 @@ export function showQuery(view, params, updateUrl) {
     try {
       let result = null;
       for (; index < statements.length; index++) {
-        keep(statements[index].sql);
+        addToHistory(statements[index].sql);
         result = await executeStatement(statements[index].sql, limit, running.signal, database);
       }
       closeResult();
       closeResult = () => {};
       const last = statements.at(-1);
       const again = limit === ROWS && isRepeatable(last.sql) && ((more) => execute([last], database, more, null));
-      if (result) closeResult = await showAnswer(resultPanel, result, { took: elapsed(), again, database });
+      if (result) closeResult = await showResult(resultPanel, result, { took: elapsed(), again, database });
       else
         fill(
           resultPanel,
-          empty("Done", make("p", { class: "soft" }, `${many(statements.length, "statement")} in ${elapsed()}`)),
+          empty("Done", make("p", { class: "soft" }, `${countOf(statements.length, "statement")} in ${elapsed()}`)),
         );
     } catch (error) {
       showFailure(error, statements, index, offset, elapsed());
@@ -163,7 +163,7 @@ export function showQuery(view, params, updateUrl) {
     const { sql, at: begin } = statements[index];
     const before =
       index > 0 &&
-      make("p", { class: "soft" }, `${many(index, "statement")} before it ${index > 1 ? "were" : "was"} executed.`);
+      make("p", { class: "soft" }, `${countOf(index, "statement")} before it ${index > 1 ? "were" : "was"} executed.`);
     if (error.name === "AbortError") {
       fill(
         resultPanel,
@@ -171,7 +171,7 @@ export function showQuery(view, params, updateUrl) {
       );
       return;
     }
-    const errorRange = placeOf(error.message, sql);
+    const errorRange = locateError(error.message, sql);
     fill(
       resultPanel,
       make(

@@ -58,7 +58,7 @@ export function split(script) {
 }
 
 /** Returns { from, to } of the token that a message such as "line 1:14 mismatched input" refers to, or null. */
-export function placeOf(message, sql) {
+export function locateError(message, sql) {
   const match = /\bline (\d+):(\d+)/.exec(message);
   if (!match) return null;
   const before = sql

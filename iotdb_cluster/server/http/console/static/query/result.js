@@ -3,8 +3,8 @@
 import { button, fill, make } from "../dom.js";
 import { Chart } from "../explore/chart.js";
 import { Legend } from "../explore/legend.js";
-import { exactMoment, isoMoment, many } from "../formats.js";
-import { csv, named, save } from "../save.js";
+import { countOf, formatTimestamp, isoTimestamp } from "../formats.js";
+import { csv, fileName, save } from "../save.js";
 import { perMs, toMs } from "../server.js";
 
 const ROWS_PER_STEP = 200; // rows that are added at a time
@@ -20,7 +20,7 @@ const cell = (value) =>
 function tableOf({ names, types, columns, times, ofTables }, unitsPerMs) {
   const cellOf = (value, type) =>
     ofTables && type === "TIMESTAMP" && isNumber(value)
-      ? make("td", { class: "time" }, exactMoment(value, unitsPerMs))
+      ? make("td", { class: "time" }, formatTimestamp(value, unitsPerMs))
       : cell(value);
   const shown = names.slice(0, COLUMNS_MAX);
   const heads = shown.map((name, index) =>
@@ -48,7 +48,7 @@ function tableOf({ names, types, columns, times, ofTables }, unitsPerMs) {
         make(
           "tr",
           {},
-          times && make("td", { class: "time" }, exactMoment(times[index], unitsPerMs)),
+          times && make("td", { class: "time" }, formatTimestamp(times[index], unitsPerMs)),
           shown.map((_, column) => cellOf(columns[column]?.[index], types?.[column])),
         ),
       );
@@ -77,7 +77,7 @@ function pictureOf({ names, types, columns }, times) {
 }
 
 /** Shows a result. `again(limit)`, if given, repeats its query. Returns a function that closes the chart. */
-export async function showAnswer(parent, result, { took, again, database }) {
+export async function showResult(parent, result, { took, again, database }) {
   const unitsPerMs = await perMs();
   const times = result.times?.map((time) => toMs(time, unitsPerMs)) ?? null;
   const rows = times?.length ?? result.columns[0]?.length ?? 0;
@@ -88,10 +88,10 @@ export async function showAnswer(parent, result, { took, again, database }) {
   const isChartable = times?.length > 1 && times[0] < times.at(-1) && result.types?.some((type) => NUMBERS.has(type));
   const asCsv = () =>
     save(
-      named("query", "csv"),
+      fileName("query", "csv"),
       csv(
         [...(times ? ["Time"] : []), ...result.names],
-        [...(times ? [result.times.map((time) => isoMoment(time, unitsPerMs))] : []), ...result.columns],
+        [...(times ? [result.times.map((time) => isoTimestamp(time, unitsPerMs))] : []), ...result.columns],
       ),
       "text/csv",
     );
@@ -107,7 +107,7 @@ export async function showAnswer(parent, result, { took, again, database }) {
     );
   const wide =
     result.names.length > COLUMNS_MAX &&
-    make("span", { class: "soft" }, `${COLUMNS_MAX} of ${many(result.names.length, "column")}; the CSV has all`);
+    make("span", { class: "soft" }, `${COLUMNS_MAX} of ${countOf(result.names.length, "column")}; the CSV has all`);
 
   function choose(showChart) {
     asTable.setAttribute("aria-selected", String(!showChart));
@@ -138,7 +138,7 @@ export async function showAnswer(parent, result, { took, again, database }) {
       "div",
       { class: "tools" },
       make("span", { class: "tabs", role: "tablist" }, asTable, isChartable && asChart),
-      make("b", {}, many(rows, "row")),
+      make("b", {}, countOf(rows, "row")),
       make("span", { class: "soft" }, took),
       more,
       wide,
