@@ -281,7 +281,7 @@ class Store:
         shard = self._reach_generation(shard_id, generation)
         if shard is not None and (shard_id in self.corrupt or shard.opened >= begin or shard.generation > generation):
             return
-        check(shard is None, "shard %s is here, and is to come with (%d, %d)", shard_id, epoch, index)
+        check(shard is None, "shard %s already exists and cannot be imported at (%d, %d)", shard_id, epoch, index)
         directory = self._new_directory(shard_id, generation)
         state = ManifestState(opened=begin, flushed=begin)
         if staged is None:
@@ -441,10 +441,10 @@ class Store:
         """
         old = self._shards.get(shard_id)
         if old is None or old is not self._repairing.get(shard_id):
-            raise CorruptData(f"shard {shard_id} was dropped while it was mirrored")
+            raise CorruptData(f"shard {shard_id} was dropped during its repair")
         with old.lock:
             if old.dropped:
-                raise CorruptData(f"shard {shard_id} was dropped while it was mirrored")
+                raise CorruptData(f"shard {shard_id} was dropped during its repair")
             replace_atomically(self.files, f"{directory}/{MANIFEST}", f"{directory}/{MANIFEST_NEW}", manifest)
             try:
                 new = self._load_shard(shard_id, directory)
@@ -510,7 +510,13 @@ class Store:
         position = (epoch, index)
         if position <= shard.flushed or shard.log_generation < shard.generation:
             return None
-        check(position >= shard.position, "shard %s: position %s comes after %s", shard_id, position, shard.position)
+        check(
+            position >= shard.position,
+            "shard %s: position %s is out of order after %s",
+            shard_id,
+            position,
+            shard.position,
+        )
         shard.position = position
         return shard
 

@@ -63,4 +63,4 @@ class FileInfo(NamedTuple):
     def check_size(self, actual: int) -> None:
         """Check that the file's actual size matches the manifest, or raise CorruptData."""
         if actual != self.bytes:
-            raise CorruptData(f"{self.path}: is {actual} bytes long, the manifest says {self.bytes}")
+            raise CorruptData(f"{self.path}: is {actual} bytes long, but the manifest records {self.bytes}")

@@ -196,7 +196,7 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     shutil.rmtree(nodes.directory / "node2" / "data")
     code, said = nodes.fails(2)
     assert code == 3
-    assert "knows this node as a member that had data, but its disks are now empty" in said
+    assert "lists this node as a member that had data, but its disks are now empty" in said
     assert insert(nodes.member(1).client_port, 3) == ["ok"]  # the other nodes keep serving
 
 

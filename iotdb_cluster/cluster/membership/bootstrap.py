@@ -166,7 +166,7 @@ def _check_seed(settings: Settings, incarnation: int, info: NodeInfo) -> None:
     recorded = info.incarnations.get(settings.address.name)
     if recorded is not None and recorded != incarnation:
         raise NodeRejected(
-            f"{info.name} knows this node as a member that had data, but its disks are now empty. Restore its data "
+            f"{info.name} lists this node as a member that had data, but its disks are now empty. Restore its data "
             "directories: it must not start without them. If they are lost, replace the dead member with this node: "
             "add-node.sh --replace NODE, using the node id that nodetool.sh ring shows"
         )

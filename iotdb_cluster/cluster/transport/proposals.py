@@ -44,10 +44,10 @@ class RetryStep(Enum):
     """The action that a writer takes after an entry is refused."""
 
     RESEND = "find the leader, and propose the same entry again"
-    WAIT = "the same after a pause"
-    OPEN = "the same after opening the unit"
-    REPLAN = "it can never be taken: its rows may be planned again, under a new id"
-    FAIL = "tell the caller"
+    WAIT = "resend after a pause"
+    OPEN = "resend after opening the shard"
+    REPLAN = "the entry can never be accepted: plan its rows again under a new id"
+    FAIL = "report the error to the caller"
 
 
 _STEPS: dict[type[CallerError], RetryStep] = {

@@ -125,7 +125,7 @@ class ClientCursor:
             return None
         check(
             len(rows.columns) == self._width,
-            "a result set gave %d columns, its header has %d",
+            "a result set returned %d columns, its header has %d",
             len(rows.columns),
             self._width,
         )
@@ -146,7 +146,9 @@ class ClientCursor:
         if series is None:
             empty = [b""] * self._width
             return idl.TSQueryNonAlignDataSet(empty, empty), False
-        check(len(series) == self._width, "a result set gave %d series, its header has %d", len(series), self._width)
+        check(
+            len(series) == self._width, "a result set returned %d series, its header has %d", len(series), self._width
+        )
         cost = packing_cost([column for _, column in series])
         page, self._series = await run_by_cost(self._workers, cost, split_columns, series, count, capacity)
         packed = await run_by_cost(self._workers, cost, pack_columns, page)
