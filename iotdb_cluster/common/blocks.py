@@ -7,6 +7,7 @@ client's bytes.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
@@ -14,13 +15,24 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Column, Int32Array, Int64Array, TextColumn, factorize, offsets_of, pick
+from iotdb_cluster.common.columns import (
+    Array,
+    Column,
+    Int32Array,
+    Int64Array,
+    TextColumn,
+    factorize,
+    offsets_of,
+    pick,
+)
 from iotdb_cluster.common.value_types import ClientType as ClientType
 from iotdb_cluster.common.value_types import Compressor as Compressor
 from iotdb_cluster.common.value_types import DataType as DataType
 from iotdb_cluster.common.value_types import Encoding as Encoding
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
+FEW_ROWS = 8
+_TIME = struct.Struct(">q")  # the timestamp at the start of a packed row
 
 
 @dataclass(frozen=True)
@@ -248,3 +260,25 @@ def device_numbers(block: Block) -> tuple[list[str], Int64Array]:
     """Return the distinct devices of a block, and for each row the index of its device among them."""
     names, numbers = factorize(block.devices.names)
     return names, block.devices.per_row(numbers, len(block))
+
+
+def times_of(block: Block) -> Int64Array:
+    """Return a view of the block's timestamps, in their stored byte order."""
+    if isinstance(block, RowBlock):
+        return np.frombuffer(block.packed, block.shape.row_dtype)["time"]
+    return block.times
+
+
+def span_of(block: Block) -> tuple[int, int]:
+    """Return the minimum and maximum timestamp of a non-empty block."""
+    if isinstance(block, RowBlock):
+        width, packed = block.shape.row_bytes, block.packed
+        size = len(packed)
+        if size == width:
+            (time,) = _TIME.unpack_from(packed)
+            return time, time
+        if size <= FEW_ROWS * width:  # numpy's calls would cost more than the rows
+            times = [_TIME.unpack_from(packed, offset)[0] for offset in range(0, size, width)]
+            return min(times), max(times)
+    native_times = times_of(block).astype(np.int64)  # reductions over big-endian numbers are slow
+    return native_times.item(native_times.argmin()), native_times.item(native_times.argmax())

@@ -5,7 +5,6 @@ All steps work on whole arrays. The common call (one tablet, one partition, belo
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain
@@ -13,7 +12,18 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.blocks import NULL, Block, RowBlock, Shape, Tablet, client_shape, device_numbers, devices_of
+from iotdb_cluster.common.blocks import (
+    NULL,
+    Block,
+    RowBlock,
+    Shape,
+    Tablet,
+    client_shape,
+    device_numbers,
+    devices_of,
+    span_of,
+    times_of,
+)
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, TextColumn, concat_columns, factorize, offsets_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_BYTES_MAX
@@ -22,10 +32,6 @@ from iotdb_cluster.data.entries import HEADER_BYTES
 
 RowSelection: TypeAlias = Int64Array | None
 _OVERHEAD = HEADER_BYTES + 6
-
-
-FEW_ROWS = 8
-_TIME = struct.Struct(">q")  # the timestamp at the start of a packed row
 
 
 @dataclass(slots=True, eq=False)
@@ -56,28 +62,6 @@ Batch: TypeAlias = list[BlockPiece]  # the rows of one write request, in order
 def batch_of(blocks: Iterable[Block]) -> Batch:
     """Wrap each block of a write request in a piece that covers all its rows."""
     return [BlockPiece(block, origin) for origin, block in enumerate(blocks)]
-
-
-def times_of(block: Block) -> Int64Array:
-    """Return a view of the block's timestamps, in their stored byte order."""
-    if isinstance(block, RowBlock):
-        return np.frombuffer(block.packed, block.shape.row_dtype)["time"]
-    return block.times
-
-
-def span_of(block: Block) -> tuple[int, int]:
-    """Return the minimum and maximum timestamp of a non-empty block."""
-    if isinstance(block, RowBlock):
-        width, packed = block.shape.row_bytes, block.packed
-        size = len(packed)
-        if size == width:
-            (time,) = _TIME.unpack_from(packed)
-            return time, time
-        if size <= FEW_ROWS * width:  # numpy's calls would cost more than the rows
-            times = [_TIME.unpack_from(packed, offset)[0] for offset in range(0, size, width)]
-            return min(times), max(times)
-    native_times = times_of(block).astype(np.int64)  # reductions over big-endian numbers are slow
-    return native_times.item(native_times.argmin()), native_times.item(native_times.argmax())
 
 
 def points_in(blocks: Sequence[Block]) -> int:

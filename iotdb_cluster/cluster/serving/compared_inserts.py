@@ -18,13 +18,13 @@ from iotdb_cluster.cluster.serving.points import corruption_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline
 from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
-from iotdb_cluster.common.blocks import Block
+from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import EntryHeader, decode_header, decode_insert, encode_insert
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.data.splitting import as_tablet, span_of, take_rows, times_of
+from iotdb_cluster.data.splitting import as_tablet, take_rows
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool

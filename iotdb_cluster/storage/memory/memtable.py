@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import numpy as np
 
-from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Shape
+from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Shape, span_of, times_of
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
@@ -157,8 +157,8 @@ class Memtable:
                 self.bytes += column.values.nbytes + (0 if column.valid is None else count)
         buffer.unsorted += count
         if self.newest is not None:
-            self.newest.add(devices, _times_of(block), len(self.names))
-        self.time_floor = min(self.time_floor, _first_time(block)) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
+            self.newest.add(devices, times_of(block), len(self.names))
+        self.time_floor = min(self.time_floor, span_of(block)[0]) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
 
     def _device_numbers(self, devices: Devices, count: int) -> int | Int64Array:
         if len(devices.names) == 1:
@@ -305,15 +305,6 @@ class Memtable:
             for rows, written in zip(row_sets, sequences, strict=True) if covered else ():
                 _delete(rows, covered, written, tombstone)
         return row_sets[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(row_sets, sequences)[0]
-
-
-def _times_of(block: Block) -> Int64Array:
-    return np.frombuffer(block.packed, block.shape.row_dtype)["time"] if isinstance(block, RowBlock) else block.times
-
-
-def _first_time(block: Block) -> int:
-    times = _times_of(block)
-    return int(times[times.argmin()])
 
 
 def _latest_row(run: SortedRun, rows: slice, key: SeriesKey, after: int, limit: int) -> int:

@@ -23,11 +23,11 @@ from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.blocks import span_of
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import offsets_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
-from iotdb_cluster.data.splitting import span_of
 from iotdb_cluster.rpc.ingest.caches import ComputedCache
 from iotdb_cluster.tables.catalog import Database, Table
 from iotdb_cluster.tables.line_protocol.fast_path import ConvertedLines, LineConverter

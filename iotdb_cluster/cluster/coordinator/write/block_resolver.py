@@ -14,10 +14,10 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import ColumnList, ResolvedColumns, WriteOptions
 from iotdb_cluster.cluster.coordinator.write.series_cache import DeviceProfile, SeriesCache, ShapeFit
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.blocks import Block, Shape, client_shape, device_numbers
+from iotdb_cluster.common.blocks import Block, Shape, client_shape, device_numbers, times_of
 from iotdb_cluster.common.columns import Int64Array, as_type, factorize, pick
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.data.splitting import RowSelection, take_columns, take_rows, times_of
+from iotdb_cluster.data.splitting import RowSelection, take_columns, take_rows
 from iotdb_cluster.rpc.ingest.row_order import group_rows
 from iotdb_cluster.runtime.turns import TurnBudget
 

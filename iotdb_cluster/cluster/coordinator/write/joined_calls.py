@@ -19,11 +19,11 @@ from iotdb_cluster.cluster.coordinator.write.series_cache import SeriesCache
 from iotdb_cluster.cluster.coordinator.write.shard_layouts import ShardLayouts
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.blocks import Block, RowBlock
+from iotdb_cluster.common.blocks import Block, RowBlock, span_of, times_of
 from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.splitting import Batch, BlockPiece, RowSelection, batch_of, concat_blocks, span_of, times_of
+from iotdb_cluster.data.splitting import Batch, BlockPiece, RowSelection, batch_of, concat_blocks
 from iotdb_cluster.rpc.ingest.row_order import group_rows
 
 JOINED_LOAD_MAX = WriteSize(256 * KIB, 1_000)  # limit for all calls of one joined write

@@ -9,11 +9,10 @@ import numpy as np
 
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.blocks import Block, device_numbers
+from iotdb_cluster.common.blocks import Block, device_numbers, times_of
 from iotdb_cluster.common.columns import Int64Array, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.data.splitting import times_of
 from iotdb_cluster.rpc.ingest.row_order import group_rows
 
 

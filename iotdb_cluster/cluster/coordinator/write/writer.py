@@ -44,10 +44,10 @@ from iotdb_cluster.cluster.coordinator.write.shared_entries import SharedEntries
 from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
-from iotdb_cluster.common.blocks import Block
+from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
 from iotdb_cluster.common.histogram import Durations
-from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in, span_of, times_of
+from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.turns import next_turn
 

@@ -21,7 +21,7 @@ from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.cluster.multiraft import ApplyOutcome
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.blocks import Tablet, shape_of, times_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.request_ids import RequestId
@@ -29,7 +29,7 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import INSERTS, EntryHeader, decode_header, decode_points, shard_headers
-from iotdb_cluster.data.splitting import batch_of, times_of
+from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
