@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import OPEN_INTENTS_MAX, PARTITIONS_PER_DATABASE_MAX
-from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
 from iotdb_cluster.data.entries import (
@@ -29,6 +28,7 @@ from iotdb_cluster.data.entries import (
 )
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, ListedShard, retired_shard
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.schema import (
     PathPattern,
     Series,

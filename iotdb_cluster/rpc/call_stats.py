@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from iotdb_cluster.common.histogram import Durations
-from iotdb_cluster.common.outcomes import WriteOutcome
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 
 OTHERS = "other"  # methods that are unknown or do nothing
 

@@ -25,9 +25,9 @@ import paho.mqtt.client as paho
 
 from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.cli.main import main
-from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import V0_12, V1_0, Dialect
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.processes import Processes
 

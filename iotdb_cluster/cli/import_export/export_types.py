@@ -21,9 +21,9 @@ from iotdb_cluster.cli.client.connection import (
 )
 from iotdb_cluster.common.columns import Column, TextColumn, decode_blobs
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import outcome_of_code
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import outcome_of_code
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.schema import ROOT, join_path, split_path
 from iotdb_cluster.sql import ParseContext, parse

@@ -16,8 +16,8 @@ from iotdb_cluster.cli.client.connection import (
     ServerConnection,
     first_failure,
 )
-from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.rpc.codec.idl import client
 
 RETRY_S_DEFAULT = 60.0

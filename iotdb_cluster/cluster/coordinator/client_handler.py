@@ -26,8 +26,8 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.handler import (
     Completion,

@@ -25,8 +25,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind

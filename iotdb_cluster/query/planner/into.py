@@ -13,9 +13,9 @@ from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.common.columns import Column, RowBatch, as_type
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.query.expressions.values import invalid_query, string_cells
 from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, header_of, in_memory_plan
 from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX

@@ -8,7 +8,7 @@ from typing import Any
 
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status, check
-from iotdb_cluster.common.outcomes import most_severe
+from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, require_equal_lengths
 from iotdb_cluster.rpc.clients.replies import multiple_error_status, status_of, unambiguous_error
 from iotdb_cluster.rpc.handler import InsertKind, Redirect, Session, TextRow

@@ -9,8 +9,8 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import WriteOutcome, is_transient, outcome_of
 from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, is_transient, outcome_of
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import encode
 from iotdb_cluster.rpc.codec.wire import MessageHead, MessageKind, Wire

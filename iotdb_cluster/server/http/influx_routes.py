@@ -14,7 +14,7 @@ import iotdb_cluster
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest import CallService, HttpError
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus

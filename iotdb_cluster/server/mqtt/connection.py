@@ -22,7 +22,7 @@ from iotdb_cluster.common.limits import (
     MQTT_CONNECT_MS_MAX,
     MQTT_MESSAGES_OPEN_MAX,
 )
-from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import (
     FILE_LIMIT,

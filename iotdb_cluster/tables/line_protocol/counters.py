@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import exceeds_limit
+from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, time_collision
 
 logger = logging.getLogger(__name__)

@@ -14,10 +14,10 @@ from iotdb_cluster.common.blocks import client_shape
 from iotdb_cluster.common.columns import Array, Column, Int64Array
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
-from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error

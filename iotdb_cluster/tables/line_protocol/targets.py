@@ -9,8 +9,8 @@ import msgspec
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN, TABLE_NAME_CHARS_MAX
-from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, TIME_COLUMN, Category, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 from iotdb_cluster.tables.line_protocol.escapes import legacy_name

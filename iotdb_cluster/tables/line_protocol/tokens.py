@@ -14,7 +14,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB, TABLE_COLUMNS_MAX
-from iotdb_cluster.common.outcomes import limit_exceeded
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.line_protocol.escapes import unescape_name, unescape_string
 from iotdb_cluster.tables.line_protocol.lines import Rejections

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.rpc.call_stats import PublishedMessages
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.mqtt import packets

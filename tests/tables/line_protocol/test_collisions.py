@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.errors import CallerError, CorruptData
-from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from tests.support.line_protocol import DAY_NS, rejected_lines, send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.simulation.world import SimulatedWorkers

@@ -9,7 +9,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.outcomes import exceeds_limit
+from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.tables.catalog import Category, LineSource
 from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes

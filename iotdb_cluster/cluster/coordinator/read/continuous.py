@@ -27,10 +27,10 @@ from iotdb_cluster.common.limits import (
     CONTINUOUS_TRIES,
     FETCH_ROWS_DEFAULT,
 )
-from iotdb_cluster.common.outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND, from_ms
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.meta import ContinuousQuery, commands
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.rpc.handler import Session

@@ -26,10 +26,10 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.entries import IntentKind
 from iotdb_cluster.data.statement_steps import StatementStep
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.query import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern

@@ -15,8 +15,8 @@ from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog, c
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
-from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, INFORMATION_SCHEMA, Database, DefaultPolicy

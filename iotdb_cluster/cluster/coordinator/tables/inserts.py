@@ -18,9 +18,9 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column, RowBatch, as_type
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.common.outcomes import most_severe, outcome_of
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.sql.times import ParseContext

@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
-from iotdb_cluster.common.outcomes import limit_exceeded
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn

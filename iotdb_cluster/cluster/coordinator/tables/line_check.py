@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.line_writer import parse_segment
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CreationDenied
-from iotdb_cluster.common.outcomes import outcome_of
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import LineSource

@@ -20,8 +20,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
-from iotdb_cluster.common.outcomes import outcome_of
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, run_by_cost
 from iotdb_cluster.runtime.turns import next_turn

@@ -33,7 +33,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
-from iotdb_cluster.common.outcomes import most_severe
+from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind

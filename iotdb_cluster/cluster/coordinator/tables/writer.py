@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Shape, span_of
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
-from iotdb_cluster.common.outcomes import is_transient
+from iotdb_cluster.dialects.write_outcomes import is_transient
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.world import Pool

@@ -17,7 +17,6 @@ from iotdb_cluster.common.limits import (
     ENTRY_POINTS_BYTES_MAX,
     MIB,
 )
-from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.splitting import (
@@ -28,6 +27,7 @@ from iotdb_cluster.data.splitting import (
     split_by_partition,
     split_into_entries,
 )
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 
 WAVE_BYTES = 8 * MIB  # a huge call is proposed in waves of this size, so that it cannot fill the group's window
 

@@ -30,10 +30,10 @@ from iotdb_cluster.common.blocks import Block, device_numbers, span_of
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.data.splitting import Batch, batch_of, shape_with
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.ingest.caches import ComputedCache

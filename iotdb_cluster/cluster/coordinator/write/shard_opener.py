@@ -14,11 +14,11 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
-from iotdb_cluster.common.outcomes import exceeds_limit
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, shard_key
 from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, encode
 from iotdb_cluster.data.state import retired_shard
+from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.turns import paced

@@ -28,9 +28,9 @@ from iotdb_cluster.common.blocks import NULL, Block, Tablet, client_shape, devic
 from iotdb_cluster.common.columns import Column, Int64Array, pick
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLET_COLUMNS_MAX
-from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.data.splitting import batch_of, take_rows
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.rpc.ingest.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.zones import zone_info

@@ -9,8 +9,8 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.outcomes import most_severe
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.handler import ClientHandler, Completion, InsertKind, Session
 from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.inserts import RestInsert

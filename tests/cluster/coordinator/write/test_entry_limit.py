@@ -12,8 +12,8 @@ import pytest
 from iotdb_cluster.cluster.transport.failures import error_of, failure_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
-from iotdb_cluster.common.outcomes import WriteOutcome, limit_exceeded, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, limit_exceeded, outcome_of, outcome_of_code
 from iotdb_cluster.rpc.clients.replies import status_of
 from tests.support.processes import Processes
 from tests.support.replay import Peer

@@ -20,8 +20,8 @@ from iotdb_cluster.common.errors import (
     StaleSchema,
     Status,
 )
-from iotdb_cluster.common.outcomes import WriteOutcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.dialects import DIALECTS, V0_12, V0_13, V1_0, Dialect
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, is_transient, most_severe, outcome_of, outcome_of_code
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.sql.request_names import NameQuoting, parse_measurements, parse_path

@@ -22,8 +22,8 @@ from iotdb_cluster.common.blocks import RowBlock, Tablet, client_shape, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
-from iotdb_cluster.common.outcomes import WriteOutcome, exceeds_limit, most_severe, outcome_of
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, exceeds_limit, most_severe, outcome_of
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
 from iotdb_cluster.tables.line_protocol.fast_path import LineConverter
 from tests.support.line_protocol import rejected_lines, send
