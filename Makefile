@@ -96,8 +96,8 @@ failover: env    ## write downtime when a node is killed or paused: TRIALS=100 k
 upgrade: env     ## a rolling upgrade of six nodes from 51cbfc0 through 742e3cc2, under tree and table traffic
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
-mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ..." for some of them
-	$(PY) -m tests.mutants.run $(if $(ONLY),--only $(ONLY))
+mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1
+	$(PY) -m tests.mutants.run --jobs $(JOBS) $(if $(SKIP_BASELINE),--skip-baseline) $(if $(ONLY),--only $(ONLY))
 
 catch-up: env    ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
 	$(PY) -m bench.cluster.catch_up --mb $(MB) --seed $(SEED)

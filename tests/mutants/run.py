@@ -1,11 +1,8 @@
-"""Planted bugs: each patch of this directory must turn the suite that it names red, and without it that suite is green.
+"""Runs the mutation tests: each patch in this directory plants a bug that the suite named in it must find.
 
-    python -m tests.mutants.run [--only NAME ...] [--list]
-
-A patch begins with two lines, `Bug: what is wrong` and `Suite: python -m pytest TEST ...` (or another command of this
-repository that ends with 1 where it finds something), then comes what `git diff -U1` prints. Each runs in a copy of the
-tree in a temporary directory, which goes again, with every process that was started in it. Found means: the suite
-ended with 1 (a program that cannot start does not count) within `LIMIT_S`. The last line is a JSON object.
+A patch has two header lines, `Bug: DESCRIPTION` and `Suite: python -m pytest TEST ...` (or another Python command),
+followed by the output of `git diff -U1`. A suite must pass without the patch, and exit with code 1 with it. Suites run
+in temporary copies of the working tree. The last line of output is a JSON summary.
 """
 
 from __future__ import annotations
@@ -21,88 +18,106 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from pathlib import Path
+from queue import SimpleQueue
 
-HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
-LIMIT_S = 600  # of one run of a suite
-TAIL_LINES = 40  # shown of a suite that did not do what it should
-MARK = "IOTDB_MUTANTS_OF"  # in the environment of all that is started: what is left over is known by it
-PYTEST = ("-m", "pytest")
-PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", f"--timeout={LIMIT_S // 2}")
+PATCH_DIRECTORY = Path(__file__).parent
+ROOT = PATCH_DIRECTORY.parents[1]
+SUITE_TIMEOUT_S = 600
+BASELINE_TIMEOUT_S = 3_600
+TAIL_LINES = 40  # lines of output shown after an unexpected result
+FAILURE_CHARS_MAX = 200
+TREE_VARIABLE = "IOTDB_MUTANTS_OF"  # identifies the processes of a suite, including those in other sessions
+PYTEST = ("python", "-m", "pytest")
+PYTEST_OPTIONS = ("-q", "-x", "--tb=short", "-p", "no:cacheprovider", f"--timeout={SUITE_TIMEOUT_S // 2}")
+FOUND = "found"
+# A patch that uses a name that no longer exists fails any suite. An unexpected None can be the planted bug's effect.
+OUTDATED_NAME = re.compile(r"\b(NameError|AttributeError)(: |\(.)(?!'NoneType').*")
+
+Command = tuple[str, ...]  # starts with `python`, which means this interpreter
 
 
-class Broken(Exception):
-    """The patch cannot be used: its head or its text is not as it must be."""
+class InvalidPatchError(Exception):
+    """A patch has a malformed header or cannot be reverted."""
 
 
 @dataclass(frozen=True)
 class Mutant:
+    """A planted bug and the suite that must find it."""
+
     name: str
     path: Path
     bug: str
-    suite: tuple[str, ...]  # the command, `python` standing for this interpreter
+    suite: Command
 
     @property
     def files(self) -> list[str]:
-        """Paths that the patch changes."""
+        """The paths that the patch changes."""
         return re.findall(r"^\+\+\+ b/(\S+)$", self.path.read_text(), re.MULTILINE)
 
 
-def load(path: Path) -> Mutant:
-    """Raises Broken."""
+@dataclass(frozen=True)
+class MutantResult:
+    """The result of running a suite against its mutant."""
+
+    outcome: str  # FOUND, or what went wrong
+    detail: str  # the suite's failure, or the output that explains any other outcome
+    seconds: float = 0.0
+
+
+def load_mutant(path: Path) -> Mutant:
+    """Parse the header of a patch. Raises InvalidPatchError."""
     bug, suite, *_ = [*path.read_text().splitlines(), "", ""]
     if not bug.startswith("Bug: ") or not suite.startswith("Suite: python "):
-        raise Broken(f"{path.name}: the first two lines are not 'Bug: ...' and 'Suite: python ...'")
+        raise InvalidPatchError(f"{path.name}: the first two lines must be 'Bug: ...' and 'Suite: python ...'")
     return Mutant(path.stem, path, bug.removeprefix("Bug: "), tuple(shlex.split(suite.removeprefix("Suite: "))))
 
 
-def mutants() -> list[Mutant]:
-    return [load(path) for path in sorted(HERE.glob("*.patch"))]
-
-
 def git_apply(tree: Path, mutant: Mutant, *options: str) -> str:
-    """What git says against it; empty where the patch applies (and has been, without `--check`)."""
-    # Where the tree is no repository, one around it must not count: paths would be taken from there.
+    """Run `git apply` in a tree, and return its error message, or an empty string on success."""
+    # Without a ceiling, git would resolve the paths against any repository that encloses the copy.
     environment = {**os.environ, "GIT_CEILING_DIRECTORIES": str(tree.resolve().parent)}
     command = ["git", "apply", *options, str(mutant.path)]
-    done = subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=False)
-    return (done.stderr.strip() or f"git apply ended with {done.returncode}") if done.returncode else ""
+    process = subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=False)
+    return (process.stderr.strip() or f"git apply exited with {process.returncode}") if process.returncode else ""
 
 
-# --- the copy ---------------------------------------------------------------------------------------------------------
-def copy_tree(target: Path) -> None:
-    """What is tracked, and what is new and not ignored, as it stands now; the environment by a link."""
+def copy_working_tree(target: Path) -> None:
+    """Copy the files that git does not ignore and their bytecode, and link the virtual environments."""
     command = ["git", "ls-files", "-coz", "--exclude-standard"]
-    names = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout.decode()
-    for name in names.split("\0"):
-        source = ROOT / name
-        if name and source.is_file():
-            (target / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(source, target / name)
+    listing = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout.decode()
+    paths = [Path(name) for name in listing.split("\0") if (ROOT / name).is_file()]
+    for path in paths:
+        (target / path).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy2(ROOT / path, target / path)  # keeps the modification time, so the bytecode stays valid
+    for cache in {path.parent / "__pycache__" for path in paths}:
+        if (ROOT / cache).is_dir():
+            shutil.copytree(ROOT / cache, target / cache)
     for environment in (".venv", ".venv-client"):
         if (ROOT / environment).exists():
             (target / environment).symlink_to((ROOT / environment).resolve())
 
 
-def forget_compiled(tree: Path, mutant: Mutant) -> None:
-    """A compiled file is known by time in seconds and size; a patch may change neither."""
+def remove_bytecode(tree: Path, mutant: Mutant) -> None:
+    """Remove the bytecode of the patched files: Python misses an edit that keeps a file's size and time in seconds."""
     for name in mutant.files:
         path = tree / name
-        for compiled in path.parent.glob(f"__pycache__/{path.stem}.*"):
-            compiled.unlink()
+        for bytecode in path.parent.glob(f"__pycache__/{path.stem}.*"):
+            bytecode.unlink()
 
 
-def run_suite(tree: Path, suite: tuple[str, ...]) -> tuple[int | None, str]:
-    """(exit code, or None where the time was up; the end of what it printed). Nothing of it goes on afterwards."""
-    words = list(suite[1:])
-    if tuple(words[:2]) == PYTEST:
-        words[2:2] = PYTEST_OPTIONS
-    environment = {**os.environ, "PYTHONPATH": str(tree), MARK: str(tree)}
+def run_suite(tree: Path, suite: Command, timeout_s: float = SUITE_TIMEOUT_S) -> tuple[int | None, str]:
+    """Run a suite and kill its remaining processes. Return its exit code (None after a timeout) and its output."""
+    if suite[: len(PYTEST)] == PYTEST:
+        suite = (*PYTEST, *PYTEST_OPTIONS, *suite[len(PYTEST) :])
+    environment = {**os.environ, "PYTHONPATH": str(tree), TREE_VARIABLE: str(tree)}
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)  # later suites reuse the bytecode
     with tempfile.TemporaryFile(mode="w+", errors="replace") as output:
         process = subprocess.Popen(
-            [sys.executable, *words],
+            [sys.executable, *suite[1:]],
             cwd=tree,
             env=environment,
             stdin=subprocess.DEVNULL,
@@ -111,99 +126,173 @@ def run_suite(tree: Path, suite: tuple[str, ...]) -> tuple[int | None, str]:
             start_new_session=True,
         )
         try:
-            code: int | None = process.wait(LIMIT_S)
+            exit_code: int | None = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            code = None
+            exit_code = None
         finally:
-            end_all(str(tree))
+            kill_processes(tree)
             process.wait()
         output.seek(0)
-        return code, "\n".join(output.read().splitlines()[-TAIL_LINES:])
+        return exit_code, output.read()
 
 
-def end_all(tree: str) -> None:
-    """kill -9 whatever was started for this tree, by its environment, until none is left."""
-    mark = f"{MARK}={tree}".encode()
+def kill_processes(tree: Path) -> None:
+    """Kill every process that a suite started in this tree, repeating until none is left."""
+    marker = f"{TREE_VARIABLE}={tree}".encode()
     while True:
-        found = False
+        killed = False
         for entry in Path("/proc").iterdir():
             if not entry.name.isdecimal() or int(entry.name) == os.getpid():
                 continue
             try:
-                if mark in (entry / "environ").read_bytes().split(b"\0"):
+                if marker in (entry / "environ").read_bytes().split(b"\0"):
                     os.kill(int(entry.name), signal.SIGKILL)
-                    found = True
+                    killed = True
             except OSError:
-                continue  # gone meanwhile, a zombie, or another user's
-        if not found:
+                continue  # the process has exited, or belongs to another user
+        if not killed:
             return
         time.sleep(0.01)
 
 
-# --- all of them ------------------------------------------------------------------------------------------------------
-def try_mutant(tree: Path, mutant: Mutant, green: dict[tuple[str, ...], bool]) -> str:
-    """'found', or what is wrong."""
-    if mutant.suite not in green:
-        code, tail = run_suite(tree, mutant.suite)
-        green[mutant.suite] = code == 0
-        if code != 0:
-            print(tail)
-    if not green[mutant.suite]:
-        return "the suite is not green without the patch"
-    refused = git_apply(tree, mutant)
-    if refused:
-        return f"the patch does not apply: {refused}"
-    forget_compiled(tree, mutant)
-    code, tail = run_suite(tree, mutant.suite)
-    refused = git_apply(tree, mutant, "-R")
-    forget_compiled(tree, mutant)
-    if refused:
-        raise Broken(f"{mutant.name} cannot be taken back: {refused}")
-    if code == 1:
-        return "found"
-    print(tail)
-    return "NOT FOUND" if code == 0 else f"the suite did not end in {LIMIT_S} s" if code is None else f"exit {code}"
+def tail(output: str) -> str:
+    return "\n".join(output.splitlines()[-TAIL_LINES:])
+
+
+def failure_line(output: str) -> str:
+    """Return the line that names the last exception in pytest's output, or else the last line."""
+    exceptions = re.findall(r"^E +(.*)(?:\nE\b.*)*", output, re.MULTILINE)
+    grouped_exceptions = re.findall(r"^ +\| ([\w.]+: .*)", output, re.MULTILINE)
+    return (exceptions or grouped_exceptions or output.strip().split("\n"))[-1][:FAILURE_CHARS_MAX]
+
+
+def merge_suites(suites: Iterable[Command], pytest_options: Command = ()) -> list[Command]:
+    """Merge the suites of the form `pytest TEST ... [-k EXPRESSION]` into one command, and keep the others."""
+    commands, paths, selections = [], set(), []
+    for suite in dict.fromkeys(suites):
+        tests, keywords = suite[len(PYTEST) :], []
+        if tests[-2:-1] == ("-k",):
+            tests, keywords = tests[:-2], [f"({tests[-1]})"]
+        if suite[: len(PYTEST)] != PYTEST or not tests or any(test.startswith("-") for test in tests):
+            commands.append(suite)
+            continue
+        for test in tests:
+            path, *names = test.split("::")
+            paths.add(path)
+            # `-k` also matches the names of a test's file and directories.
+            selections.append(" and ".join([*Path(path).parts, *names, *keywords]))
+    if paths:
+        commands.append((*PYTEST, *pytest_options, *sorted(paths), "-k", " or ".join(selections)))
+    return commands
+
+
+def check_baseline(tree: Path, mutants: Sequence[Mutant], jobs: int) -> bool:
+    """Return whether the suites of all mutants pass without any patch."""
+    # Only this run forks nodes. A single suite starts too few of them to make up for starting the fork servers.
+    options = ("--fork-nodes", f"--numprocesses={jobs if jobs > 1 else 0}", "--dist=loadfile")
+    for command in merge_suites((mutant.suite for mutant in mutants), options):
+        exit_code, output = run_suite(tree, command, BASELINE_TIMEOUT_S)
+        if exit_code != 0:
+            print(f"{tail(output)}\nThe suites do not pass without a patch, so no mutant was run.")
+            return False
+    return True
+
+
+def run_mutant(tree: Path, mutant: Mutant) -> MutantResult:
+    """Apply a patch, run its suite and revert the patch."""
+    started = time.monotonic()
+    if error := git_apply(tree, mutant):
+        return MutantResult("the patch does not apply", error)
+    remove_bytecode(tree, mutant)
+    exit_code, output = run_suite(tree, mutant.suite)
+    if error := git_apply(tree, mutant, "--reverse"):
+        raise InvalidPatchError(f"{mutant.name} cannot be reverted: {error}")
+    remove_bytecode(tree, mutant)
+    seconds = time.monotonic() - started
+    if exit_code != 1:
+        outcome = {0: "NOT FOUND", None: "the suite timed out"}.get(exit_code, f"exit {exit_code}")
+        return MutantResult(outcome, tail(output), seconds)
+    if outdated := OUTDATED_NAME.search(output):
+        return MutantResult("the patch uses an undefined name", outdated[0], seconds)
+    return MutantResult(FOUND, failure_line(output), seconds)
+
+
+def run_mutants(tree: Path, mutants: Sequence[Mutant], jobs: int) -> dict[str, MutantResult]:
+    """Run mutants in parallel, with one copy of the tree per job. Print the results, and return them by name."""
+    trees = [tree, *(shutil.copytree(tree, Path(f"{tree}-{job}"), symlinks=True) for job in range(1, jobs))]
+    idle_trees = SimpleQueue[Path]()
+    for copy in trees:
+        idle_trees.put(copy)
+
+    def run_in_idle_tree(mutant: Mutant) -> MutantResult:
+        copy = idle_trees.get()
+        try:
+            return run_mutant(copy, mutant)
+        finally:
+            idle_trees.put(copy)
+
+    results = {}
+    with ThreadPoolExecutor(jobs) as pool:
+        futures = {pool.submit(run_in_idle_tree, mutant): mutant for mutant in mutants}
+        try:
+            for future in as_completed(futures):
+                mutant = futures[future]
+                result = results[mutant.name] = future.result()
+                print(f"{result.outcome}  {result.seconds:5.1f} s  {mutant.name}: {mutant.bug}")
+                print(f"    {result.detail}", flush=True)
+        finally:  # Ctrl-C does not reach the suites, which run in their own sessions
+            pool.shutdown(wait=False, cancel_futures=True)
+            for copy in trees:
+                kill_processes(copy)
+    return results
+
+
+def current_commit() -> str:
+    command = ["git", "describe", "--always", "--dirty", "--abbrev=12"]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="*", default=[], metavar="NAME", help="these; default: all")
-    parser.add_argument("--list", action="store_true", help="name them and what finds them, and end")
+    parser.add_argument("--only", nargs="*", default=[], metavar="NAME", help="run only these mutants")
+    parser.add_argument("--list", action="store_true", help="list the mutants and their suites, and exit")
+    parser.add_argument("--jobs", type=int, default=1, help="the number of suites to run at once")
+    parser.add_argument("--skip-baseline", action="store_true", help="assume that the suites pass without a patch")
     options = parser.parse_args()
-    chosen = [mutant for mutant in mutants() if not options.only or mutant.name in options.only]
-    unknown = set(options.only) - {mutant.name for mutant in chosen}
-    if unknown:
+    patches = sorted(PATCH_DIRECTORY.glob("*.patch"))
+    mutants = [load_mutant(path) for path in patches if not options.only or path.stem in options.only]
+    if unknown := set(options.only) - {mutant.name for mutant in mutants}:
         parser.error(f"no such mutant: {', '.join(sorted(unknown))}")
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     if options.list:
-        for mutant in chosen:
+        for mutant in mutants:
             print(f"{mutant.name}: {mutant.bug}\n    {shlex.join(mutant.suite)}")
         return 0
-    print(f"{len(chosen)} planted bugs, each by the suite that its patch names; at most {LIMIT_S} s a run of a suite")
-    begun, revision = time.monotonic(), commit()
-    missed: dict[str, str] = {}
-    green: dict[tuple[str, ...], bool] = {}
-    slowest = 0.0
-    with tempfile.TemporaryDirectory(prefix="mutants-") as name:
-        tree = Path(name) / "tree"
-        copy_tree(tree)
-        for mutant in chosen:
-            began = time.monotonic()
-            outcome = try_mutant(tree, mutant, green)
-            seconds = time.monotonic() - began
-            slowest = max(slowest, seconds)
-            if outcome != "found":
-                missed[mutant.name] = outcome
-            print(f"{outcome}  {seconds:5.1f} s  {mutant.name}: {mutant.bug}", flush=True)
-    ok = bool(chosen) and not missed
-    figures = {"mutants": len(chosen), "found": len(chosen) - len(missed), "missed": missed}
-    timers = {"slowest_seconds": round(slowest, 1), "seconds": round(time.monotonic() - begun, 1)}
-    print(json.dumps({"target": "mutants", "ok": ok, **figures, "seed": 0, "commit": revision, **timers}))
-    return 0 if ok else 1
-
-
-def commit() -> str:
-    command = ["git", "describe", "--always", "--dirty", "--abbrev=12"]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
+    print(f"{len(mutants)} planted bugs; each suite may take {SUITE_TIMEOUT_S} s", flush=True)
+    started, commit = time.monotonic(), current_commit()
+    with tempfile.TemporaryDirectory(prefix="mutants-") as directory:
+        tree = Path(directory) / "tree"
+        copy_working_tree(tree)
+        baseline = "skipped"
+        if not options.skip_baseline:
+            baseline = "passed" if check_baseline(tree, mutants, options.jobs) else "failed"
+        results = {} if baseline == "failed" else run_mutants(tree, mutants, options.jobs)
+    missed = {name: result.outcome for name, result in sorted(results.items()) if result.outcome != FOUND}
+    summary = {
+        "target": "mutants",
+        "ok": bool(results) and not missed,
+        "baseline": baseline,
+        "mutants": len(mutants),
+        "found": len(results) - len(missed),
+        "missed": missed,
+        "seed": 0,
+        "commit": commit,
+        "slowest_seconds": round(max((result.seconds for result in results.values()), default=0), 1),
+        "seconds": round(time.monotonic() - started, 1),
+    }
+    print(json.dumps(summary))
+    return 0 if summary["ok"] else 1
 
 
 if __name__ == "__main__":
