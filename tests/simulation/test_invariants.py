@@ -48,7 +48,7 @@ class Machine:
     def __init__(self, content: str = "") -> None:
         self.data = self.store = self
         self.corrupt: dict[Any, str] = {}
-        self.mirrors_finished = 0
+        self.repairs_finished = 0
         self.content = content
 
     def digest(self) -> str:
@@ -261,7 +261,7 @@ def _fetch_ahead(content: str, last: bytes) -> World:
     world.restart("b", replica)
     world.a.machine.apply(run.slice(6, 10))
     inner = replica.machine.inner
-    inner.content, inner.mirrors_finished = content, 1
+    inner.content, inner.repairs_finished = content, 1
     inner.apply = lambda entries: [None] * len(entries)  # the repaired shard already has these entries
     replica.machine.apply(run.slice(4, 10))
     return world
