@@ -28,7 +28,7 @@ from iotdb_cluster.storage.read.digest import digest_of
 from iotdb_cluster.storage.read.interface import ReadInterface
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.read.series_statistics import statistics_of
-from iotdb_cluster.storage.read.shard_scan import scan_shards, summarize_shards
+from iotdb_cluster.storage.read.shard_scan import scan_cost, scan_shards, summarize_shards
 from iotdb_cluster.storage.read.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.shards.copies import PinnedShard
@@ -59,6 +59,7 @@ __all__ = [
     "has_long_history",
     "latest_points",
     "round_values",
+    "scan_cost",
     "scan_devices",
     "scan_shards",
     "statistics_disabled",

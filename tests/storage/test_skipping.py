@@ -28,9 +28,10 @@ from iotdb_cluster.storage import (
     statistics_disabled,
     summarize_shards,
 )
-from iotdb_cluster.storage.chunk import layout, multi_device_statistics
+from iotdb_cluster.storage.chunk import layout, multi_device_reader, multi_device_statistics
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
 from iotdb_cluster.storage.maintenance import rewrite
+from iotdb_cluster.storage.read import shard_scan
 from tests.storage import store_model
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
 
@@ -132,6 +133,14 @@ def test_value_bounds_skip_the_pages_of_all_columns(either: History, scan: Any) 
         assert either.summarized() == [0] * 6
 
 
+def test_the_cost_of_a_scan_counts_the_selected_devices_rows(either: History) -> None:
+    either.fill()
+    either.write([(1, 500, 1.0, 1.0), (5, 500, 1.0, 1.0)])
+    with either.store.reader(SHARD) as reader:
+        cost = shard_scan.scan_cost([reader], DEVICES[:3], 0, END, limit=1 << 30)
+    assert cost == 3 * len(TIMES) + 1
+
+
 def test_time_bounds_skip_pages(history: History) -> None:
     history.fill()
     rows, counters = history.scan(low=110)
@@ -170,6 +179,40 @@ def test_totals_cover_late_rows_but_not_overwrites_deletes_or_partial_ranges(his
     history.delete(r"root\.sg\.d3\.a", 111, 115)
     history.write([(4, 110, 3.0, None), (5, 111, 3.0, None)])
     assert history.summarized() == [12, 0, 0, 12, 0, 12]
+
+
+def test_counts_subtract_deleted_rows_without_decoding_times_again(history: History) -> None:
+    history.fill()
+    for pattern, low, high in ((".*", 20, 30), (".*", 50, 50), (r".*d[12]\..*", 30, 70), (r".*d4\..*", 0, END)):
+        history.delete(pattern, low, high)
+        history.summarized()
+        with (
+            history.store.reader(SHARD) as reader,
+            patch.object(multi_device_reader.MultiDeviceGroup, "times") as times,
+        ):
+            (totals,) = summarize_shards([reader], DEVICES, WANTED, np.array([0]), np.array([END]), counts_only=True)
+        expected = [len(history.model.points.get((device, *WANTED[0]), ())) for device in DEVICES]
+        assert totals.counts[0].tolist() == expected
+        assert not times.called
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(multi_device_reader, "ROWS_PER_STEP", 17)
+    monkeypatch.setattr(shard_scan, "SMALL_PIECE_CELLS", 8)
+    rng, values = random.Random(seed), [1.0, -2.5, None if seed % 2 else 7.0]
+    history.write([(n, time, rng.random(), rng.choice(values)) for n in range(6) for time in TIMES])
+    for step in range(8):
+        history.flush()
+        devices, columns, low = (
+            rng.choice([".", "[135]", "2"]),
+            rng.choice(".a" if step > 5 else "."),
+            rng.randrange(120),
+        )
+        history.delete(rf"root\.sg\.d{devices}\.{columns}", low, low + 15)
+        for start in (0, 0, 15, low + 5):
+            history.summarized(start)
+        history.write([(rng.randrange(6), low + 1, 3.0, 4.0)])
 
 
 def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> None:

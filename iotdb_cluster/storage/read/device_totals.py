@@ -70,16 +70,25 @@ class Summarizer:
     def _exclude_deleted(
         self, located: LocatedDevices, firsts: Int64Array, lasts: Int64Array, covered: BoolArray
     ) -> None:
-        device_set = located.source.device_set
+        device_set, live = located.source.device_set, located.source.live
+        if live is not None and not self._counts_rows(device_set):
+            covered &= live.deleted_counts[located.indexes] == 0
         for tombstone, times, _ in interruptible(located.source.deletions):
             (touched,) = (covered & times.overlaps_each(firsts, lasts)).nonzero()
             numbers = device_set.devices[located.indexes[touched]]
             for deleted in device_set.names.covered(tombstone, numbers, [name for name, _ in self.wanted]):
                 covered[touched[deleted]] = False
 
+    def _counts_rows(self, device_set: DeviceSetRows) -> bool:
+        """Return whether only counts of columns without nulls are wanted, from which deleted rows can be subtracted."""
+        keys = (key for key in self.wanted if key in device_set.keys)
+        return self.counts_only and all(device_set.cell_count(key) == device_set.starts[-1] for key in keys)
+
     def _totals(self, group: MultiDeviceGroup, located: LocatedDevices, windows: Int64Array) -> DeviceTotals:
         indexes, totals = located.indexes, DeviceTotals(located.positions, windows, [], [])
         row_counts = group.starts[indexes + 1] - group.starts[indexes]
+        if located.source.live is not None:
+            row_counts -= located.source.live.deleted_counts[indexes]
         for key in interruptible(self.wanted):
             if not self.counts_only:
                 blocks = group.totals(key).take(indexes) if key in group.keys else np.zeros(len(indexes), BLOCK)

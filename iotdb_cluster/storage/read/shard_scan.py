@@ -12,6 +12,7 @@ from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.read.deletion_masks import with_deletion_mask
 from iotdb_cluster.storage.read.device_scan import (
     SLICE_CELLS,
     DeviceRows,
@@ -25,7 +26,15 @@ from iotdb_cluster.storage.read.device_scan import (
 from iotdb_cluster.storage.read.device_totals import DeviceTotals, Summarizer
 from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
-from iotdb_cluster.storage.read.sources import LocatedDevices, ScanPiece, ScanSelection, shard_batches
+from iotdb_cluster.storage.read.sources import (
+    LocatedDevices,
+    ScanPiece,
+    ScanSelection,
+    file_uses,
+    reporting_corruption,
+    scan_sources,
+    shard_batches,
+)
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -81,6 +90,25 @@ def summarize_shards(
     )
 
 
+def scan_cost(readers: Sequence[SnapshotReader], devices: Sequence[str], low: int, high: int, limit: int) -> int:
+    """Return the most rows that a scan can visit, without reading pages. Counting stops above `limit`."""
+    cost = 0
+    for batch in interruptible(shard_batches(readers)):
+        if cost > limit:
+            break
+        uses = file_uses(batch, low, high)
+        sources = scan_sources(batch, uses, devices, None, low, high)
+        for source, _, indexes in ScanSelection(devices).locate(sources):
+            cost += int((source.device_set.starts[indexes + 1] - source.device_set.starts[indexes]).sum())
+        for use in uses:
+            with reporting_corruption(use.readers):
+                groups = use.file.row_groups()
+                for number in (number for device in filter(groups.__contains__, devices) for number in groups[device]):
+                    if (cost := cost + use.file.group(number).rows) > limit:
+                        return cost
+    return cost
+
+
 class _ShardScan:
     def __init__(self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
         self._skipper, self._summarizer = skipper, summarizer
@@ -123,6 +151,8 @@ class _ShardScan:
         self, scan: MultiDeviceScan, overlap_group: OverlapGroup, cached: bool
     ) -> Iterator[DeviceTotals | DeviceRows]:
         independent, overlapping = self._skipper.narrow(overlap_group)
+        if statistics_enabled():
+            independent = [with_deletion_mask(item, scan.wanted) for item in independent]
         for item in independent:
             totals, remaining = (None, [item]) if self._summarizer is None else self._summarizer.split(item)
             if totals is not None:

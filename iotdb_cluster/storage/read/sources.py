@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
@@ -27,6 +28,7 @@ from iotdb_cluster.storage.tombstones import TimeRangeSet, Tombstone
 
 FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
 SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
+DENSE_SHARE = 0.7  # if this share of the rows remains, decoding all and masking them is faster than listing them
 
 _ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupies no physical memory
 
@@ -37,6 +39,21 @@ class ScanDeletion(NamedTuple):
     tombstone: Tombstone
     times: TimeRangeSet
     sequence: int = INT64_MAX
+
+
+class LiveRowMask(NamedTuple):
+    """The rows of a multi-device group that are not deleted, and the number of deleted rows of each device."""
+
+    bits: Array  # one per row, packed
+    deleted_counts: Int64Array
+
+    def of_rows(self, rows: RowIndex) -> BoolArray:
+        """Return which of these rows are live."""
+        if not isinstance(rows, slice):
+            first = int(rows.min())
+            return self.of_rows(slice(first, int(rows.max()) + 1))[rows - first]
+        bits = np.unpackbits(self.bits[rows.start // 8 : rows.stop // 8 + 1])
+        return bits[rows.start % 8 :][: row_count(rows)].view(np.bool_)
 
 
 @dataclass(slots=True)
@@ -64,6 +81,17 @@ class ScanPiece:
         ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
         (present,) = counts.nonzero()
         return ScanPiece(self.positions[present], counts[present], self.times[rows], columns, ranks)
+
+    def where_runs(self, keep: BoolArray, *, with_times: bool) -> ScanPiece | None:
+        """Return the marked rows like `where`, but faster if they form long runs. The times may be left out."""
+        (dropped,) = (~keep).nonzero()
+        if len(dropped) in (0, len(keep)):
+            return None if len(dropped) else self
+        counts = self.counts - np.diff(dropped.searchsorted(offsets_of(self.counts)))
+        times = self.times[keep] if with_times else _zero_times(len(keep) - len(dropped))
+        columns = [None if column is None else column[keep] for column in self.columns]
+        ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[keep]
+        return ScanPiece(self.positions[counts > 0], counts[counts > 0], times, columns, ranks)
 
 
 @dataclass(slots=True)
@@ -116,6 +144,7 @@ class ScanSource:
     distinct: bool = True  # no device has a time twice
     kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
     filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
+    live: LiveRowMask | None = None  # replaces `deletions`, for the wanted columns of rows that need no merge
 
     def read(
         self,
@@ -135,6 +164,7 @@ class ScanSource:
         Unless `with_times` is set, the times may be zeros.
         """
         device_set, rows = self.device_set, self._select_rows(positions, indexes)
+        masks = []  # applied after decoding
         with reporting_corruption(self.readers):
             if (
                 low > device_set.first_time
@@ -143,7 +173,10 @@ class ScanSource:
                 or self.limit is not None
             ):
                 rows.times = device_set.times(rows.index)
-                if not rows.keep(self.visible(rows.times, device_set.sequences(rows.index), low, high)):
+                visible = self.visible(rows.times, device_set.sequences(rows.index), low, high)
+                if visible is not None and not self.filters and np.count_nonzero(visible) >= DENSE_SHARE * len(visible):
+                    masks.append(visible)
+                elif not rows.keep(visible):
                     return None
             if self.filters and not self._filter(rows):
                 return None
@@ -161,6 +194,12 @@ class ScanSource:
             rows.positions, rows.counts, times, columns, self.ranks_of(times) if sequences is None else sequences
         )
         self.apply_deletions(piece, indexes, wanted)
+        if self.live is not None:
+            masks.append(self.live.of_rows(rows.index))
+        if masks:
+            if (kept := piece.where_runs(reduce(np.logical_and, masks), with_times=with_times)) is None:
+                return None
+            piece = kept
         live = None if empty_rows else live_rows(piece.rows)
         if live is not None and len(wanted) == 1 and (column := piece.columns[0]) is not None:
             piece.columns[0] = Column(column.type, column.values)
@@ -297,11 +336,9 @@ class FileUse:
         by_pattern: dict[str | None, tuple[Tombstone, list[tuple[int, int]]]] = {}
         for reader, (part, _) in zip(self.readers, self.parts, strict=True):
             for tombstone in reader.snapshot.tombstones:
-                first, last = (
-                    max(tombstone.low, part.info.first_time, low),
-                    min(tombstone.high, part.info.last_time, high),
-                )
-                if tombstone.position > applied_position(part.info) and first <= last:
+                # The range is not clipped to the query's, so that queries can share a deletion mask.
+                first, last = max(tombstone.low, part.info.first_time), min(tombstone.high, part.info.last_time)
+                if tombstone.position > applied_position(part.info) and max(first, low) <= min(last, high):
                     by_pattern.setdefault(tombstone.pattern, (tombstone, []))[1].append((first, last))
         return [ScanDeletion(tombstone, TimeRangeSet(ranges)) for tombstone, ranges in by_pattern.values()]
 
