@@ -352,6 +352,9 @@ class _PointRequestBase(msgspec.Struct, frozen=True, eq=False, array_like=True, 
     parts: tuple[DevicePart, ...]
 
 
+DECLINED = b""  # the result of a fragment whose conditions do not hold
+
+
 class Scan(_PointRequestBase, frozen=True):
     """Requests raw rows. Response: a `ScanPage` per part, with as many leading devices as fit in `bytes_max`.
 
@@ -363,6 +366,7 @@ class Scan(_PointRequestBase, frozen=True):
     disjoint times.
 
     With `fragment`, the response is a list[bytes]: each data group's result for a `tables.fragments.FragmentRequest`.
+    It is declined without being sent if it covers more than `shards_max` shards.
     """
 
     intervals: tuple[tuple[int, int], ...]
@@ -371,6 +375,7 @@ class Scan(_PointRequestBase, frozen=True):
     batch_rows: int = 0
     ascending: bool = True
     fragment: bytes = b""
+    shards_max: int | None = None
 
     @property
     def span(self) -> tuple[int, int]:

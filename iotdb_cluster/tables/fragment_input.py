@@ -10,10 +10,10 @@ import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.query.requests import DevicePart
-from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.rows import part_rows
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds
+from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
@@ -95,6 +95,12 @@ class FragmentInput:
             for shard in self._shards
             if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high))
         ]
+
+    def exceeds_cost(self, rows: int) -> bool:
+        """Return whether reading the whole input may visit more than this many rows."""
+        for part, _, low, high in self.regions():
+            rows -= scan_cost(readers_within(self._shards, low, high), self._parts[part].devices, low, high, rows)
+        return rows < 0
 
     def encode_regions(self, regions: Sequence[InputRegion]) -> list[tuple[list[int], Spans]]:
         """Convert regions to the (device indexes, time ranges) pairs of `FragmentResponse.unread`."""

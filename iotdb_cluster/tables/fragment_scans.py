@@ -13,12 +13,14 @@ from iotdb_cluster.common.limits import MIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import DevicePart, Scan, Steps
+from iotdb_cluster.query.requests import DECLINED, DevicePart, Scan, Steps
 from iotdb_cluster.tables.arrays import integer_array, string_lengths, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import (
     DEVICE,
     TIME,
+    UNCONDITIONAL,
+    FragmentDeclinedError,
     FragmentRequest,
     FragmentResponse,
     Spans,
@@ -41,6 +43,7 @@ class FragmentCursor:
         self._labels = {name: labels[column.name] for name, column in inputs.items() if column.name in labels}
         fields = [column for column in inputs.values() if column.category is Category.FIELD]
         self._wanted = {key for field in fields for key in source_keys(field)}
+        self._conditions = scan.conditions  # apply only to the first request
         self._chunks = self._device_chunks()
         self._chunk: Int64Array = np.zeros(0, np.int64)
         self._unread: list[tuple[Int64Array, Spans]] = []  # the arrays index the chunk
@@ -81,6 +84,9 @@ class FragmentCursor:
     def _read(self, is_continued: bool) -> Steps[pa.RecordBatch | None]:
         """Request the unread part of the current chunk of devices, and return the rows of the responses."""
         fragment, chunk = self._scan.fragment, self._chunk
+        conditions, self._conditions = self._conditions, UNCONDITIONAL
+        if conditions.cost_max is not None and len(chunk) < len(self._scan.devices):
+            raise FragmentDeclinedError
         if fragment.is_grouped:
             leaders, groups = np.unique(self._scan.groups[chunk], return_inverse=True)
         else:
@@ -88,10 +94,14 @@ class FragmentCursor:
         arrays = [integer_array(groups), *(values.take(integer_array(chunk)) for values in self._labels.values())]
         devices = pa.RecordBatch.from_arrays(arrays, names=[DEVICE, *self._labels])
         spans = [spans for _, spans in self._unread]
-        request = FragmentRequest(fragment, bytes(serialize_batches(devices.schema, [devices])), spans, is_continued)
+        serialized = bytes(serialize_batches(devices.schema, [devices]))
+        request = FragmentRequest(fragment, serialized, spans, is_continued, conditions=conditions)
         extent = min(each[0][0] for each in spans), max(each[-1][1] for each in spans)
         bytes_max = scale_to_budget(GROUPS_BYTES_MAX if fragment.is_grouped else SCAN_BATCH_BYTES)
-        encoded = yield Scan(tuple(self._parts()), (extent,), bytes_max, fragment=msgspec.msgpack.encode(request))
+        parts, body = tuple(self._parts()), msgspec.msgpack.encode(request)
+        encoded = yield Scan(parts, (extent,), bytes_max, fragment=body, shards_max=conditions.shards_max)
+        if DECLINED in encoded:
+            raise FragmentDeclinedError
         with Reservation("the rows of a scan", 3 * sum(map(len, encoded))):
             responses = [msgspec.msgpack.decode(data, type=FragmentResponse) for data in encoded]
             self._unread = [(np.array(indexes), times) for each in responses for indexes, times in each.unread]

@@ -37,6 +37,21 @@ class Fragment(msgspec.Struct, frozen=True):
         return pa.schema([(DEVICE, pa.int32()), *((name, ARROW_TYPES[kind]) for name, kind in self.outputs.items())])
 
 
+class FragmentConditions(msgspec.Struct, frozen=True):
+    """The conditions under which a fragment is the cheapest plan. It is declined if one does not hold."""
+
+    cost_max: int | None = None  # of the data group's whole input, in rows
+    shards_max: int | None = None  # in all data groups together
+    must_reduce: bool = False  # a sample of the input must have far fewer groups than rows
+
+
+class FragmentDeclinedError(Exception):
+    """A fragment's conditions do not hold. Its cursor has not returned any rows, so another plan can be used."""
+
+
+UNCONDITIONAL = FragmentConditions()
+
+
 class FragmentRequest(msgspec.Struct, frozen=True):
     """A request to a data group to run a fragment, sent as `Scan.fragment`.
 
@@ -48,6 +63,7 @@ class FragmentRequest(msgspec.Struct, frozen=True):
     devices: bytes
     spans: list[Spans]
     is_continued: bool
+    conditions: FragmentConditions = UNCONDITIONAL
 
 
 class FragmentResponse(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.fragments import Fragment
+from iotdb_cluster.tables.fragments import UNCONDITIONAL, Fragment, FragmentConditions
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +87,7 @@ class FragmentScan:
     """A request to run a SQL fragment over the rows of `devices` in [low, high]. The results are unordered.
 
     The column `device` is a position in `devices`: of the row's device, or if rows are grouped, its entry in `groups`.
+    With `conditions`, reading the first batch may raise FragmentDeclinedError.
     """
 
     devices: DeviceList
@@ -94,6 +95,7 @@ class FragmentScan:
     groups: Int64Array
     low: int
     high: int
+    conditions: FragmentConditions = UNCONDITIONAL
 
 
 @dataclass(frozen=True, slots=True, eq=False)

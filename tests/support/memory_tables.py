@@ -19,6 +19,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import unknown_table
+from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, LatestScan
 from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
@@ -127,7 +128,7 @@ class MemoryTables:
         for all_rows in request.devices.fleet.rows:
             inside, each = (
                 [row for row in all_rows if request.low <= row["time"] <= request.high],
-                request.rows_per_device,
+                request.rows_each,
             )
             rows += inside[:each] if each > 0 else inside[each:]
         types = {
@@ -181,6 +182,8 @@ class MemoryTables:
 
 def fragment_results(scan):
     """Run a fragment on two interleaved halves of the rows, without those that its bounds allow to skip."""
+    if scan.conditions.cost_max is not None:  # all tables here are small, but early stops must be tested too
+        raise FragmentDeclinedError
     fragment = scan.fragment
     rows = [
         {"device": int(scan.groups[device])} | {name: row.get(column.name) for name, column in fragment.inputs.items()}

@@ -13,7 +13,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.tables import fragment_scans, state_scans
-from iotdb_cluster.tables.select import fragment_execution
+from iotdb_cluster.tables.fragments import FragmentConditions
+from iotdb_cluster.tables.select import fragment_execution, inputs
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
@@ -119,13 +120,37 @@ def test_results_larger_than_a_response_are_continued(plant, monkeypatch):
     assert {call.args[0].is_grouped for call in requests.call_args_list if call.args[-1]} == {False, True}
 
 
-def test_early_stops_match_the_model_and_skip_shards(plant):
+@pytest.mark.parametrize("small_input", [FragmentConditions(cost_max=100), FragmentConditions(shards_max=WEEKS - 1)])
+def test_early_stops_match_the_model_and_skip_shards(plant, monkeypatch, small_input):
     _, sql, rows = plant
+    monkeypatch.setattr(inputs, "SMALL_INPUT", small_input)
     for text, expected in early_stops(rows).items():
         assert sql(text) == expected, text
         (shards,) = [line for (line,) in sql(f"EXPLAIN ANALYZE {text}") if line.startswith("Shards:")]
         read, skipped = (int(word) for word in shards.split() if word.isdigit())
         assert read <= skipped, text
+
+
+def test_a_filtered_limit_on_few_rows_needs_one_request(plant):
+    _, sql, rows = plant
+    for text, expected in early_stops(rows).items():
+        with patch.object(fragment_scans, "FragmentRequest", wraps=fragment_scans.FragmentRequest) as requests:
+            assert sql(text) == expected, text
+        assert requests.call_count == ("WHERE a >" in text), text
+
+
+def test_only_a_scan_with_about_one_group_per_row_is_grouped_at_the_coordinator(plant, monkeypatch):
+    _, sql, rows = plant
+    monkeypatch.setattr(fragment_execution, "SAMPLE_ROWS", 40)
+    fine, coarse = (f"SELECT {key}, sum(a + 1) FROM m WHERE a > 3 GROUP BY 1" for key in ("time + a", "a % 2"))
+    expected = grouped([((time + a,), a + 1) for time, _, _, a, _ in rows if a > 3], sum)
+    expected += grouped([((a % 2,), a + 1) for _, _, _, a, _ in rows if a > 3], sum)
+    with patch.object(fragment_scans, "FragmentRequest", wraps=fragment_scans.FragmentRequest) as requests:
+        assert sorted(sql(f"{fine} UNION ALL {coarse}")) == sorted(expected)
+    assert [call.args[0].is_grouped for call in requests.call_args_list] == [True, True, False, True]
+    assert sorted(sql(coarse)) == expected[-2:]
+    for text, expected in full_scans(rows).items():
+        assert sql(text) == expected, text
 
 
 def test_a_repeated_device_filter_sees_new_devices_and_attributes(plant):

@@ -39,7 +39,9 @@ def push_reduction(
 ) -> AggregateMerge | None:
     """Push a filtered GROUP BY into the scan's fragment. Return the coordinator's merge, or None if impossible."""
     expressions = [*(key.sql for key in keys), *(call.sql for call in aggregates), *(test.sql for test in conditions)]
-    if source.scan is None or sum(map(len, expressions)) > FRAGMENT_CHARS_MAX:
+    if source.scan is None or source.scan.name in workspace.unreduced:
+        return None
+    if sum(map(len, expressions)) > FRAGMENT_CHARS_MAX:
         return None
     values = [*keys, *(value for aggregate in aggregates for value in aggregate.call.values)]
     if not all(is_local(sql, source) for sql in expressions) or any(value.type is None for value in values):

@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.tables.arrays import to_int64
-from iotdb_cluster.tables.fragments import DEVICE
+from iotdb_cluster.tables.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
 from iotdb_cluster.tables.scans import BatchCursor
 from iotdb_cluster.tables.select.plans import ScanPlan, TimeLimit
 from iotdb_cluster.tables.select.window_grid import RowTimeProbe, WindowGrid
@@ -20,12 +20,14 @@ FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less t
 GROWTH_MIN, GROWTH_MAX = 2, 16
 LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
 RANGE_WINDOWS_MAX = 100_000
+SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
 
 
 class LimitedCursor:
     """A `BatchCursor` that scans growing time ranges with `open_range(low, high)` until a LIMIT is satisfied.
 
     Each range is read completely and has whole windows, so all ties of the last row are returned too.
+    `whole_scan` is tried first. It covers all times, and is declined unless there are few rows.
     """
 
     def __init__(
@@ -35,10 +37,12 @@ class LimitedCursor:
         extent: RowTimeProbe,
         grid: WindowGrid,
         open_range: Callable[[int, int], BatchCursor],
+        whole_scan: BatchCursor | None,
     ) -> None:
         self._plan, self._limit, self._extent, self._grid, self._open_range = plan, limit, extent, grid, open_range
         self.schema = open_range(0, 0).schema
         self._low, self._high = grid.low, grid.high  # the unread times
+        self._whole_scan = whole_scan
         self._cursor: BatchCursor | None = None
         self._width, self._missing = 0, limit.rows
         self._count = 0  # rows or groups read in the current range
@@ -46,6 +50,11 @@ class LimitedCursor:
         self._seen: Int64Array = np.zeros((2, 0), np.int64)  # the distinct (group, window) of the current range
 
     def next(self) -> Steps[pa.RecordBatch | None]:
+        if self._whole_scan is not None:
+            try:
+                return (yield from self._whole_scan.next())
+            except FragmentDeclinedError:
+                self._whole_scan = None
         while True:
             if self._cursor is not None and (batch := (yield from self._cursor.next())) is not None:
                 self._tally(batch)

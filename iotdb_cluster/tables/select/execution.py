@@ -15,10 +15,12 @@ from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.dialect import parse
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
@@ -87,15 +89,9 @@ class Execution:
 
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
         """Start the query and return its first rows. Raises CallerError."""
-        try:
-            query = self._translation(text, push_states=True)
-            inputs = yield from self._open(query)
-        except SparseWindowsError:
-            query = self._translation(text, push_states=False)
-            inputs = yield from self._open(query)
+        query, inputs = yield from self._open(text)
         self.columns, statement = query.columns, query.statement
         if statement.analyze or not statement.explain:
-            yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
@@ -139,10 +135,10 @@ class Execution:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
-    def _translation(self, text: str, *, push_states: bool) -> Translation:
+    def _translation(self, text: str, unreduced: frozenset[str], *, push_states: bool) -> Translation:
         options, lookup = self._options, self._reader.table
         calendar = Calendar(options.times.zone, options.times.precision)
-        key = text, options.database, calendar, options.pushdown, options.fragments, push_states
+        key = text, options.database, calendar, options.pushdown, options.fragments, push_states, unreduced
         query = _translations.get(key)
         # The lookup also checks this user's privileges.
         if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
@@ -150,18 +146,33 @@ class Execution:
         statement = split_statement(text)
         pushdown = options.pushdown and statement.pushdown
         query = translate(
-            Workspace(statement, calendar, options.times.now, pushdown, push_states, options.fragments), lookup
+            Workspace(statement, calendar, options.times.now, pushdown, push_states, options.fragments, unreduced),
+            lookup,
         )
         if not query.uses_now and len(text) <= STATEMENT_CACHE_CHARS_MAX:
             chars = len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
             _translations.put(key, query, 100 * len(text) + chars + SCAN_BYTES * len(query.scans))
         return query
 
-    def _open(self, query: Translation) -> Reads[dict[str, OpenInput]]:
-        inputs = {}
-        for scan in query.scans:
-            inputs[scan.name] = yield from open_input(scan, self._reader, self._connection)
-        return inputs
+    def _open(
+        self, text: str, unreduced: frozenset[str] = frozenset(), *, push_states: bool = True
+    ) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
+        """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
+
+        Each of the two fallbacks removes its own cause, so there are at most three attempts.
+        """
+        query, inputs = self._translation(text, unreduced, push_states=push_states), {}
+        try:
+            for scan in query.scans:
+                opened = yield from open_input(scan, self._reader, self._connection, may_decline=not unreduced)
+                inputs[scan.name] = opened
+        except SparseWindowsError:
+            return (yield from self._open(text, unreduced, push_states=False))
+        if query.statement.analyze or not query.statement.explain:
+            declined = yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
+            if declined:
+                return (yield from self._open(text, declined, push_states=push_states))
+        return query, inputs
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:
         rows = sum(batch.num_rows for batch in self._batches) if query.statement.analyze else None
@@ -179,9 +190,19 @@ def _materialize(sql: str) -> str:
     return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
 
 
-def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[None]:
-    for opened in inputs.values():
-        yield from opened.read_ahead(bytes_max)
+def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[frozenset[str]]:
+    """Read the first batches of all inputs. Return the names of the declined ones; if any, nothing is kept."""
+    declined, held = set(), Reservation("the first rows of a table")
+    for name, opened in inputs.items():
+        try:
+            yield from opened.read_ahead(bytes_max, held)
+        except FragmentDeclinedError:
+            declined.add(name)
+    if declined:
+        held.release()
+        for opened in inputs.values():
+            opened.ahead.clear()
+    return frozenset(declined)
 
 
 def evaluate_devices(

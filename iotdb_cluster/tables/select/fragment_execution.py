@@ -15,7 +15,7 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.codec import encode_response
-from iotdb_cluster.query.requests import Scan
+from iotdb_cluster.query.requests import DECLINED, Scan
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.storage import ScanCounters
 from iotdb_cluster.tables.fragment_input import FragmentInput, InputRegion, InputSlice
@@ -26,6 +26,8 @@ from iotdb_cluster.tables.select.footprint import BATCH_ROWS_MAX, built_string_b
 RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
 PAGED_GROUPS_FIRST = 1 << 15  # rows of a run that may return a group for each of them
+SAMPLE_ROWS = 1 << 17  # rows of the first run of a fragment that must reduce its input
+ROWS_PER_GROUP_MIN = 2  # with fewer, grouping twice costs more than sending the rows
 GROWTH = 16
 RESPONSE_BYTES_MIN = 256 * KIB
 ENGINE_BASE_BYTES = 4 * MIB
@@ -76,8 +78,14 @@ class _Runs:
         self._is_paged, self._run_rows = False, RUN_ROWS_FIRST
         self._unread: list[InputRegion] = []  # after the last successful run, if paged
         self._last_row: tuple[InputSlice, int] | None = None  # the last row passed to DuckDB
+        self._is_sampling, cost_max = request.conditions.must_reduce, request.conditions.cost_max
+        self._is_declined = False
+        if self._is_sampling:
+            self._run_rows = SAMPLE_ROWS
         if request.is_continued:
             self._start_paging()
+        elif cost_max is not None and self._input.exceeds_cost(cost_max):
+            self._decline()
         else:
             self._open(self._input.regions())
 
@@ -86,6 +94,8 @@ class _Runs:
         return self._slice is None or (self._is_paged and self._held.size >= self._bytes_max * 3 // 4)
 
     def response(self) -> bytes:
+        if self._is_declined:
+            return DECLINED
         unread = [] if self._slice is None else self._input.encode_regions(self._unread)
         self._held.add(2 * self._held.size)
         return msgspec.msgpack.encode(FragmentResponse(serialize_batches(self._schema, self._results), unread))
@@ -102,7 +112,10 @@ class _Runs:
         finally:
             connection.close()
             self._built.release()
-        if fits:
+        is_sample, self._is_sampling = self._is_sampling and self._slice is not None, False
+        if is_sample and (not fits or ROWS_PER_GROUP_MIN * sum(map(len, self._results)) > SAMPLE_ROWS):
+            self._decline()
+        elif fits:
             self._advance(self._held.size - size)
         elif self._is_paged:
             del self._results[count:]
@@ -115,6 +128,12 @@ class _Runs:
     def _open(self, regions: list[InputRegion]) -> None:
         self._regions, self._slices = regions, self._input.slices(regions, ordered=self._is_paged)
         self._slice, self._offset = next(self._slices, None), 0
+
+    def _decline(self) -> None:
+        self._results.clear()
+        self._held.release()
+        self._is_declined = True
+        self._open([])
 
     def _start_paging(self) -> None:
         self._results.clear()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
@@ -19,7 +18,7 @@ from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_arrow, to_int64
-from iotdb_cluster.tables.fragments import DEVICE, TIME
+from iotdb_cluster.tables.fragments import DEVICE, TIME, FragmentConditions
 from iotdb_cluster.tables.scans import (
     AggregateScan,
     BatchCursor,
@@ -31,7 +30,7 @@ from iotdb_cluster.tables.scans import (
     TableReader,
     TableScan,
 )
-from iotdb_cluster.tables.select.early_stops import LimitedCursor
+from iotdb_cluster.tables.select.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.plans import ScanPlan
 from iotdb_cluster.tables.select.types import BOOLEAN, STRING
@@ -83,11 +82,13 @@ class OpenInput:
     ahead: list[pa.RecordBatch] = field(default_factory=list)
     is_complete: bool = False  # `ahead` has all batches
     rows: int = 0
+    conditional: BatchCursor | None = None  # used for the first read instead of `open`, and may be declined
     _cursor: BatchCursor | None = None  # continues after `ahead`
 
-    def read_ahead(self, bytes_max: float) -> Steps[None]:
-        cursor, held = self.open(), Reservation("the first rows of a table")
-        while not self.is_complete and held.size < bytes_max:
+    def read_ahead(self, bytes_max: float, held: Reservation) -> Steps[None]:
+        """Read the first batches, and add their size to `held`. Raises FragmentDeclinedError."""
+        cursor, size_max = self.conditional or self.open(), held.size + bytes_max
+        while not self.is_complete and held.size < size_max:
             batch = yield from self._next(cursor)
             self.is_complete = batch is None
             if batch is not None:
@@ -127,8 +128,13 @@ class _MemoryCursor:
         return next(self._batches, None)
 
 
-def open_input(plan: ScanPlan, reader: TableReader, connection: EngineConnection) -> Reads[OpenInput]:
-    """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError."""
+def open_input(
+    plan: ScanPlan, reader: TableReader, connection: EngineConnection, *, may_decline: bool
+) -> Reads[OpenInput]:
+    """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError.
+
+    With `may_decline`, the data groups decline a GROUP BY that hardly reduces their rows.
+    """
     table = plan.table
     # DuckDB needs one column to count the rows.
     columns = {name: column.name for name, column in plan.columns.items()}
@@ -149,9 +155,16 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: EngineConnection
     def open_range(low: int, high: int) -> BatchCursor:
         return reader.scan(_request(plan, devices, groups, grid, low, high))
 
-    open_cursor: Callable[[], BatchCursor] = partial(open_range, grid.low, grid.high)
-    if plan.limit is not None:
-        open_cursor = partial(LimitedCursor, plan, plan.limit, extent, grid, open_range)
+    def open_fragment(conditions: FragmentConditions) -> BatchCursor | None:
+        if plan.fragment is None:
+            return None
+        return reader.scan(FragmentScan(devices, plan.fragment, groups, grid.low, grid.high, conditions))
+
+    def open_cursor() -> BatchCursor:
+        if plan.limit is None:
+            return open_range(grid.low, grid.high)
+        return LimitedCursor(plan, plan.limit, extent, grid, open_range, open_fragment(SMALL_INPUT))
+
     if (partials := plan.partials) is not None:
         columns = {**partials.columns, partials.time: f"{partials.ends[0]}_time" if partials.ends else TIME}
     elif plan.reduction is not None:
@@ -163,6 +176,8 @@ def open_input(plan: ScanPlan, reader: TableReader, connection: EngineConnection
     lookups = {name: devices.labels[label] for name, label in labels.items()}
     opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
     opened.is_complete = is_empty
+    if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
+        opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
 
 

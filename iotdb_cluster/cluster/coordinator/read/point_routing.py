@@ -18,6 +18,7 @@ from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_re
 from iotdb_cluster.query.devices.pages import ScanPage, merge_scans, parts_by_database
 from iotdb_cluster.query.devices.subsets import DeviceSubset
 from iotdb_cluster.query.requests import (
+    DECLINED,
     Aggregate,
     CloseScan,
     DevicePart,
@@ -30,6 +31,7 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.runtime.world import Pool
 
+Routes: TypeAlias = list[tuple[int, ShardRoute, DeviceSubset]]  # each with its database id and devices
 Division: TypeAlias = list[tuple[Any, DeviceSubset]]  # each target of the transport, with the devices that it may hold
 
 ROUTED_INLINE_MAX = 10_000  # up to this many devices are routed on the event loop
@@ -52,9 +54,7 @@ def _routing_cost(parts: Sequence[DevicePart]) -> float:
     return sum([len(part.devices) + PART_WEIGHT for part in parts]) / ROUTED_INLINE_MAX
 
 
-def _routes(
-    parts: Sequence[DevicePart], directories: Mapping[int, ShardDirectory]
-) -> list[tuple[int, ShardRoute, DeviceSubset]]:
+def _routes(parts: Sequence[DevicePart], directories: Mapping[int, ShardDirectory]) -> Routes:
     return [
         (database_id, route, DeviceSubset.of(parts, indexes, route.members))
         for database_id, indexes in parts_by_database(parts).items()
@@ -64,7 +64,7 @@ def _routes(
 
 async def _find_routes(
     routing: RoutingContext, parts: Sequence[DevicePart], directories: Mapping[int, ShardDirectory]
-) -> list[tuple[int, ShardRoute, DeviceSubset]]:
+) -> Routes:
     if all(directory.shard_map is None for directory in directories.values()):
         return _routes(parts, directories)
     return await routing.compute(partial(_routes, parts, directories), cost=_routing_cost(parts), pool=Pool.SHORT)
@@ -74,9 +74,19 @@ async def _divide(
     routing: RoutingContext, parts: Sequence[DevicePart], directories: Mapping[int, ShardDirectory]
 ) -> Division:
     """Assign the devices of `parts` to the transport's targets, and count their shards as read."""
-    division: Division = []
-    for database_id, route, subset in await _find_routes(routing, parts, directories):
+    routes = await _find_routes(routing, parts, directories)
+    _count_as_read(routing, routes)
+    return _targets(routing, routes)
+
+
+def _count_as_read(routing: RoutingContext, routes: Routes) -> None:
+    for database_id, route, _ in routes:
         routing.shards_read.setdefault(database_id, set()).update(route.shards)
+
+
+def _targets(routing: RoutingContext, routes: Routes) -> Division:
+    division: Division = []
+    for database_id, route, subset in routes:
         if route.shards:
             division += [(target, subset) for target in routing.transport.targets(database_id, route)]
     return division
@@ -89,7 +99,10 @@ def _calls(request: PointRequest, division: Division) -> list[tuple[Any, Any]]:
 async def scan(routing: RoutingContext, request: Scan) -> list[ScanPage] | list[ScanStream] | list[bytes]:
     if request.batch_rows:
         return await _open_cursors(routing, request)
-    division = await _divide(routing, request.parts, _directories(routing, request))
+    routes = await _find_routes(routing, request.parts, _directories(routing, request))
+    if request.shards_max is not None and sum(len(route.shards) for _, route, _ in routes) > request.shards_max:
+        return [DECLINED]
+    division = _targets(routing, routes)
     subsets = [subset for _, subset in division]
 
     def merge(results: list[list[ScanPage]]) -> list[ScanPage]:
@@ -103,7 +116,10 @@ async def scan(routing: RoutingContext, request: Scan) -> list[ScanPage] | list[
     ]
     if request.fragment:
         responses: list[bytes] = await routing.transport.read_points(calls, list)
+        if DECLINED not in responses:
+            _count_as_read(routing, routes)
         return responses
+    _count_as_read(routing, routes)
     return await routing.transport.read_points(calls, merge)
 
 
