@@ -14,10 +14,15 @@ from typing import Any
 import numpy as np
 
 from bench.storage import support
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points, statistics_of
+from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points
 from iotdb_cluster.storage.latest.search import SeriesPoints
+from iotdb_cluster.storage.read.series_statistics import series_states
+from iotdb_cluster.storage.statistics.blocks import stored_needs
+from iotdb_cluster.storage.statistics.states import Needs, Partials, dense, merge_states, state_kind
+from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
 
 LIMIT_S = 300
 POINTS = 10_000_000
@@ -33,6 +38,15 @@ TARGETS = {
     "group_by_1h_ms": 40.0,
     "last_us": 20.0,
 }
+
+
+def aggregate(reader: ShardReader, starts: Int64Array, ends: Int64Array) -> Partials:
+    """Return the aggregation state of the series in each window."""
+    kind = SERIES[2]
+    needs = stored_needs(kind) | Needs.ENDS
+    plan = SeriesWindowPlan.of(kind, starts, ends, needs, None)
+    states = series_states([reader], [SERIES], np.zeros(1, np.int64), plan)
+    return dense(states and merge_states(states), state_kind(kind, needs), 0, len(starts))
 
 
 def scan(reader: ShardReader) -> int:
@@ -64,10 +78,10 @@ def read(store: Store, times: np.ndarray, values: np.ndarray) -> dict[str, float
         if (rows, window_rows) != (count, 1_000):
             raise SystemExit(f"{rows} and {window_rows} rows came back")
         whole_range = np.array([ALL[0]]), np.array([ALL[1]])
-        whole, statistics = support.best_of(10 * REPEATS, lambda: statistics_of([reader], [SERIES], *whole_range))
+        whole, statistics = support.best_of(10 * REPEATS, lambda: aggregate(reader, *whole_range))
         check([whole.count[0], whole.high[0]], [count, values.max()], "count and max")
         check(whole.sum_hi[0] / count, values.mean(), "avg")
-        hours, grouping = support.best_of(REPEATS, lambda: statistics_of([reader], [SERIES], begins, begins + HOUR - 1))
+        hours, grouping = support.best_of(REPEATS, lambda: aggregate(reader, begins, begins + HOUR - 1))
         starts = np.searchsorted(times, begins)
         check(hours.high, np.maximum.reduceat(values, starts), "max of each hour")
         check(hours.sum_hi, np.add.reduceat(values, starts), "sum of each hour")

@@ -27,7 +27,6 @@ from iotdb_cluster.storage.read.device_totals import DeviceTotals
 from iotdb_cluster.storage.read.digest import digest_of
 from iotdb_cluster.storage.read.interface import ReadInterface
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.read.series_statistics import statistics_of
 from iotdb_cluster.storage.read.shard_scan import scan_cost, scan_shards, summarize_shards
 from iotdb_cluster.storage.read.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
@@ -64,6 +63,5 @@ __all__ = [
     "scan_shards",
     "statistics_disabled",
     "statistics_enabled",
-    "statistics_of",
     "summarize_shards",
 ]

@@ -33,7 +33,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.schema import SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import statistics_of
+from tests.storage.window_statistics import statistics_of
 from tests.support import log_model
 
 TESTS = Path(__file__).parents[1]

@@ -16,11 +16,12 @@ import numpy as np
 from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices, statistics_of
+from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.latest_lookup import latest_by_series, latest_of
 from tests.storage.scan_checks import ScanCheck
+from tests.storage.window_statistics import statistics_of
 
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 KINDS = list(DataType)

@@ -12,9 +12,10 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ShardId, Store, statistics_of
+from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, FileCache, PageCache
 from tests.storage import store_model
+from tests.storage.window_statistics import statistics_of
 
 U = ShardId(1, 0)
 SERIES = ("root.sg.d", "a", DataType.DOUBLE)

@@ -18,8 +18,9 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_file, statistics_of
+from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_file
 from tests.storage import store_model
+from tests.storage.window_statistics import statistics_of
 
 U = ShardId(1, 0)
 KINDS = tuple(DataType)

@@ -14,11 +14,12 @@ from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, round_values, statistics_of
+from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, round_values
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.record_file import MARK, RECORD
 from iotdb_cluster.storage.maintenance.compaction_policy import choose_files
 from tests.storage import store_model
+from tests.storage.window_statistics import statistics_of
 
 U, V = ShardId(1, 0), ShardId(1, 1)
 D = DataType.DOUBLE

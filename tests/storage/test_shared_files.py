@@ -15,8 +15,9 @@ from iotdb_cluster.common.limits import SHARED_SHARDS_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import ShardId, Store, StoreOptions, statistics_of
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from tests.storage import store_model
+from tests.storage.window_statistics import statistics_of
 
 MANIFESTS = ("manifest", "manifest.copy")
 WIDTH = 100  # the length of a time partition

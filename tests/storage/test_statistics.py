@@ -15,11 +15,12 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ShardId, Store, StoreOptions, statistics_of
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.chunk import reader as chunk_reader
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, to_bits, total_of_blocks, total_of_points
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from tests.storage import store_model
+from tests.storage.window_statistics import statistics_of
 
 SPAN = 100  # the time range of one shard
 UNITS = [ShardId(1, number) for number in range(4)]

@@ -20,8 +20,9 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, InlineAwareLock, InlineWork, Work
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions, statistics_of
+from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from tests.storage.latest_lookup import latest_of
+from tests.storage.window_statistics import statistics_of
 
 U = ShardId(1, 0)
 LONG = DataType.INT64

@@ -156,7 +156,7 @@ def ordered_rows(
 
 
 def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
-    """Return for each device whether it has so many rows that `statistics_of` aggregates it faster than a scan."""
+    """Return for each device whether it has so many rows that `series_states` aggregates it faster than a scan."""
     runs = [
         source
         for source in scan_sources(readers, (), devices, None)
