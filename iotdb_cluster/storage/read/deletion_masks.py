@@ -46,11 +46,11 @@ def with_deletion_mask(located: LocatedDevices, wanted: Sequence[SeriesKey]) -> 
             digest.update(np.concatenate(([len(indexes), len(times.lows)], indexes, times.lows, times.highs)).data)
     key = group.pages.path, "live rows", group.number, digest.digest()
     with reporting_corruption(source.readers):
-        mask = group.pages.cache.get(key, lambda: _build_mask(group, deletions)) if deletions else None
+        mask = group.pages.cache.get(key, lambda: _build_mask(group, deletions, digest.digest())) if deletions else None
     return located._replace(source=replace(source, deletions=(), live=mask))
 
 
-def _build_mask(group: MultiDeviceGroup, deletions: Sequence[_RowDeletion]) -> tuple[LiveRowMask, int]:
+def _build_mask(group: MultiDeviceGroup, deletions: Sequence[_RowDeletion], digest: bytes) -> tuple[LiveRowMask, int]:
     """Return the mask of the rows that no deletion covers, and its size in bytes."""
     live, deleted_counts = np.ones(group.starts.item(-1), np.bool_), np.zeros(len(group.devices), np.int64)
     for step in group.steps():
@@ -62,5 +62,5 @@ def _build_mask(group: MultiDeviceGroup, deletions: Sequence[_RowDeletion]) -> t
                 with group.sequential(cached=False):
                     live[rows] &= ~times.mask(group.times(rows))
         deleted_counts += np.diff(np.flatnonzero(~live[step]).searchsorted(starts - step.start))
-    mask = LiveRowMask(np.packbits(live), deleted_counts)
+    mask = LiveRowMask(np.packbits(live), deleted_counts, digest)
     return mask, mask.bits.nbytes + deleted_counts.nbytes + ENTRY_BYTES

@@ -12,6 +12,7 @@ from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
+from iotdb_cluster.storage.read.computed_totals import computed_totals
 from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -66,6 +67,22 @@ class Summarizer:
         )
         self.counters.pages_summarized += int(pages) * len(device_set.head.columns.keys() & self.wanted)
         return totals, located.where(~covered)
+
+    def compute(self, located: LocatedDevices) -> DeviceTotals | None:
+        """Return computed totals for the devices that `split` left over, if their source is within one window."""
+        group = located.source.device_set
+        if self.counts_only or not isinstance(group, MultiDeviceGroup):
+            return None
+        window, pages_read = int(self.ends.searchsorted(group.last_time)), self.counters.pages_read
+        if window == len(self.ends) or self.starts[window] > group.first_time:
+            return None
+        if (blocks := computed_totals(located, self.wanted)) is None:
+            return None
+        if self.counters.pages_read == pages_read:
+            pages = np.count_nonzero(group.pages_with(located.indexes))
+            self.counters.pages_summarized += int(pages) * len(group.head.columns.keys() & self.wanted)
+        counts = [column["count"].astype(np.int64) for column in blocks]
+        return DeviceTotals(located.positions, np.full(len(located.positions), window), counts, blocks)
 
     def _exclude_deleted(
         self, located: LocatedDevices, firsts: Int64Array, lasts: Int64Array, covered: BoolArray

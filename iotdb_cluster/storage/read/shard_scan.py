@@ -158,6 +158,9 @@ class _ShardScan:
             if totals is not None:
                 yield totals
             for part in remaining:
+                if self._summarizer is not None and (totals := self._summarizer.compute(part)) is not None:
+                    yield totals
+                    continue
                 device_set = part.source.device_set
                 with (
                     device_set.sequential(cached=cached) if isinstance(device_set, MultiDeviceGroup) else nullcontext()

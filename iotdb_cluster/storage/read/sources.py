@@ -46,6 +46,7 @@ class LiveRowMask(NamedTuple):
 
     bits: Array  # one per row, packed
     deleted_counts: Int64Array
+    digest: bytes  # identifies the deletions in cache keys
 
     def of_rows(self, rows: RowIndex) -> BoolArray:
         """Return which of these rows are live."""
