@@ -34,7 +34,7 @@ ROUND_STATEMENTS = 1_500  # per node, since the statements gradually delete its 
 
 @dataclass
 class Report:
-    """`failures` has the shortest statement for each place that raised. `counts` is by dialect and outcome."""
+    """The results of a run: the shortest failing statement per source line, and counts by dialect and outcome."""
 
     failures: dict[str, str] = field(default_factory=dict)
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
