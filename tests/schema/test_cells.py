@@ -1,4 +1,4 @@
-"""Columns of cells against the reading of one text after another."""
+"""Parsing a column of literals at once, compared with parsing each literal separately."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING = Clie
 
 
 def moment(text: str) -> int:
-    """The only moment that these tests know."""
+    """Parse the only date that these tests use, and reject any other string."""
     if text == "2024-01-01":
         return 1_704_067_200_000
     raise CallerError(Status.METADATA_ERROR, "no time")
@@ -41,7 +41,7 @@ odd = st.sampled_from(
 
 
 def expected(cell: Cell, kind: ClientType) -> object:
-    """The value, None for null, or `...` where there is none."""
+    """Return the value of a literal, None for null, or `...` if it is invalid for the type."""
     if cell is None:
         return None
     try:
@@ -110,7 +110,7 @@ def test_what_the_configuration_says_holds_for_all() -> None:
     assert infer_cell("1.5", rules_for(V1_0, configured)) is DOUBLE
 
 
-# What a real 2.0.1 stores, None where it refuses.
+# The values that IoTDB 2.0.1 stores, or None if it rejects the literal.
 @pytest.mark.parametrize(
     ("kind", "cell", "wanted"),
     [

@@ -1,4 +1,4 @@
-"""What later clients declare is kept in forms that release 0.12 reads, and found again."""
+"""Types and encodings of 1.0+ clients are stored in a form that older releases can read, and reported as declared."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from iotdb_cluster.schema import PathPattern, SchemaTree, Series, SeriesSpec, bu
 
 WHOLE = "PLAIN RLE TS_2DIFF GORILLA ZIGZAG CHIMP SPRINTZ RLBE"
 FLOATING = "PLAIN RLE TS_2DIFF GORILLA_V1 GORILLA CHIMP SPRINTZ RLBE"
-# Of a real 2.0.1, which was asked for every pair.
+# Recorded from IoTDB 2.0.1 for every pair of type and encoding.
 LEGAL = {
     "BOOLEAN": "PLAIN RLE",
     "INT32": WHOLE,

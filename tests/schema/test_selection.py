@@ -27,7 +27,7 @@ CHOICES = st.sampled_from(
 
 
 def fits(pattern: str, path: str) -> bool:
-    """By the dialect's rule, slowly."""
+    """Return whether a path matches a pattern of the tree dialect, using a regular expression."""
     forms = {"**": r"[^.]+(?:\.[^.]+)*", "*": r"[^.]+"}
     nodes = [forms.get(node) or re.escape(node).replace(r"\*", "[^.]*") for node in pattern.split(".")]
     return re.fullmatch(r"\.".join(nodes), path) is not None

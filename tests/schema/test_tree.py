@@ -45,7 +45,7 @@ KINDS = st.sampled_from(list(DataType))
 
 
 class TreeMachine(RuleBasedStateMachine):
-    """Every answer of the tree, after any history, is that of a dict of the series."""
+    """Applies random changes to a schema tree and to a dict of series, and compares every kind of lookup."""
 
     paths = Bundle("paths")
 
@@ -166,7 +166,7 @@ TestTree = TreeMachine.TestCase
 TestTree.settings = settings(max_examples=60, stateful_step_count=25, deadline=None)
 
 
-# --- what is declared -------------------------------------------------------------------------------------------------
+# --- declarations -----------------------------------------------------------------------------------------------------
 
 
 def spec_of(path: str, **declared: object) -> SeriesSpec:

@@ -1,4 +1,4 @@
-"""Texts to types and values, and values to texts."""
+"""Type inference and value parsing from strings, and Java-compatible formatting of values."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_failed_conversions(text: str, kind: DataType, message: str) -> None:
 
 
 def nearest_float32(value: Fraction) -> float:
-    """By comparing the exact distances of the neighbours; ties to even."""
+    """Return the float32 nearest to an exact value, with ties to even."""
     near = np.float32(float(value))
     candidates = [near, np.nextafter(near, np.float32(-np.inf)), np.nextafter(near, np.float32(np.inf))]
 
@@ -130,7 +130,7 @@ def test_texts_become_the_nearest_float(value: float, digit: int, middle: bool) 
     if middle:
         above = Fraction(float(np.nextafter(np.float32(value), np.float32(np.inf))))
         exact = (exact + above) / 2
-    # A few units in a far away decimal place beside the tie, where rounding twice goes wrong.
+    # A value very close to a tie, for which rounding twice gives the wrong result.
     places = 220
     text = decimal_text(exact + Fraction(digit, 10**200), places)
     assert convert(text, FLOAT) == nearest_float32(Fraction(text))
@@ -198,6 +198,6 @@ def test_java_map_order() -> None:
     assert java_map_json({}) is None
     assert java_map_json({"attr1": "v1", "attr2": 'v"2'}) == '{"attr2":"v\\"2","attr1":"v1"}'
     assert java_map_order(["tag3", "tag4", "tag5", "tagNew1"]) == ["tagNew1", "tag4", "tag5", "tag3"]
-    # Those of one bucket keep their order, which is that of creation there.
+    # Keys in one bucket keep their insertion order.
     created = ["status", "temperature", "hardware", "i32", "i64", "dbl"]
     assert java_map_order(created) == ["i64", "temperature", "i32", "status", "hardware", "dbl"]
