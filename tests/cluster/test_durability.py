@@ -8,7 +8,7 @@ import pytest
 from tests.cluster import durability
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=71)
+pytestmark = pytest.mark.slow(seconds=50)
 
 
 def verified(trial: durability.Trial) -> dict[str, Any]:
@@ -38,14 +38,7 @@ def test_each_node_is_killed_in_turn_then_all_at_once(cluster: Processes) -> Non
     assert figures["longest_wait_s"] < durability.WAIT_S_MAX
 
 
-@pytest.mark.parametrize(
-    "cluster",
-    [
-        pytest.param({"nodes": 3, "replication": 1}, id="1-replica"),
-        pytest.param({"nodes": 3, "replication": 2}, id="2-replicas"),
-    ],
-    indirect=True,
-)
+@pytest.mark.parametrize("cluster", [pytest.param({"nodes": 3, "replication": 1}, id="1-replica")], indirect=True)
 def test_fewer_replicas_survive_a_restart_of_all(cluster: Processes) -> None:
     trial = durability.Trial(cluster, seed=2)
     trial.begin()

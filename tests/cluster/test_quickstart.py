@@ -11,8 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.support import processes
+from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
 from tests.support.replay import Peer
+
+pytestmark = pytest.mark.slow(seconds=22)
 
 ROOT = Path(__file__).parents[2]
 NODE = r"127\.0\.0\.1:\d+:\d+:\d+"
@@ -68,7 +71,6 @@ def test_the_demo_client_runs_to_its_end(cluster: Processes) -> None:
     assert "batch: done" in run.stdout
 
 
-@pytest.mark.slow(seconds=5)
 def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=3)
     began = time.monotonic()
@@ -87,11 +89,11 @@ def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster:
 @pytest.mark.usefixtures("peer")
 def test_ring_and_status(cluster: Processes) -> None:
     texts = node_texts(cluster)
-    assert lines(cluster.nodetool("ring")) == [
+    assert lines(run_nodetool(cluster, "ring")) == [
         f"{'Node Identifier':<20}  {'Node':>30}",
         *(f"{i:<20}->{text:>30}" for i, text in enumerate(texts, 1)),
     ]
-    assert lines(cluster.nodetool("status", node=2)) == [
+    assert lines(run_nodetool(cluster, "status", node=2)) == [
         f"{'Node':<30}  {'Status':>10}",
         *(f"{text:<30}->{'on':>10}" for text in texts),
     ]
@@ -111,7 +113,7 @@ def test_host_shows_the_groups_and_their_slots(cluster: Processes) -> None:
 def test_partition_shows_who_holds_what(cluster: Processes) -> None:
     week = 604_800_000
     members = rf"\[{NODE}, {NODE}, {NODE}\]"
-    rows = lines(cluster.nodetool("partition", "-path", "root.tool.d1", "-st", "5", "-et", str(2 * week + 7)))
+    rows = lines(run_nodetool(cluster, "partition", "-path", "root.tool.d1", "-st", "5", "-et", str(2 * week + 7)))
     bounds = [(5, week), (week, 2 * week), (2 * week, 2 * week + 7)]
     assert len(rows) == 3
     for row, (low, high) in zip(rows, bounds, strict=True):
@@ -119,13 +121,13 @@ def test_partition_shows_who_holds_what(cluster: Processes) -> None:
         assert found, row
         assert int(found[1]) == low
         assert int(found[2]) in (high - 1, high)
-    (row,) = lines(cluster.nodetool("partition", "--path", "root.tool.d1", "-m"))
+    (row,) = lines(run_nodetool(cluster, "partition", "--path", "root.tool.d1", "-m"))
     assert re.fullmatch(rf"META<root\.tool\.d1>\t->\t{members}", row)
-    (row,) = lines(cluster.nodetool("partition", "-path", "root.tool.d1"))
+    (row,) = lines(run_nodetool(cluster, "partition", "-path", "root.tool.d1"))
     assert row.startswith("DATA<root.tool.d1, ")
-    (row,) = lines(cluster.nodetool("partition", "-path", "root.tool.d1", "-st", "9", "-et", "3"))
+    (row,) = lines(run_nodetool(cluster, "partition", "-path", "root.tool.d1", "-st", "9", "-et", "3"))
     assert row.startswith("DATA<root.tool.d1, 9, 9>")
-    rows = lines(cluster.nodetool("partition", "-path", "root.nosuch"))
+    rows = lines(run_nodetool(cluster, "partition", "-path", "root.nosuch"))
     assert rows == ["The storage group of path <root.nosuch> doesn't exist."]
 
 
@@ -134,7 +136,7 @@ def test_groups_show_one_leader_each(cluster: Processes) -> None:
     wanted = [["follower", "follower", "leader"]] * 4
     deadline = time.monotonic() + 30
     while True:  # a new cluster balances its leaders, and a group has none during a transfer
-        head, *rows = lines(cluster.nodetool("groups"))
+        head, *rows = lines(run_nodetool(cluster, "groups"))
         assert head.split() == ["Group", "Node", "Role", "Term", "Commit", "Applied", "Lag"]
         cells = [row.split() for row in rows]
         assert sorted((int(row[0]), row[1]) for row in cells) == [
@@ -148,7 +150,7 @@ def test_groups_show_one_leader_each(cluster: Processes) -> None:
 
 @pytest.mark.usefixtures("peer")
 def test_digests_are_equal(cluster: Processes) -> None:
-    head, *rows = lines(cluster.nodetool("digest"))
+    head, *rows = lines(run_nodetool(cluster, "digest"))
     assert head.split() == ["Group", "Applied", "Replicas", "Equal", "Digest"]
     assert [row.split()[0] for row in rows] == ["1", "2", "3"]
     assert all(row.split()[2:4] == ["3", "yes"] for row in rows)
@@ -157,12 +159,12 @@ def test_digests_are_equal(cluster: Processes) -> None:
 @pytest.mark.usefixtures("peer")
 def test_log_describes_a_directory_without_a_node(cluster: Processes) -> None:
     directory = cluster.member(1).directory / "data" / "wal"
-    assert lines(cluster.nodetool("log", "-path", str(directory)))
-    detailed = lines(cluster.nodetool("log", "-path", str(directory), "-d"))
+    assert lines(run_nodetool(cluster, "log", "-path", str(directory)))
+    detailed = lines(run_nodetool(cluster, "log", "-path", str(directory), "-d"))
     assert any("meta command bootstrap" in line for line in detailed)
     assert any("insert of storage group" in line for line in detailed)
     assert detailed[-1].startswith("the log ends after batch")
-    facts = [json.loads(line) for line in lines(cluster.nodetool("--json", "log", "-path", str(directory)))]
+    facts = [json.loads(line) for line in lines(run_nodetool(cluster, "--json", "log", "-path", str(directory)))]
     assert facts[-1]["what"] == "end"
     assert not [fact for fact in facts if fact["what"] in ("corrupt", "damaged")]
     segment = str(directory / "segment-00000001.log")
@@ -177,7 +179,7 @@ def test_log_describes_a_directory_without_a_node(cluster: Processes) -> None:
 )  # fmt: skip
 @pytest.mark.usefixtures("peer")
 def test_json_is_one_object(cluster: Processes, words: list[str]) -> None:
-    (text,) = lines(cluster.nodetool("--json", *words))
+    (text,) = lines(run_nodetool(cluster, "--json", *words))
     assert isinstance(json.loads(text), dict)
 
 
@@ -211,14 +213,14 @@ def test_nobody_there_is_said_on_stderr_with_exit_1() -> None:
 @pytest.mark.usefixtures("peer")
 def test_a_node_that_is_down_is_off_and_the_rest_answers(cluster: Processes) -> None:
     cluster.kill(3)
-    rows = lines(cluster.nodetool("status"))
+    rows = lines(run_nodetool(cluster, "status"))
     assert [row.split("->")[1].strip() for row in rows[1:]] == ["on", "on", "off"]
     assert cluster.nodetool("groups").returncode == 0
-    rows = lines(cluster.nodetool("digest"))[1:]
+    rows = lines(run_nodetool(cluster, "digest"))[1:]
     assert all(row.split()[2:4] == ["2", "yes"] for row in rows)
     cluster.launch(3)
     cluster.wait()
-    assert [row.split("->")[1].strip() for row in lines(cluster.nodetool("status"))[1:]] == ["on"] * 3
+    assert [row.split("->")[1].strip() for row in lines(run_nodetool(cluster, "status"))[1:]] == ["on"] * 3
 
 
 def test_the_nodes_had_nothing_to_complain_of(cluster: Processes) -> None:

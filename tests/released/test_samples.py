@@ -2,8 +2,6 @@
 
 import csv
 import io
-import subprocess
-import sys
 import tarfile
 from pathlib import Path
 
@@ -12,7 +10,7 @@ import pytest
 from bench.harness.thrift import execute_as_0_12
 from iotdb_cluster.storage.chunk.layout import STATISTICS_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
-from tests.support import processes
+from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 
 HERE = Path(__file__).parent
@@ -42,8 +40,7 @@ def check_content(release: Path, questions: Path, cluster: Processes) -> None:
     port = cluster.loopback.current_members[-1].client_port
 
     def output(tool: str, *words: object) -> str:
-        command = [sys.executable, "-m", "iotdb_cluster", tool, *map(str, ("-p", port, *words))]
-        run = subprocess.run(command, cwd=processes.ROOT, capture_output=True, text=True, timeout=60, check=False)
+        run = run_iotdb(tool, "-p", port, *words)
         assert run.returncode == 0, run.stdout + run.stderr
         return run.stdout
 

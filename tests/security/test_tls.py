@@ -6,8 +6,6 @@ import json
 import re
 import shutil
 import ssl
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -31,7 +29,8 @@ from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.credentials import read_credentials
 from tests.support import processes
 from tests.support.certificates import make_authority, make_certificate
-from tests.support.manual_nodes import ROOT, ByHand, script
+from tests.support.commands import run_iotdb
+from tests.support.manual_nodes import ByHand, script
 from tests.support.processes import Processes
 
 pytestmark = [
@@ -61,12 +60,6 @@ def rpc_keys(files: dict[str, Path]) -> dict[str, Path]:
 
 def internal_keys(files: dict[str, Path]) -> dict[str, Path]:
     return {f"internal_tls_{name}": files[name] for name in ("certificate", "key", "ca")}
-
-
-def tool(*words: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "iotdb_cluster", *map(str, words)], cwd=ROOT, capture_output=True, text=True, timeout=60
-    )
 
 
 def rows(port: int, time: int) -> int:
@@ -105,19 +98,19 @@ def test_clients_by_tls(
             assert len(plain.executeQueryStatement(request).queryDataSet.time) == 16
 
         reached = ["-p", port, "--ca", files["ca"]]
-        table = tool("cli", *reached, "-format", "csv", "-e", "SELECT s FROM root.tls.d")
+        table = run_iotdb("cli", *reached, "-format", "csv", "-e", "SELECT s FROM root.tls.d")
         assert (table.returncode, table.stdout.splitlines()[0]) == (0, "Time,root.tls.d.s")
-        exported = tool("export", "root.tls.d", "-o", tmp_path / "d.csv", *reached)
+        exported = run_iotdb("export", "root.tls.d", "-o", tmp_path / "d.csv", *reached)
         assert (exported.returncode, exported.stderr) == (0, "")
-        imported = tool("import", tmp_path / "d.csv", "--rename", "root.tls.d.s=root.tls.e.s", *reached)
+        imported = run_iotdb("import", tmp_path / "d.csv", "--rename", "root.tls.d.s=root.tls.e.s", *reached)
         assert "2 rows: 2 points" in imported.stdout
-        status = tool("nodetool", "-p", cluster.member(1).nodetool_port, "--json", "--ca", files["ca"], "status")
+        status = run_iotdb("nodetool", "-p", cluster.member(1).nodetool_port, "--json", "--ca", files["ca"], "status")
         assert json.loads(status.stdout)["nodes"]
 
-        stranger = tool("cli", "-p", port, "--ca", others["ca"], "-e", "SHOW VERSION")
+        stranger = run_iotdb("cli", "-p", port, "--ca", others["ca"], "-e", "SHOW VERSION")
         assert stranger.returncode == 1
         assert "its certificate is not accepted: " in stranger.stdout + stranger.stderr
-        without = tool("cli", "-p", port, "-e", "SHOW VERSION")
+        without = run_iotdb("cli", "-p", port, "-e", "SHOW VERSION")
         assert without.returncode == 1
         assert "passwords only over TLS: connect with TLS" in without.stdout
         assert cluster.complaints() == []
@@ -131,12 +124,12 @@ def test_certificates_are_renewed_while_the_node_serves(
         shutil.copy(files[name], path)
     with new_cluster(nodes=1, **rpc_keys(used)) as cluster:
         words = "-p", cluster.ports[0], "--ca"
-        assert tool("cli", *words, files["ca"], "-e", "SHOW VERSION").returncode == 0
+        assert run_iotdb("cli", *words, files["ca"], "-e", "SHOW VERSION").returncode == 0
         for name, path in used.items():
             shutil.copy(others[name], path)
-        assert tool("cli", *words, files["ca"], "-e", "LOAD CONFIGURATION").returncode == 0
-        assert tool("cli", *words, others["ca"], "-e", "SHOW VERSION").returncode == 0
-        assert tool("cli", *words, files["ca"], "-e", "SHOW VERSION").returncode == 1
+        assert run_iotdb("cli", *words, files["ca"], "-e", "LOAD CONFIGURATION").returncode == 0
+        assert run_iotdb("cli", *words, others["ca"], "-e", "SHOW VERSION").returncode == 0
+        assert run_iotdb("cli", *words, files["ca"], "-e", "SHOW VERSION").returncode == 1
 
 
 def test_nodes_by_tls(
@@ -180,7 +173,7 @@ def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Processes], f
         for number in (1, 2, 3):
             file = cluster.member(number).conf / "iotdb-cluster.properties"
             file.write_text(file.read_text().replace("internal_security_optional=true\n", ""))
-            assert tool("cli", "-p", cluster.ports[number - 1], "-e", "LOAD CONFIGURATION").returncode == 0
+            assert run_iotdb("cli", "-p", cluster.ports[number - 1], "-e", "LOAD CONFIGURATION").returncode == 0
             count += 1
             assert rows(cluster.ports[number - 1], count) == count
 

@@ -7,6 +7,7 @@ import click
 from click.testing import CliRunner
 
 from iotdb_cluster.cli.main import main
+from tests.support.processes import Processes
 
 
 def run_iotdb(*arguments: object, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
@@ -15,3 +16,8 @@ def run_iotdb(*arguments: object, stdin: str | None = None) -> subprocess.Comple
     command = click.Command("iotdb", callback=lambda: sys.exit(main(argv)))
     result = CliRunner().invoke(command, input=stdin, catch_exceptions=False)
     return subprocess.CompletedProcess(argv, result.exit_code, result.stdout, result.stderr)
+
+
+def run_nodetool(cluster: Processes, *arguments: object, node: int = 1) -> subprocess.CompletedProcess[str]:
+    """Run a nodetool command against a node of a cluster."""
+    return run_iotdb("nodetool", "-p", cluster.member(node).nodetool_port, *arguments)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Coroutine, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from iotdb_cluster.cluster.log import (
@@ -49,6 +49,12 @@ class Model:
 
     def __init__(self) -> None:
         self.replicas: dict[int, ModelReplica] = {}
+
+    def copy(self) -> Model:
+        """Return an independent copy that shares the immutable entries."""
+        clone = Model()
+        clone.replicas = {number: replace(log, entries=dict(log.entries)) for number, log in self.replicas.items()}
+        return clone
 
     def apply(self, record: Record) -> None:
         if isinstance(record, RemoveRecord):

@@ -15,9 +15,12 @@ from thrift.transport import TSocket, TTransport
 from tests.support.processes import Processes
 
 INT32, DOUBLE, TEXT = 1, 4, 5
-pytestmark = pytest.mark.parametrize(
-    "cluster", [pytest.param({"nodes": 3, "redirect_clients": "true"}, id="redirecting")], indirect=True
-)
+pytestmark = [
+    pytest.mark.slow(seconds=6),
+    pytest.mark.parametrize(
+        "cluster", [pytest.param({"nodes": 3, "redirect_clients": "true"}, id="redirecting")], indirect=True
+    ),
+]
 
 
 class Client:
@@ -63,7 +66,6 @@ def clients(cluster: Processes) -> Iterator[list[Client]]:
         client.close()
 
 
-@pytest.mark.slow(seconds=5)
 def test_one_node_takes_the_write_itself_the_others_name_it(clients: list[Client], cluster: Processes) -> None:
     hints = []
     for time, client in enumerate(clients):

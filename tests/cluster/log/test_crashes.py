@@ -29,7 +29,7 @@ async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: li
         records = generator.submission(model)
         for record in sorted(records, key=lambda record: not isinstance(record, StateRecord)):
             model.apply(record)
-        states.append(copy.deepcopy(model))
+        states.append(model.copy())
         log.submit(records, answered)
         if bench.rng.random() < 0.5:
             await asyncio.sleep(bench.rng.choice((0.0, 0.002, 0.01)))
@@ -50,7 +50,7 @@ async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: li
 def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(seed, spare_segments=seed % 3)
     model = log_model.Model()
-    states = [copy.deepcopy(model)]
+    states = [model.copy()]
     acked = [0]
     for _ in range(6):
         kind = bench.rng.choice(("cut", "cut", "kill", "kill", "process", "stop", "fault"))
@@ -63,8 +63,8 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callabl
             # The log must hold a prefix of the submissions that includes every acknowledged one.
             match = [n for n in range(acked[0], len(states)) if plain(states[n].replicas) == plain(found)]
             assert match, f"{acked[0]} of {len(states) - 1} submissions were answered"
-            model = copy.deepcopy(states[match[-1]])
-            states = [copy.deepcopy(model)]
+            model = states[match[-1]].copy()
+            states = [model.copy()]
             acked = [0]
             if kind == "fault":
                 bench.disk.inject(bench.rng.choice(("write", "sync")), ".log", skip=bench.rng.randint(0, 30))
@@ -106,7 +106,7 @@ def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Callable[..., 
         call += 7 if call > 60 else 1
         bench = make_bench(seed, segment_bytes=8 * log_model.BLOCK, batch_bytes_max=5 * log_model.BLOCK)
         model = log_model.Model()
-        states = [copy.deepcopy(model)]
+        states = [model.copy()]
         acked = [0]
         bench.disk.cut_at = bench.disk.calls + call
         try:
@@ -129,7 +129,7 @@ def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Callable[..., 
 def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[..., Bench]) -> None:
     bench = make_bench(seed)
     model = log_model.Model()
-    states = [copy.deepcopy(model)]
+    states = [model.copy()]
     acked = [0]
     for _ in range(3):
         log = bench.open()
@@ -139,8 +139,8 @@ def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[.
         log = bench.open()
         found = plain(log_model.holds(log))
         bench.run(log.close())
-        model = copy.deepcopy(next(state for state in reversed(states) if plain(state.replicas) == found))
-        states, acked = [copy.deepcopy(model)], [0]
+        model = next(state for state in reversed(states) if plain(state.replicas) == found).copy()
+        states, acked = [model.copy()], [0]
     expected = plain(bench.reopened())
     assert expected == plain(model.replicas)
     names = [name for name in bench.disk.list(log_model.DIRECTORY) if name.startswith("segment")]

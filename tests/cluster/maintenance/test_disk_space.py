@@ -13,6 +13,8 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from tests.support.simulated_cluster import Trial
 
+pytestmark = pytest.mark.slow(seconds=14)
+
 DAY = 86_400_000
 ROWS = 1_500
 FREED_MS = 20_000  # well below the minute for which small deletions wait
@@ -67,7 +69,6 @@ class Space(Trial):
         return dict(self.run(session.points(f"{device}.v")))
 
 
-@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("shared_shards_min", [1, 100], ids=["shared files", "own files"])
 @pytest.mark.parametrize(
     "statement",
@@ -150,7 +151,6 @@ def test_a_small_delete_frees_space_without_a_flush() -> None:
         trial.until_at_most(before * 0.9, 80_000)
 
 
-@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("full", [(1, 2, 3), (2,)], ids=["all nodes", "one follower"])
 @pytest.mark.parametrize("statement", ["DROP DATABASE root.p", "DELETE FROM root.p.**", "SET TTL TO root.p.** 1000"])
 def test_full_nodes_free_space(statement: str, full: tuple[int, ...]) -> None:

@@ -17,6 +17,8 @@ from iotdb_cluster.simulation.nodes import node_name, until_serving
 from iotdb_cluster.simulation.topology import Topology, check_placement
 from tests.support.simulated_cluster import Trial
 
+pytestmark = pytest.mark.slow(seconds=21)
+
 
 class Machines(Trial):
     """A simulated cluster whose node i runs on host `hosts[i - 1]`. Initial members in `late` start later."""
@@ -56,7 +58,6 @@ class Machines(Trial):
         return [(item.wrong, item.what, item.do) for item in placement_findings(self.ask(1, "placement"))]
 
 
-@pytest.mark.slow(seconds=5)
 def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ring_layout(*_: object) -> None:
         return None
@@ -100,7 +101,6 @@ def test_an_initial_member_that_starts_late_is_placed_by_its_labels() -> None:
         trial.settle()
 
 
-@pytest.mark.slow(seconds=4)
 def test_a_machine_joins_in_one_change_and_another_leaves_in_one() -> None:
     with Machines("aabcdd", 4) as trial:
         trial.write()
@@ -144,7 +144,6 @@ def test_a_node_catches_up_from_a_leader_that_joined_while_it_was_down() -> None
         trial.settle()
 
 
-@pytest.mark.slow(seconds=6)
 def test_a_live_voter_leaves_a_full_meta_group() -> None:
     with Machines("abcdefgh", 8) as trial:
         trial.until(lambda: len(trial.groups(META_GROUP)[1].raw.configuration.incoming) == META_VOTERS_MAX)
@@ -166,7 +165,6 @@ def test_a_learner_that_is_down_is_not_chosen_to_replace_a_voter() -> None:
         assert [replica.node for replica in trial.record(META_GROUP).voters] == [1, 2, 3, 4, 5, 6, 9]
 
 
-@pytest.mark.slow(seconds=4)
 def test_a_partition_that_begins_during_a_join_has_shards_for_the_new_nodes() -> None:
     with Machines("abcabc", 3, shard_min_devices=1) as trial:
         for number in (4, 5, 6):

@@ -16,6 +16,8 @@ from iotdb_cluster.meta import LEVEL, META_GROUP, commands
 from iotdb_cluster.simulation.nodes import node_address, node_name, nodetool_port, send_nodetool_command
 from tests.support.simulated_cluster import LoadedTrial
 
+pytestmark = pytest.mark.slow(seconds=40)
+
 COMMAND = "force-meta"
 
 
@@ -104,7 +106,6 @@ class Forced(LoadedTrial):
         self.until(lambda: self.written.count() > before + 10)
 
 
-@pytest.mark.slow(seconds=3)
 def test_one_of_two_nodes_dies_for_good() -> None:
     with Forced(1, replication=2, nodes=2) as trial:
         trial.refused(1, "every member of the meta group is reachable: no forced recovery is needed")
@@ -119,7 +120,6 @@ def test_one_of_two_nodes_dies_for_good() -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=3)
 def test_an_operator_who_goes_away_leaves_nothing_half_done() -> None:
     with Forced(3, replication=2, nodes=2) as trial:
         trial.lose_the_other()
@@ -158,7 +158,6 @@ def test_who_joins_as_soon_as_the_meta_group_decides_again_is_not_left_out() -> 
         assert not newcomer.dead
 
 
-@pytest.mark.slow(seconds=4)
 def test_two_of_three_nodes_die() -> None:
     with Forced(2, replication=3, nodes=3) as trial:
         trial.simulation.run_until(1_000)
@@ -194,7 +193,6 @@ def test_two_of_three_nodes_die() -> None:
         trial.writes_go_on()
 
 
-@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("seed", range(2))
 def test_the_longest_log_begins_anew_whoever_crashes(seed: int) -> None:
     with Forced(10 + seed, replication=2, nodes=4) as trial:
@@ -239,7 +237,6 @@ def follow_and_lose(trial: Forced, among: tuple[int, ...]) -> list[int]:
     return left
 
 
-@pytest.mark.slow(seconds=3)
 def test_who_has_followed_a_winner_that_is_lost_says_what_to_do_and_begins_anew(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -310,7 +307,6 @@ def test_two_survivors_are_asked_at_once(seed: int) -> None:
         assert len([group for group in trial.groups(META_GROUP).values() if group.leads]) == 1
 
 
-@pytest.mark.slow(seconds=3)
 def test_the_only_copy_of_slots_is_lost_and_they_begin_anew() -> None:
     with Forced(30, replication=1, nodes=3) as trial:
         trial.simulation.run_until(2_000)
@@ -336,7 +332,6 @@ def test_the_only_copy_of_slots_is_lost_and_they_begin_anew() -> None:
         assert [loss[1:] for loss in told["losses"]] == [[victim, [victim], answer["lost"]]]
 
 
-@pytest.mark.slow(seconds=4)
 def test_an_old_majority_comes_back_and_changes_nothing() -> None:
     """The returning nodes are still cluster members, and form a majority of the groups' previous generation."""
     with Forced(40, replication=3, nodes=5) as trial:
@@ -391,7 +386,6 @@ class Parted(Forced):
         return answers
 
 
-@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_one_of_two_halves_goes_on_by_itself(nodes: int) -> None:
     with Parted(70, nodes) as trial:
@@ -408,7 +402,6 @@ def test_one_of_two_halves_goes_on_by_itself(nodes: int) -> None:
         trial.settled(first[0])
 
 
-@pytest.mark.slow(seconds=24)
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_no_half_ends_the_other_where_both_were_forced(nodes: int) -> None:
     """Accepting the loss on both sides leaves two clusters, and a restarted node stays in its own."""
@@ -417,7 +410,9 @@ def test_no_half_ends_the_other_where_both_were_forced(nodes: int) -> None:
             assert "error" not in trial.force_half(half, accept_loss=True)[-1]
         trial.simulation.run_until(8_000)
         trial.simulation.network.heal()
-        trial.simulation.run_until(20_000)
+        trial.simulation.run_until(3_000)
+        trial.stop = True  # the rest depends on membership checks, not on writes
+        trial.simulation.run_until(17_000)
         for half in trial.halves:
             trial.crash_and_return(half[-1], 500)
         trial.simulation.run_until(30_000)
@@ -428,7 +423,6 @@ def test_no_half_ends_the_other_where_both_were_forced(nodes: int) -> None:
             assert {groups[node].log.elected for node in half} <= set(half)
 
 
-@pytest.mark.slow(seconds=4)
 def test_a_new_node_joins_after_the_meta_group_was_forced() -> None:
     with Forced(72, replication=2, nodes=2) as trial:
         trial.lose_the_other()

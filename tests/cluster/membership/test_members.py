@@ -28,6 +28,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status, System
 from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX
 from iotdb_cluster.partition.plan import CreateGroup, Finish, MoveSlots, RemoveNode
 from iotdb_cluster.runtime.world import RealFileSystem, World
+from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
@@ -235,40 +236,43 @@ def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Processes)
     assert peer.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
     peer.close()
     texts = [member.seed for member in cluster.members]
-    head, *rows = lines(cluster.nodetool("slot"))
+    head, *rows = lines(run_nodetool(cluster, "slot"))
     assert head == f"{'Raft group':<50}  {'Slot Number':>20}"
     for number, row in enumerate(rows, 1):
         ring = texts[number - 1 :] + texts[: number - 1]
         assert row.startswith(f"({', '.join(ring)}),id={number}")
     assert sum(int(row.rpartition("->")[2]) for row in rows) == 10_000
 
-    head, *rows = lines(cluster.nodetool("header", node=2))
+    head, *rows = lines(run_nodetool(cluster, "header", node=2))
     assert head == f"{'Node Identifier':<20}  {'Node':>30}"
     ring = [(2, texts[1]), (3, texts[2]), (1, texts[0])]
     assert [row.rpartition(" (")[0] for row in rows] == [f"{number:<20}->{text:>30}" for number, text in ring]
     assert sorted(row.rpartition(" (")[2] for row in rows) == ["FOLLOWER)", "FOLLOWER)", "LEADER)"]
-    assert lines(cluster.nodetool("header", "-id", "9")) == ["There is no data group headed by node 9."]
+    assert lines(run_nodetool(cluster, "header", "-id", "9")) == ["There is no data group headed by node 9."]
 
     quiet = ["No slots are in the state of data migration, users can change membership."]
-    assert lines(cluster.nodetool("migration", node=3)) == quiet
-    told = json.loads(cluster.nodetool("--json", "migration").stdout)
+    assert lines(run_nodetool(cluster, "migration", node=3)) == quiet
+    told = json.loads(run_nodetool(cluster, "--json", "migration").stdout)
     assert (told["change"], told["moves"], told["replication"], told["slots_left"]) == (None, [], 3, 0)
     for by in ("slots", "bytes", "points"):
-        assert lines(cluster.nodetool("rebalance", "--dry-run", "--by", by))[-1].startswith(("pending: ", "nothing"))
-    assert lines(cluster.nodetool("rebalance")) == ["nothing to do"]
-    assert lines(cluster.nodetool("set-replication", "3")) == ["nothing to do"]
+        assert lines(run_nodetool(cluster, "rebalance", "--dry-run", "--by", by))[-1].startswith(
+            ("pending: ", "nothing")
+        )
+    assert lines(run_nodetool(cluster, "rebalance")) == ["nothing to do"]
+    assert lines(run_nodetool(cluster, "set-replication", "3")) == ["nothing to do"]
     for word, text in (
         ("pause", "no membership change is in progress"),
         ("resume", "no membership change is in progress"),
     ):
-        run = cluster.nodetool(word)
+        run = run_nodetool(cluster, word)
         assert (run.returncode, run.stderr) == (3, f"refused: {text}\n")
 
 
+@pytest.mark.slow(seconds=1)
 def test_slots_are_even_and_no_member_lags(cluster: Processes) -> None:
-    before = [int(row.rpartition("->")[2]) for row in lines(cluster.nodetool("slot"))[1:]]
+    before = [int(row.rpartition("->")[2]) for row in lines(run_nodetool(cluster, "slot"))[1:]]
     assert sorted(before) == [3_333, 3_333, 3_334]
-    rows = json.loads(cluster.nodetool("--json", "groups").stdout)["groups"]
+    rows = json.loads(run_nodetool(cluster, "--json", "groups").stdout)["groups"]
     assert all(row["lag"] >= 0 for row in rows)
-    health = [json.loads(cluster.nodetool("--json", "status").stdout)["nodes"][number][1] for number in range(3)]
+    health = [json.loads(run_nodetool(cluster, "--json", "status").stdout)["nodes"][number][1] for number in range(3)]
     assert health == ["on", "on", "on"]

@@ -85,7 +85,7 @@ def test_every_proposal_is_answered_once_and_reads_never_go_back(seed: int) -> N
             assert not group.apply_waiting
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)
 
 
 def test_a_leader_that_is_cut_off_tells_its_proposers_that_the_outcome_is_unknown() -> None:

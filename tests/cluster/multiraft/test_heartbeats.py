@@ -108,7 +108,7 @@ def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
         assert plain or ticked(cluster) == 0
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -164,7 +164,7 @@ def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain:
         assert plain or ticked(cluster) == 0
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)
 
 
 @pytest.mark.slow(seconds=9)
@@ -184,7 +184,7 @@ def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
         assert ticked(cluster) == 0
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)
 
 
 @pytest.mark.slow(seconds=16)
@@ -261,7 +261,7 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
                 assert isinstance(future.exception(), OutcomeUnknown | NotLeader)
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)
 
 
 # --- the two ends by themselves ---------------------------------------------------------------------------------------
@@ -469,4 +469,4 @@ def test_a_leader_that_was_said_to_be_gone_and_is_not_is_followed_again(seed: in
         assert ticked(cluster) == 0
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
@@ -74,13 +75,13 @@ def told(cluster: Processes) -> list[list[str]]:
 
 
 def tool(cluster: Processes, *words: str, node: int = 1) -> dict[str, Any]:
-    done = cluster.nodetool("--json", *words, node=node)
+    done = run_nodetool(cluster, "--json", *words, node=node)
     assert done.returncode == 0, done.stderr
     return dict(json.loads(done.stdout))
 
 
 def refusal(cluster: Processes, *words: str) -> str:
-    done = cluster.nodetool(*words)
+    done = run_nodetool(cluster, *words)
     assert done.returncode in (2, 3), (done.returncode, done.stdout)
     return str(done.stderr)
 
@@ -137,8 +138,7 @@ def test_what_is_no_whole_backup_is_refused(new_cluster: Callable[..., Processes
             )
         (directory / "backup.json").unlink()
         assert "an incomplete one" in refusal(other, "restore", str(directory))
-    with new_cluster(nodes=1, partition_interval=86_400) as third:
-        assert "has no backup.json" in refusal(third, "restore", str(directory))
+        assert "has no backup.json" in refusal(other, "restore", str(directory))
 
 
 def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
@@ -161,6 +161,7 @@ def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
         writer.start()
         try:
             while len(acknowledged) < 200:
+                writer.join(0.01)
                 assert writer.is_alive()
             sure = len(acknowledged)
             tool(cluster, "backup", str(directory), node=2)

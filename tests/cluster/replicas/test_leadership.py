@@ -80,7 +80,7 @@ def test_each_node_comes_to_lead_its_share_and_keeps_it(seed: int) -> None:
         await heads.end()
         await cluster.close()
 
-    run_virtual(main)
+    run_virtual(main, debug=False)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -13,6 +13,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
 from tests.support.simulated_cluster import Trial
 
+pytestmark = pytest.mark.slow(seconds=10)
+
 RESUME_MS = 5_000
 TIMEOUT_MS = 30_000  # a write must resume without the help of a client's retry
 BOTH = (META_PORT, DATA_PORT)
@@ -60,7 +62,6 @@ class Firewalled(Trial):
         return {number: sorted(node.leading()) for number, node in self.nodes.items()}
 
 
-@pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize(
     ("seed", "nodes", "group", "ports", "both_ways"),
     [

@@ -11,6 +11,8 @@ from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher
 from iotdb_cluster.common.errors import CallerError
 from tests.support.simulated_cluster import Trial
 
+pytestmark = pytest.mark.slow(seconds=10)
+
 
 class Damaged(Trial):
     """Three simulated nodes with two databases, and methods to corrupt their files."""
@@ -64,7 +66,6 @@ class Damaged(Trial):
         super().verify()
 
 
-@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize(("seed", "suffix"), [(1, ".chunk"), (2, "manifest"), (3, ".chunk")])
 def test_a_node_with_damaged_files_is_whole_again(seed: int, suffix: str) -> None:
     with Damaged(seed) as trial:

@@ -228,6 +228,7 @@ def test_all_other_privileges_together_do_not_help(users: Users) -> None:
     assert facts(users.root) == before
 
 
+@pytest.mark.slow(seconds=1)
 def test_a_privilege_on_another_path_is_none(users: Users) -> None:
     before = facts(users.root)
     named = {privilege.name for privilege in PATH_PRIVILEGES}
@@ -239,6 +240,7 @@ def test_a_privilege_on_another_path_is_none(users: Users) -> None:
     assert facts(users.root) == before
 
 
+@pytest.mark.slow(seconds=1)
 def test_a_dropped_users_session_may_do_nothing(users: Users) -> None:
     user = users.make("dropped", "ALL")
     assert code_of(user, next(row for row in required_privileges.STATEMENTS if row.name == "Query")) == 200

@@ -19,6 +19,8 @@ from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.processes import Processes
 
+pytestmark = pytest.mark.slow(seconds=19)
+
 WAIT_S = 30
 
 
@@ -82,7 +84,6 @@ def written(path: Path, text: str) -> Iterator[None]:
 # --- LOAD CONFIGURATION -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=5)
 def test_hot_keys_reload_and_the_others_are_named(cluster: Processes, nodes: list[ServerConnection]) -> None:
     assert said(nodes[0], "LOAD CONFIGURATION") == "changed: nothing"
     with (
@@ -254,7 +255,6 @@ def test_a_query_has_a_time_out(cluster: Processes, nodes: list[ServerConnection
 # --- mode, tracing, snapshots -----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=3)
 def test_read_only_holds_on_every_node_and_takes_what_changes_nothing(
     cluster: Processes, nodes: list[ServerConnection]
 ) -> None:
@@ -303,7 +303,6 @@ def test_tracing_writes_what_a_query_asks(cluster: Processes, nodes: list[Server
     assert not any("time > 1" in line for line in lines)
 
 
-@pytest.mark.slow(seconds=3)
 def test_a_snapshot_of_the_schema_is_written_on_every_node(cluster: Processes, nodes: list[ServerConnection]) -> None:
     nodes[0].execute("CREATE TIMESERIES root.snap.d.s WITH DATATYPE=INT32")
 
@@ -340,7 +339,6 @@ def test_flush_tasks_and_functions_are_shown(cluster: Processes) -> None:
         assert said(connection, "DROP FUNCTION mine").startswith("703: ")
 
 
-@pytest.mark.slow(seconds=6)
 def test_the_administrator_has_the_name_that_was_chosen(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1, admin_name="boss", admin_password="secret") as cluster:
         with (

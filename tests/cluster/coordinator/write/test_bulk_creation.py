@@ -11,6 +11,8 @@ from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Point, Target, connect, rows_of, unique
 
+pytestmark = pytest.mark.slow(seconds=4)
+
 T0 = 1_700_000_000_000
 NAMES = [f"s{number}" for number in range(10)]
 DEVICES = ["new0", "new1", "new2", "known", "other", "aliased", "aligned", "leaf", "t.d0", "t.d1", "ta.d0"]

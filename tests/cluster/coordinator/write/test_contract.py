@@ -60,6 +60,7 @@ def series_of(target: Target, pattern: str) -> dict[str, str]:
 # --- values and names -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_all_ten_types_keep_their_values(interface: type[Interface], target: Target) -> None:
     device = f"{database(target)}.d"
@@ -70,6 +71,7 @@ def test_all_ten_types_keep_their_values(interface: type[Interface], target: Tar
     assert target.stored(points) == points
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_large_integers_are_exact(interface: type[Interface], target: Target) -> None:
     device = f"{database(target)}.d"
@@ -81,6 +83,7 @@ def test_large_integers_are_exact(interface: type[Interface], target: Target) ->
     assert target.stored(points) == points
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_quoted_names_mean_what_they_mean_in_sql(interface: type[Interface], target: Target) -> None:
     path = database(target)
@@ -94,6 +97,7 @@ def test_quoted_names_mean_what_they_mean_in_sql(interface: type[Interface], tar
 # --- a bad row among good ones ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_an_expired_row_costs_only_itself(interface: type[Interface], target: Target) -> None:
     path, now = database(target), int(time.time() * 1000) - 60_000
@@ -103,6 +107,7 @@ def test_an_expired_row_costs_only_itself(interface: type[Interface], target: Ta
     assert target.stored(good) == good
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("interface", [each for each in INTERFACES if not each.copies], ids=lambda each: each.__name__)
 @pytest.mark.parametrize("fault", ["value", "path", "malformed path"])
 def test_an_invalid_row_costs_only_itself(interface: type[Interface], fault: str, target: Target) -> None:
@@ -124,6 +129,7 @@ def test_an_invalid_row_costs_only_itself(interface: type[Interface], fault: str
 # --- read-only mode ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_nothing_is_acknowledged_in_read_only_mode(interface: type[Interface], target: Target) -> None:
     points = [Point(f"{database(target)}.d", T0, 1.5)]
@@ -141,6 +147,7 @@ def test_nothing_is_acknowledged_in_read_only_mode(interface: type[Interface], t
 # --- privileges -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_without_write_data_nothing_is_stored(interface: type[Interface], target: Target) -> None:
     path = database(target)
@@ -150,6 +157,7 @@ def test_without_write_data_nothing_is_stored(interface: type[Interface], target
     assert target.stored(points) == []
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 @pytest.mark.parametrize("needs", ["series", "database", "template device", "template column"])
 def test_creating_schema_needs_its_privilege(interface: type[Interface], needs: str, target: Target) -> None:
@@ -178,6 +186,7 @@ def test_creating_schema_needs_its_privilege(interface: type[Interface], needs: 
     assert target.stored(points) == points
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_a_grant_on_one_series_is_enough(interface: type[Interface], target: Target) -> None:
     points = [Point(f"{database(target)}.d", T0, 1.5)]
@@ -186,6 +195,7 @@ def test_a_grant_on_one_series_is_enough(interface: type[Interface], target: Tar
     assert target.stored(points) == points
 
 
+@pytest.mark.slow(seconds=3)
 @every_interface
 def test_a_0_12_insert_grant_includes_auto_creation(interface: type[Interface], target: Target) -> None:
     path, user = f"root.{unique('db')}", target.user()

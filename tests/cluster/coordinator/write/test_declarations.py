@@ -12,6 +12,8 @@ from iotdb_cluster.rpc.clients.template_calls import create_statement
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Target, connect, rows_of, unique
 
+pytestmark = pytest.mark.slow(seconds=5)
+
 SET_ON, USING = 5, 6  # kinds of querySchemaTemplate
 
 

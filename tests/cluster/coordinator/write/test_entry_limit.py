@@ -18,6 +18,8 @@ from iotdb_cluster.rpc.clients.replies import status_of
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
+pytestmark = pytest.mark.slow(seconds=11)
+
 DOUBLE, TEXT = 4, 5
 CELLS = ENTRY_BYTES_MAX // 16  # a time and a DOUBLE each
 
@@ -35,7 +37,6 @@ def insert(peer: Peer, device: str, kinds: list[int], times: bytes, values: byte
     return peer.client.insertTablet(request)
 
 
-@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("rows", [CELLS - 64, *range(CELLS - 12, CELLS + 3), CELLS + 64, 2 * CELLS + 1])
 def test_a_tablet_near_the_limit_is_there_whole(peer: Peer, rows: int) -> None:
     device = f"root.limit.d{rows}"

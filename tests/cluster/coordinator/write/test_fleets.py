@@ -24,10 +24,11 @@ from tests.support.write_interfaces import (
     unique,
 )
 
+pytestmark = pytest.mark.slow(seconds=6)
+
 T0 = 1_700_000_000_000
 
 
-@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("interface", [Records, Tablets, StringRecords, OldStringRecords, SqlInsert, Rest, Import])
 def test_one_invalid_device_among_many_fails_alone(interface: type, target: Target) -> None:
     path = f"root.{unique('fleet')}"

@@ -41,7 +41,6 @@ def paths(target: Target, pattern: str) -> list[str]:
     return [row[0].decode() for row in rows_of(target.admin, f"SHOW TIMESERIES {pattern}")]
 
 
-@pytest.mark.slow(seconds=4)
 def test_typed_calls_read_backquotes(target: Target, session: ServerConnection) -> None:
     idl, path, number = client(), f"root.`{unique('ty-')}`", session.session
 

@@ -19,6 +19,8 @@ from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import ROOT, Target, connect, rows_of, unique, until
 
+pytestmark = pytest.mark.slow(seconds=10)
+
 DENIED = (602, 803)
 
 
@@ -49,7 +51,6 @@ def count(target: Target, path: str) -> int:
     return sum(sum(row) for row in rows_of(target.admin, f"SELECT count(*) FROM {path}.**"))
 
 
-@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("statement", ["DELETE TIMESERIES {}", "DELETE FROM {}", "SET TTL TO {} 1"])
 def test_a_grant_on_a_path_does_not_cover_what_is_below_it(
     target: Target, login: Callable[..., ServerConnection], statement: str
@@ -177,7 +178,6 @@ def test_create_cq_does_not_name_hidden_series(target: Target, login: Callable[.
     assert "secret" not in refusal.value.message
 
 
-@pytest.mark.slow(seconds=3)
 def test_a_continuous_query_first_runs_at_its_boundary(target: Target) -> None:
     path, name, now = f"root.{unique('cq')}", unique("cq"), int(time.time() * 1000)
     boundary = now + 3_000

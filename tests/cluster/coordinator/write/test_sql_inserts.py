@@ -10,6 +10,8 @@ import pytest
 from tests.support.processes import Processes
 from tests.support.replay import Peer
 
+pytestmark = pytest.mark.slow(seconds=5)
+
 pytest.importorskip("iotdb.thrift.rpc.TSIService")
 
 INTO = "INSERT INTO root.ins.d"
@@ -38,7 +40,6 @@ def code(answer: list[str]) -> str:
     return answer[0]
 
 
-@pytest.mark.slow(seconds=5)
 def test_types_of_new_series(execute: Ask) -> None:
     text = "(time, a, b, c, d, e, f, g) VALUES (1, 1, 1.5, true, 'x', 10000000000, 1e2, 2024-01-01)"
     assert execute(f"INSERT INTO root.ins.new{text}") == ["ok"]

@@ -12,7 +12,10 @@ from tests.cluster.coordinator.write.table_interfaces import TABLE_INTERFACES, r
 from tests.support.write_interfaces import Interface, Point, Reply, Target, unique
 
 T0 = 1_700_000_000_000
-pytestmark = pytest.mark.parametrize("interface", TABLE_INTERFACES, ids=lambda interface: interface.__name__)
+pytestmark = [
+    pytest.mark.slow(seconds=7),
+    pytest.mark.parametrize("interface", TABLE_INTERFACES, ids=lambda interface: interface.__name__),
+]
 
 
 def send(interface: type[Interface], target: Target, points: Sequence[Point], user: str = "root") -> Reply:

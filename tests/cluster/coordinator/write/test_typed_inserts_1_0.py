@@ -86,7 +86,6 @@ def execute(cluster: Processes) -> Iterator[Any]:
     peer.close()
 
 
-@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("call", ["record", "tablet"])
 def test_which_types_a_series_takes(clients: list[Client], call: str) -> None:
     first, device = clients[0], f"root.takes.{call}"
