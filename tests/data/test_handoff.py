@@ -59,6 +59,8 @@ def test_each_part_is_needed(part: str) -> None:
         for seed in range(100):
             try:
                 model.run(seed)
+            except AttributeError:  # a stale replacement above must not pass for a detected fault
+                raise
             except Exception:
                 return
     pytest.fail("no history fails without it")

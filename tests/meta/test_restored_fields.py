@@ -20,7 +20,7 @@ from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, Ta
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_storage_groups _auth _ttls _templates _continuous tables",
+    "MetaState": "_databases _auth _ttls _templates _continuous tables",
     "TableCatalog": "_databases _tables",
     "Database": "name ttl_ms policies",
     "DefaultPolicy": "database name ttl_ms",
@@ -30,13 +30,13 @@ RESTORED = {
     "TableColumn": "name type category id comment source spelling typed_weeks",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
-    "StorageGroups": "_by_path _nodes",
-    "StorageGroup": "path ttl_ms",
+    "DatabaseRegistry": "_by_path _nodes",
+    "DatabaseRecord": "path ttl_ms",
     "AuthState": "_users _roles _role_patterns _table_grants",
     "_User": "password grants roles patterns",
     "PatternGrants": "_paths",
     "TtlRules": "_rules",
-    "Templates": "_known _paths",
+    "TemplateRegistry": "_by_name _paths",
     "Template": "name aligned columns",
     "TemplateColumn": "name type encoding compressor",
     "ContinuousQueries": "_by_name",
