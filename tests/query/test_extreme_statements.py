@@ -32,6 +32,7 @@ def database() -> Naive:
     return made
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("dialect", DIALECTS)
 def test_long_chains_of_and_and_or_are_answered(database: Naive, dialect: Dialect) -> None:
     def times(condition: str) -> list[int]:
@@ -71,6 +72,7 @@ DEEP = [
 ]
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("dialect", DIALECTS)
 def test_deep_expressions_are_refused_plainly(database: Naive, dialect: Dialect) -> None:
     for text in DEEP:

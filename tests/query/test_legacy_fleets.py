@@ -58,6 +58,7 @@ def result(database: FleetDatabase, text: str, **context: Any) -> tuple[Any, ...
     return plan.header, rows.times.tolist(), [column.tolist() for column in rows.columns]
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("text", STATEMENTS)
 def test_plans_by_set_agree_with_plans_by_series(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch

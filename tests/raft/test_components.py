@@ -351,6 +351,7 @@ def test_entries_limit(sizes: list[int], bytes_max: int) -> None:
     assert head.concat(entries.slice(5 + len(head), entries.last + 1)) == entries
 
 
+@pytest.mark.slow(seconds=3)
 @settings(deadline=None)
 @given(st.data())
 def test_log_against_a_list(data: st.DataObject) -> None:

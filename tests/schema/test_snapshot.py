@@ -31,6 +31,7 @@ def change(rng: random.Random, tree: SchemaTree) -> None:
         pass
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(60))
 def test_snapshots_keep_their_content(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 4)
@@ -48,6 +49,7 @@ def test_snapshots_keep_their_content(seed: int, monkeypatch: pytest.MonkeyPatch
         assert SchemaTree.load(snapshot.dump()).dump() == data
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(20))
 def test_tags_find_what_a_walk_finds(seed: int) -> None:
     rng = random.Random(seed)

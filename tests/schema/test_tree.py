@@ -150,7 +150,6 @@ class TreeMachine(RuleBasedStateMachine):
         for _, spec in sorted(self.model.items()):
             fresh.create_series(spec)
         assert fresh.dump() == self.tree.dump()
-        assert fresh.dump() == self.tree.dump()
 
 
 def _common(left: tuple[str, ...], right: tuple[str, ...]) -> list[str]:
@@ -162,7 +161,7 @@ def _common(left: tuple[str, ...], right: tuple[str, ...]) -> list[str]:
     return common
 
 
-TestTree = TreeMachine.TestCase
+TestTree = pytest.mark.slow(seconds=4)(TreeMachine.TestCase)
 TestTree.settings = settings(max_examples=60, stateful_step_count=25, deadline=None)
 
 

@@ -96,6 +96,7 @@ def test_expiry_frees_partitions_and_the_chosen_devices(mode: str, devices: list
         assert sorted(sql("SELECT k, v FROM m")) == [("live", 1), ("plain", 2)]
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("retires", [True, False], ids=["empty partition", "only empty devices"])
 def test_a_write_before_any_step_is_kept(retires: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     with Trial(2, nodes=2, replication=1, **SHARDED) as trial:
@@ -124,6 +125,7 @@ def test_a_write_before_any_step_is_kept(retires: bool, monkeypatch: pytest.Monk
         assert kinds == {BeginCleanup, MarkShards, RemoveDevices, EndCleanup, *[CloseShards] * retires}
 
 
+@pytest.mark.slow(seconds=4)
 def test_retired_partitions_return_with_other_layouts_after_slot_moves() -> None:
     with cluster_of(2, cleanup_interval_ms=200) as cluster:
         for change in (cluster.join, cluster.remove_last):
@@ -178,6 +180,7 @@ def run_with_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         trial.verify()
 
 
+@pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_rows_survive_cleanups_with_crashes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run_with_faults(seed, monkeypatch)

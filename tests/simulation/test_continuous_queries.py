@@ -81,6 +81,7 @@ def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
         assert written == simulation.run(rows_of(client, asked))
 
 
+@pytest.mark.slow(seconds=3)
 def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Windows have no result until the query's owner is granted the privilege to write."""
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.continuous.CONTINUOUS_QUERIES_MAX", 1)

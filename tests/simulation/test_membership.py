@@ -9,11 +9,13 @@ from iotdb_cluster.simulation.growth import run_sequence
 pytestmark = pytest.mark.slow(seconds=53)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 4, 5, 6, 11, 12])  # in 2, 11 and 12 nodes share hosts
+@pytest.mark.parametrize("seed", [1, 2, 4, 5, 6, 11, 12])  # in 2, 11 and 12 nodes share hosts
 def test_nodes_join_and_leave_under_faults(seed: int) -> None:
     result = run_sequence(seed)
     assert result.acknowledged > 20
 
 
 def test_a_sequence_is_a_function_of_its_seed() -> None:
-    assert run_sequence(3) == run_sequence(3)
+    result = run_sequence(3)
+    assert result.acknowledged > 20
+    assert run_sequence(3) == result

@@ -18,6 +18,8 @@ from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
 from iotdb_cluster.simulation.world import Simulation
 
+pytestmark = pytest.mark.slow(seconds=5)
+
 ROWS = 60_000
 VALUES = np.random.default_rng(1).permutation(ROWS).astype(">f8")
 SORTED = "SELECT v FROM root.a.d ORDER BY v DESC"  # needs about 4 MiB, and keeps 2 MiB between fetches
@@ -28,7 +30,7 @@ class Cluster:
 
     def __init__(self, simulation: Simulation, contexts: list[NodeContext]) -> None:
         self.simulation, self.contexts = simulation, contexts
-        large = {"partition_interval_ms": 10**9, "memtable_flush_bytes": 64 * MIB, "log_segment_bytes": 8 * MIB}
+        large = {"partition_interval_ms": 10**9, "memtable_flush_bytes": 64 * MIB, "log_segment_bytes": 2 * MIB}
         for name in NAMES:
             simulation.add_node(name, node_main(node_settings(name, log_bytes_max=64 * MIB, **large)))
         self.world = simulation.world("client")

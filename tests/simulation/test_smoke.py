@@ -17,6 +17,7 @@ def test_a_seed_repeats_event_for_event() -> None:
     assert first.crashes > 0
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", [9, 20])
 def test_what_was_acknowledged_is_there(seed: int) -> None:
     assert run_smoke(seed).acknowledged > 100

@@ -7,7 +7,6 @@ import pytest
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
-from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
 from iotdb_cluster.simulation.tables.models import MODELS, ChurnWorkload, TableWorkload
 from iotdb_cluster.simulation.world import NodeMain, Simulation
@@ -31,7 +30,7 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
             simulation.crash(name)
             asyncio.get_running_loop().call_later(0.2, simulation.restart, name)
 
-    with cheap_passwords(), small_steps(), Simulation(seed, debug=False) as simulation:
+    with small_steps(), Simulation(seed, debug=False) as simulation:
         for name in NAMES:
             simulation.add_node(name, main_of(name))
         simulation.run(until_serving(simulation.world("client")))
@@ -48,6 +47,7 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
         assert any(cleanup.removed_devices for cleanup in cleanups)
 
 
+@pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("model", MODELS)
 def test_a_workload_agrees_with_its_model(model: type[TableWorkload]) -> None:
     run_workload(model, seed=1)

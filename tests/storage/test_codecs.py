@@ -90,6 +90,7 @@ def test_what_cannot_be_is_refused() -> None:
 finite = st.floats(allow_nan=False, allow_infinity=False)
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=150, deadline=None)
 @given(st.lists(finite, min_size=1, max_size=60), st.randoms(use_true_random=False))
 def test_sums_are_exact_to_a_double_double(numbers: list[float], rng: Any) -> None:

@@ -115,6 +115,7 @@ def test_long_strings_make_slices_short(fleet: Fleet) -> None:
         store_model.flush(fleet.store)
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(4))
 def test_tombstones_cover_the_series_that_their_pattern_matches(seed: int) -> None:
     """The literal start and end of a pattern rule series out before it is evaluated."""

@@ -19,6 +19,8 @@ from tests.storage import store_model
 
 U = ShardId(7, -2)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0, cache_bytes_max=10_000)
+# Disk fault tests are not about eviction, and with a tiny cache much of their time goes into reloading indexes.
+FAULT_OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0)
 OPS = ["write"] * 6 + ["delete", "delete", "expire", "flush", "flush", "compact", "restart", "check", "half", "copy"]
 OPS += ["damage"]
 STEPS_MAX = 25
@@ -41,9 +43,9 @@ class Log:
         return entry
 
 
-def open_store(disk: SimulatedDisk, shared: bool = False) -> Store:
+def open_store(disk: SimulatedDisk, shared: bool = False, options: StoreOptions = OPTIONS) -> Store:
     """Open the test store. With `shared`, flushes use shared files even for a single shard."""
-    store = Store.open(disk, "/data/store", OPTIONS)
+    store = Store.open(disk, "/data/store", options)
     store.shared_shards_min = int(shared)
     return store
 
@@ -269,7 +271,7 @@ def test_random_history_equals_dict(seed: int) -> None:
 
 def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: store_model.Model) -> None:
     """Recover the store from the log, check it, and run random operations that a power cut may interrupt."""
-    store = open_store(disk, rng.random() < 0.5)
+    store = open_store(disk, rng.random() < 0.5, FAULT_OPTIONS)
     assert not store.corrupt
     for entry in log.entries:
         apply(store, entry)
@@ -319,7 +321,7 @@ def test_failing_disk_is_loud_and_mends(seed: int) -> None:
     log = Log()
     model = store_model.Model()
     with store_model.tiny_pages():
-        store = open_store(disk, bool(seed % 2))
+        store = open_store(disk, bool(seed % 2), FAULT_OPTIONS)
         apply(store, log.entries[0])
         for round_ in range(10):
             for _ in range(3):
@@ -341,7 +343,7 @@ def test_failing_disk_is_loud_and_mends(seed: int) -> None:
                 store_model.check_reader(reader, model, rng)
             if round_ % 3 == 2:
                 disk.power_cut()
-                store = open_store(disk, bool(seed % 2))
+                store = open_store(disk, bool(seed % 2), FAULT_OPTIONS)
                 assert not store.corrupt
                 for entry in log.entries:
                     apply(store, entry)

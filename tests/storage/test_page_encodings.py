@@ -123,6 +123,7 @@ values_of = st.one_of(
 )
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=150, deadline=None)
 @given(st.lists(values_of, min_size=1, max_size=200), st.integers(1, 40), st.sampled_from(LEVELS))
 def test_any_mixture_of_doubles(numbers: list[float], times: int, level: int) -> None:

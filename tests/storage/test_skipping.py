@@ -247,6 +247,7 @@ def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> 
     assert history.summarized() == [0] * 6
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(5))
 def test_random_late_rows_overwrites_and_deletes(either: History, seed: int) -> None:
     rng = random.Random(seed)
