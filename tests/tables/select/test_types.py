@@ -119,3 +119,9 @@ def test_the_recipes_of_the_manual_keep_devices_apart(db: MemoryTables):
 def test_random_expressions_agree_with_the_model():
     _, differences = differential.run(600, seed=1)
     assert not differences, "\n".join(differences)
+
+
+@pytest.mark.parametrize(("kind", "smallest"), [("INT32", -(2**31)), ("INT64", -(2**63))])
+def test_smallest_integer_modulo_minus_one_is_zero(kind, smallest):
+    db = MemoryTables().create("t", f"a {kind}, b {kind}", [(1, smallest, -1), (2, -5, 3)])
+    assert db.query("SELECT a % b, a % -1, a % (SELECT -1) FROM t ORDER BY time")[1] == [(0, 0, 0), (-2, 0, 0)]

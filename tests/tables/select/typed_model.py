@@ -75,8 +75,8 @@ def arithmetic(symbol, kind, left, right):
         return in_range({"+": left + right, "-": left - right, "*": left * right}[symbol], kind)
     if right == 0:
         raise Refused
-    quotient = in_range(abs(left) // abs(right) * (1 if (left < 0) == (right < 0) else -1), kind)
-    return quotient if symbol == "/" else left - quotient * right
+    quotient = abs(left) // abs(right) * (1 if (left < 0) == (right < 0) else -1)
+    return in_range(quotient, kind) if symbol == "/" else left - quotient * right
 
 
 def add_months(day, months):
