@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
@@ -48,18 +49,13 @@ class MqttNode(Protocol):
         ...
 
 
-def _chunks(rows: Sequence[tuple[int, TextRow]]) -> Iterator[list[tuple[int, TextRow]]]:
-    """Split numbered rows into writes that are short enough for the node's event loop."""
-    chunk: list[tuple[int, TextRow]] = []
-    values = 0
-    for item in rows:
-        if chunk and (len(chunk) == MQTT_BATCH_ROWS or values + len(item[1].values) > WRITE_VALUES_MAX):
-            yield chunk
-            chunk, values = [], 0
-        chunk.append(item)
-        values += len(item[1].values)
-    if chunk:
-        yield chunk
+def _chunks(rows: Sequence[TextRow]) -> Iterator[Sequence[TextRow]]:
+    """Split rows into writes that are short enough for the node's event loop. Each has at least one row."""
+    totals, start = [0, *itertools.accumulate([len(row.values) for row in rows])], 0
+    while start < len(rows):
+        stop = min(bisect_right(totals, totals[start] + WRITE_VALUES_MAX, start + 2) - 1, start + MQTT_BATCH_ROWS)
+        yield rows[start:stop]
+        start = stop
 
 
 async def _error_of(clients: ClientService, session: Session, write: Awaitable[None]) -> CallerError | None:
@@ -130,19 +126,18 @@ class Ingest:
 
     async def _store_json(self, session: Session, published: Sequence[Publish]) -> Errors:
         messages = [read_points(message.payload) for message in published]
-        errors = [message.error for message in messages]
-        rows = [(index, row) for index, message in enumerate(messages) for row in message.rows]
+        errors: Errors = []
         outage: CallerError | None = None
-        for chunk in _chunks(rows):
+        for chunk in _chunks(list(itertools.chain.from_iterable([message.rows for message in messages]))):
             # After one timeout the other chunks would each wait as long; the client sends them again anyway.
-            results = [outage] * len(chunk) if outage else await self._write(session, [row for _, row in chunk])
-            if not any(results):
-                continue
-            if all(outcome_of(error) is WriteOutcome.UNKNOWN for error in results):
+            results = [outage] * len(chunk) if outage else await self._write(session, chunk)
+            if all(results) and all(outcome_of(error) is WriteOutcome.UNKNOWN for error in results):
                 outage = results[0]
-            for (index, _), error in zip(chunk, results, strict=True):
-                errors[index] = most_severe((errors[index], error))
-        return errors
+            errors += results
+        if not any(errors):
+            return [message.error for message in messages]
+        by_row = iter(errors)
+        return [most_severe((message.error, *itertools.islice(by_row, len(message.rows)))) for message in messages]
 
     async def _write(self, session: Session, rows: Sequence[TextRow]) -> Errors:
         clients = self._node.clients

@@ -6,23 +6,40 @@ Only the structure is checked here. Names, types and values are interpreted by t
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
-from itertools import chain, groupby, repeat
-from operator import contains, itemgetter
-from typing import Any
+from itertools import chain, repeat
+from typing import Annotated, Any
+
+import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.rpc.handler import TextRow
+from iotdb_cluster.rpc.ingest.caches import ComputedCache, decoded_bytes
 
 EXPECTED_FORMAT = (
     'expected {"device": "root.a.d1", "timestamp": 1700000000000, "measurements": ["x"], "values": [1.5]}, the same '
     'with "timestamps" and a list of values for each, or a list of such objects'
 )
+NAMES_CACHED_BYTES_MAX = 4 * MIB
 _TIMESTAMP_DIGITS_MAX = 19  # of a 64-bit integer; converting 1e999999999 would take minutes
 # Numbers stay text, so that the type of their series decides how they are rounded.
 _DECODER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=str)
-_row_fields = itemgetter("device", "measurements", "values", "timestamp")
+
+
+class _RowObject(msgspec.Struct, gc=False):
+    """A JSON object with one row. Its lists stay encoded, so that those of all rows can be decoded together."""
+
+    device: str
+    timestamp: Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
+    measurements: msgspec.Raw
+    values: msgspec.Raw
+    timestamps: msgspec.Raw = msgspec.Raw()
+
+
+_ROWS_DECODER = msgspec.json.Decoder(list[_RowObject])
 
 
 @dataclass(slots=True)
@@ -38,40 +55,56 @@ class ParsedPayload:
 
 def read_points(payload: bytes) -> ParsedPayload:
     """Parse a JSON message into rows. An invalid object, row or value does not affect the others."""
+    if payload.startswith(b"[") and payload.isascii() and (rows := _plain_rows(payload)):
+        return ParsedPayload(rows)
     points = ParsedPayload()
     try:
         document = _DECODER.decode(payload.decode(json.detect_encoding(payload), "surrogatepass"))
     except (ValueError, RecursionError) as error:
         points.reject(f"the payload is not JSON or line protocol ({error})")
         return points
-    if isinstance(document, list) and (rows := _plain_rows(document)):
-        return ParsedPayload(rows)
     for item in document if isinstance(document, list) else [document]:
         _read_object(item, points)
     return points
 
 
-def _plain_rows(items: list[Any]) -> list[TextRow] | None:
+def _plain_rows(payload: bytes) -> list[TextRow] | None:
     """Convert a list of JSON objects to rows in bulk. Return None unless each is one valid row of plain values."""
     try:
-        devices, names, values, times = zip(*map(_row_fields, items), strict=True)
-        if set(map(type, names + values)) != {list} or any(map(contains, items, repeat("timestamps"))):
+        objects = map(msgspec.structs.astuple, _ROWS_DECODER.decode(payload))
+        devices, times, name_lists, value_lists, time_lists = zip(*objects, strict=True)
+        if any(time_lists) or not all(map(str.startswith, devices, repeat("root."))):
             return None
-        measurements = list(map(tuple, names))
-        is_plain = (
-            all(
-                row_names and _are_plain(row_names) and len(set(row_names)) == len(row_names)
-                for row_names, _ in groupby(names)
-            )
-            and list(map(len, names)) == list(map(len, values))
-            and _are_plain(list(chain(devices, *values)))
-            and all(map(str.startswith, devices, repeat("root.")))
-            and "".join(times).isdecimal()
-            and max(map(len, times)) <= _TIMESTAMP_DIGITS_MAX
-        )
-        return list(map(TextRow, devices, measurements, values, map(int, times))) if is_plain else None
-    except (KeyError, TypeError, ValueError):  # `_read_object` reports what is wrong
+        if name_lists.count(name_lists[0]) == len(name_lists):
+            names = [_cached_names[bytes(name_lists[0])]] * len(name_lists)
+        else:
+            names = list(map(_cached_names.__getitem__, map(bytes, name_lists)))
+        values = _decode_values(value_lists)
+    except (msgspec.MsgspecError, ValueError, RecursionError):  # `_read_object` reports what is wrong
         return None
+    is_complete = list(map(len, names)) == list(map(len, values))
+    return list(map(TextRow, devices, names, values, times)) if is_complete else None
+
+
+def _decode_names(encoded: bytes) -> tuple[str, ...]:
+    names = msgspec.json.decode(encoded, type=tuple[str, ...])
+    if not 0 < len(names) == len(set(names)):
+        raise ValueError("there is no measurement, or one is repeated")
+    return names
+
+
+_cached_names = ComputedCache(_decode_names, decoded_bytes, NAMES_CACHED_BYTES_MAX)
+
+
+def _decode_values(lists: Sequence[msgspec.Raw]) -> list[list[str]]:
+    """Decode valid JSON lists of plain values, with numbers as text. Raises ValueError for any other JSON value."""
+    compact = b";".join(lists).translate(None, b" \t\r\n")
+    if compact.translate(None, b"0123456789.,+-eE") + b";" == b"[];" * len(lists) and b"[]" not in compact:
+        return list(map(str.split, compact[1:-1].decode().split("];["), repeat(",")))
+    rows: list[list[str]] = _DECODER.decode(f"[{b','.join(lists).decode()}]")
+    if set(map(type, rows)) != {list} or not _are_plain(list(chain.from_iterable(rows))):
+        raise ValueError("a value is neither a number nor a plain string")
+    return rows
 
 
 def _read_object(item: Any, points: ParsedPayload) -> None:

@@ -18,3 +18,12 @@ def test_an_object_is_read_alike_in_a_list(key: str) -> None:
         alone, listed = (read_points(json.dumps(document).encode()) for document in (item, [VALID, item]))
         assert listed.rows == [TextRow("root.a.d", ("x", "y"), ["1.5", "on"], 5), *alone.rows]
         assert str(listed.error) == str(alone.error)
+
+
+@pytest.mark.parametrize("names", ['["x"]', '["x", "y"]'])
+@pytest.mark.parametrize("values", ["[-0,\n1.10E+999]", "[1e-3]", "[ ]", "1", "[[1],2]", '["1 2"]', '"];["', "[1,]"])
+def test_numbers_keep_their_spelling_in_a_list(names: str, values: str) -> None:
+    item = f'{{"device": "root.a.d", "timestamp": 5, "measurements": {names}, "values": {values}}}'
+    alone, listed = (read_points(document.encode()) for document in (item, f"[{item}, {item}]"))
+    assert listed.rows == 2 * alone.rows
+    assert (listed.error is None) == (alone.error is None)
