@@ -1,7 +1,8 @@
 """The fast path for lines that need no change to their table: converts them directly to storage blocks.
 
 Nothing is rejected or declared here. Any unusual input raises ValueError, and `parser` and `fitting` then handle all
-lines of that table. A few lines are packed value by value, because the parser's array operations have a fixed cost.
+lines of that table. A few lines are packed into rows, because array operations have a fixed cost. For either size,
+regular lines are read column by column with `field_columns`.
 """
 
 from __future__ import annotations
@@ -13,16 +14,17 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.blocks import Block, Devices, Shape, Tablet
+from iotdb_cluster.common.blocks import Block, Devices, Tablet
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import Column, factorize, pick
+from iotdb_cluster.common.columns import Column, Int64Array, factorize
 from iotdb_cluster.common.limits import INT64_MAX, KIB
-from iotdb_cluster.common.packed_cells import PACKERS, null_cell, pack_time, packed_rows
+from iotdb_cluster.common.packed_cells import PACKERS, RowPacker, null_cell, pack_time, packed_rows
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.line_protocol.escapes import unescape_string
+from iotdb_cluster.tables.line_protocol.field_columns import read_arrays, read_lists
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Rejections
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, guess_unit_ns, parse
@@ -34,6 +36,8 @@ from iotdb_cluster.tables.rows import compared_shape, stored_shape, with_remaind
 
 PACKED_BYTES_MAX = 8 * KIB  # total size of fields and timestamps; the parser is faster for more
 PACKED_CELLS_MAX = 10_000  # including nulls
+LIST_LINES_MIN, ARRAY_LINES_MIN = 6, 300  # with fewer lines, reading by column costs more than it saves
+LIST_BYTES_MAX = 64 * KIB
 CHUNK_BYTES = 512 * KIB
 FORMATS_MAX = 1_024
 _PLAIN_CHARS_MAX = 300  # a decimal number of this length without an exponent is always finite
@@ -93,6 +97,14 @@ class ConvertedLines(NamedTuple):
     may_lack_times: bool
 
 
+class _ParsedRows(NamedTuple):
+    """The columns of consecutive lines, with the nanoseconds that were cut off their times."""
+
+    columns: dict[TableColumn, Column]
+    times: Int64Array
+    remainders: Int64Array
+
+
 class LineConverter:
     """Converts lines to blocks for one version of a table that line protocol has claimed."""
 
@@ -103,6 +115,7 @@ class LineConverter:
             for spelling, column in plain_columns(table).items()
             if column.category is Category.FIELD and column.type in _CELLS
         }
+        self._types = {spelling: column.type.stored_type for spelling, column in self.fields.items()}
         self._cells = {spelling: _CELLS[column.type] for spelling, column in self.fields.items()}
 
     def convert(self, devices: list[str], tails: list[bytes], clock: LineTimeRules, oldest: int) -> ConvertedLines:
@@ -110,19 +123,24 @@ class LineConverter:
 
         `oldest` is the earliest time that the TTL admits. Raises ValueError if the lines need the general path.
         """
-        if sum(map(len, tails)) > PACKED_BYTES_MAX:
+        size = sum(map(len, tails))
+        suits_lists = LIST_LINES_MIN <= len(tails) < ARRAY_LINES_MIN and size <= LIST_BYTES_MAX
+        if suits_lists and (regular := read_lists(tails, self._types)):
+            columns, stamps = regular
+            times, remainders, is_compared = self._times(devices, stamps, clock, oldest)
+            packer, names, _ = _row_format(self, frozenset(columns), is_compared)
+            values = [*map(columns.__getitem__, names), [True] * len(times), *([remainders] if is_compared else [])]
+            return ConvertedLines([packer.rows(devices, times, values)], is_compared, not all(stamps))
+        if size > PACKED_BYTES_MAX:
             return self._parse(devices, tails, clock, oldest)
         try:
             rows, stamps = self._read(tails)
         except KeyError:
             raise ValueError("an unknown field, or not a boolean") from None
-        times, remainders = self._times(stamps, clock, oldest)
-        is_compared = self.table.has_truncated_times or any(remainders)
-        shape, names, nulls = _row_format(self, frozenset(rows[0]).union(*rows[1:]), is_compared)
+        times, remainders, is_compared = self._times(devices, stamps, clock, oldest)
+        packer, names, nulls = _row_format(self, frozenset(rows[0]).union(*rows[1:]), is_compared)
         if len(rows) * len(names) > PACKED_CELLS_MAX:
             return self._parse(devices, tails, clock, oldest)
-        if (is_compared or not all(stamps)) and has_repeated_rows(devices, times):
-            raise ValueError("lines may collide with each other")
         cells: list[bytes] = []
         for time, row, remainder in zip(times, rows, remainders, strict=True):
             cells.append(pack_time(time))
@@ -131,7 +149,7 @@ class LineConverter:
             if is_compared:
                 cells.append(_pack_remainder(remainder))
         return ConvertedLines(
-            [packed_rows(devices, shape, cells, min(map(len, rows)) < len(names))], is_compared, not all(stamps)
+            [packed_rows(devices, packer.shape, cells, min(map(len, rows)) < len(names))], is_compared, not all(stamps)
         )
 
     def _read(self, tails: list[bytes]) -> tuple[list[dict[bytes, bytes]], list[bytes]]:
@@ -151,8 +169,10 @@ class LineConverter:
             stamps.append(stamp)
         return rows, stamps
 
-    def _times(self, stamps: list[bytes], clock: LineTimeRules, oldest: int) -> tuple[list[int], list[int]]:
-        """Return the times in the cluster's precision, and the nanoseconds that were cut off."""
+    def _times(
+        self, devices: list[str], stamps: list[bytes], clock: LineTimeRules, oldest: int
+    ) -> tuple[list[int], list[int], bool]:
+        """Return the times in the cluster's precision, the nanoseconds cut off, and `ConvertedLines.is_compared`."""
         times, remainders, previous = [], [], None
         stored_ns, time_max = clock.stored_unit_ns, clock.time_max
         may_truncate = self.table.has_truncated_times and not clock.exact
@@ -167,35 +187,55 @@ class LineConverter:
                     raise ValueError("the timestamp is rejected, or marks the table")
             times.append(time)
             remainders.append(remainder)
-        return times, remainders
+        is_compared = self.table.has_truncated_times or any(remainders)
+        if (is_compared or not all(stamps)) and has_repeated_rows(devices, times):
+            raise ValueError("lines may collide with each other")
+        return times, remainders, is_compared
 
     def _parse(self, devices: list[str], tails: list[bytes], clock: LineTimeRules, oldest: int) -> ConvertedLines:
-        """Convert many lines to blocks by running the array parser on their fields and timestamps."""
+        """Convert many lines to blocks with array operations."""
         is_marked = self.table.has_truncated_times
         clock = clock._replace(exact=clock.exact or not is_marked)
-        parsed = parse(b"m %b\n" % b"\nm ".join(tails), clock, Rejections(), 0, CHUNK_BYTES)
-        if sum(len(lines.numbers) for lines in parsed) < len(tails):
-            raise ValueError("a line is invalid, or continues in the next one")
-        times = np.concatenate([lines.times for lines in parsed])
-        is_compared = is_marked or any(lines.remainders.any() for lines in parsed)
+        parsed = self._parse_regular(tails, clock) or self._parse_irregular(tails, clock)
+        times = np.concatenate([rows.times for rows in parsed])
+        is_compared = is_marked or any(rows.remainders.any() for rows in parsed)
         may_lack_times = bool((times == (clock.now_ns or 0) // clock.stored_unit_ns).any())
         if times.min() < oldest or ((is_compared or may_lack_times) and has_repeated_rows(devices, times.tolist())):
             raise ValueError("a line has expired, or may collide with another")
-        blocks = []
-        for lines in parsed:
-            for indexes, rows in table_rows(lines, self.scope, {key: self._column(key) for key in lines.keys}):
-                first = int(lines.numbers[indexes[0]])
-                names, numbers = factorize(devices[first : first + len(indexes)])
-                fields = [self.table.by_name[name] for name in rows.shape.measurements]
-                order = np.argsort([field.id for field in fields])  # the same shape, whichever line comes first
-                tablet = Tablet(
-                    Devices(names, numbers.astype(np.int32) if 1 < len(names) < len(numbers) else None),
-                    stored_shape(pick(fields, order)),
-                    rows.times,
-                    [*pick(rows.columns, order), Column(DataType.BOOLEAN, np.ones(len(indexes), np.bool_))],
-                )
-                blocks.append(with_remainders(tablet, lines.remainders[indexes]) if is_compared else tablet)
+        blocks, first = [], 0
+        for columns, times, remainders in parsed:
+            names, numbers = factorize(devices[first : first + len(times)])
+            fields = sorted(columns, key=lambda field: field.id)  # the same shape, whichever line comes first
+            tablet = Tablet(
+                Devices(names, numbers.astype(np.int32) if 1 < len(names) < len(numbers) else None),
+                stored_shape(fields),
+                times,
+                [*map(columns.__getitem__, fields), Column(DataType.BOOLEAN, np.ones(len(times), np.bool_))],
+            )
+            blocks.append(with_remainders(tablet, remainders) if is_compared else tablet)
+            first += len(times)
         return ConvertedLines(blocks, is_compared, may_lack_times)
+
+    def _parse_regular(self, tails: list[bytes], clock: LineTimeRules) -> list[_ParsedRows] | None:
+        if len(tails) < ARRAY_LINES_MIN or (regular := read_arrays(tails, self._types)) is None:
+            return None
+        columns, raw_times = regular
+        times, remainders, in_range = clock.convert(raw_times)
+        if not in_range.all() or (clock.exact and remainders.any()):
+            raise ValueError("a timestamp is rejected, or marks the table")
+        return [_ParsedRows({self.fields[name]: column for name, column in columns.items()}, times, remainders)]
+
+    def _parse_irregular(self, tails: list[bytes], clock: LineTimeRules) -> list[_ParsedRows]:
+        chunks = parse(b"m %b\n" % b"\nm ".join(tails), clock, Rejections(), 0, CHUNK_BYTES)
+        if sum(len(lines.numbers) for lines in chunks) < len(tails):
+            raise ValueError("a line is invalid, or continues in the next one")
+        parsed = []
+        for lines in chunks:
+            for indexes, rows in table_rows(lines, self.scope, {key: self._column(key) for key in lines.keys}):
+                fields = map(self.table.by_name.__getitem__, rows.shape.measurements)
+                columns = dict(zip(fields, rows.columns, strict=True))
+                parsed.append(_ParsedRows(columns, rows.times, lines.remainders[indexes]))
+        return parsed
 
     def _column(self, key: LineKey) -> TableColumn:
         column = self.fields.get(key.name.encode())
@@ -207,13 +247,13 @@ class LineConverter:
 @cached("line_formats", FORMATS_MAX)
 def _row_format(
     table: LineConverter, spellings: frozenset[bytes], is_compared: bool
-) -> tuple[Shape, list[bytes], list[bytes]]:
-    """Return the shape of rows with these fields, the fields in its order, and their null cells."""
+) -> tuple[RowPacker, list[bytes], list[bytes]]:
+    """Return the packer of rows with these fields, the fields in its order, and their null cells."""
     names = sorted(spellings, key=lambda name: table.fields[name].id)
     fields = [table.fields[name] for name in names]
     shape = stored_shape(fields)
     return (
-        compared_shape(shape) if is_compared else shape,
+        RowPacker(compared_shape(shape) if is_compared else shape),
         names,
         [null_cell(field.type.stored_type) for field in fields],
     )

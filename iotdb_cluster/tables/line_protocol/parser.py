@@ -54,6 +54,14 @@ class LineTimeRules(NamedTuple):
     def time_max(self) -> int:
         return min(INSERTED_TIME_MS_MAX * PER_MS[self.precision], INT64_MAX)
 
+    def convert(self, raw_times: Int64Array) -> tuple[Int64Array, Int64Array, BoolArray]:
+        """Return the times in the cluster's precision, the nanoseconds that were cut off, and which are in range."""
+        unit_ns = self.unit_ns or np.take(_UNITS_NS, np.searchsorted(_UNIT_BOUNDS, np.abs(raw_times), side="right"))
+        factor, divisor = np.maximum(unit_ns // self.stored_unit_ns, 1), np.maximum(self.stored_unit_ns // unit_ns, 1)
+        whole, rest = np.divmod(raw_times, divisor)
+        limit = self.time_max // factor
+        return whole * factor, rest * unit_ns, (whole <= limit) & (whole >= -limit)
+
 
 def guess_unit_ns(timestamp: int) -> int:
     return _UNITS_NS[bisect_right(_UNIT_BOUNDS, abs(timestamp))]
@@ -190,15 +198,10 @@ class _Chunk:
         rows, _, _, starts, ends = records[:, has_time]
         raw_times, valid = read_integers(self._tokens.data, starts, ends)
         self._reject(rows[~valid], syntax_error("unable to parse: the timestamp is not a 64-bit integer"))
-        unit_ns = clock.unit_ns or np.take(_UNITS_NS, np.searchsorted(_UNIT_BOUNDS, np.abs(raw_times), side="right"))
-        factor, divisor = np.maximum(unit_ns // stored_ns, 1), np.maximum(stored_ns // unit_ns, 1)
-        whole, rest = np.divmod(raw_times, divisor)
-        limit = clock.time_max // factor
-        text = "the timestamp is out of range: check the precision of the request"
-        self._reject(rows[(whole > limit) | (whole < -limit)], syntax_error(text))
+        times[rows], remainders[rows], in_range = clock.convert(raw_times)
+        self._reject(rows[~in_range], syntax_error("the timestamp is out of range: check the precision of the request"))
         if clock.exact:
-            self._reject(rows[rest != 0], fine_timestamp())
-        times[rows], remainders[rows] = whole * factor, rest * unit_ns
+            self._reject(rows[remainders[rows] != 0], fine_timestamp())
         return times, remainders
 
     def _check_names(self, names: list[str], indexes: Array, rows: Int64Array) -> None:

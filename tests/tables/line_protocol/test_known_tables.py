@@ -67,14 +67,19 @@ def outcome(trial: Trial, database: str, body: bytes) -> object:
 
 
 @pytest.mark.slow(seconds=7)
-@pytest.mark.parametrize("packed_bytes_max", [0, fast_path.PACKED_BYTES_MAX], ids=["arrays", "packed"])
+@pytest.mark.parametrize(
+    "limits",
+    [{}, {"LIST_LINES_MIN": 1}, {"PACKED_BYTES_MAX": 0}, {"PACKED_BYTES_MAX": 0, "ARRAY_LINES_MIN": 1}],
+    ids=["packed", "packed by column", "arrays", "arrays by column"],
+)
 def test_outcomes_and_rows_equal_those_of_the_parser(
-    trial: Trial, monkeypatch: pytest.MonkeyPatch, packed_bytes_max: int
+    trial: Trial, monkeypatch: pytest.MonkeyPatch, limits: dict[str, int]
 ) -> None:
-    monkeypatch.setattr(fast_path, "PACKED_BYTES_MAX", packed_bytes_max)
-    monkeypatch.setattr(series_keys, "LOOPED_BYTES_MAX", packed_bytes_max)
-    rng, sql = random.Random(packed_bytes_max), SqlSession(trial)
-    cached, parsed = f"cached{packed_bytes_max}", f"parsed{packed_bytes_max}"
+    for name, limit in limits.items():
+        monkeypatch.setattr(fast_path, name, limit)
+    monkeypatch.setattr(series_keys, "LOOPED_BYTES_MAX", fast_path.PACKED_BYTES_MAX)
+    rng, sql = random.Random(fast_path.PACKED_BYTES_MAX), SqlSession(trial)
+    cached, parsed = ("_".join([name, *limits]).lower() for name in ("cached", "parsed"))
     first = b'm,a=x,b=y d=1,i=1i,t=t,s="x" 0\nn,b=y,a=x d=1,i=1i,t=t,s="x" 1'
     usual = [random_body(rng, 1_000 + 10 * number, 0) for number in range(30)]
     odd = [random_body(rng, number // 4, 0.12) for number in range(120)]
