@@ -11,8 +11,8 @@ from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
-from iotdb_cluster.common.outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.server.mqtt.lines import database_of, independent_runs, is_line_protocol

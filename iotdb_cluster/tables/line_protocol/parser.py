@@ -11,9 +11,9 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, KIB, TABLE_NAME_CHARS_MAX
-from iotdb_cluster.common.outcomes import limit_exceeded
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category
 from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, syntax_error, table_error
