@@ -169,6 +169,9 @@ async def _serve(configuration: _Configuration) -> str:
         for port in opened:
             port.close()
         ports.close()
+        # Closing the workers blocks the loop until they finish, and only the loop can stop a query's worker.
+        for port in opened:
+            await port.node_loop.cancel_jobs()
         world.workers.close()
 
 

@@ -12,6 +12,9 @@ from typing import Any, TypeVar
 
 import uvloop
 
+from iotdb_cluster.runtime.tasks import cancel_and_wait
+from iotdb_cluster.runtime.turns import next_turn
+
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
@@ -69,6 +72,11 @@ class NodeLoop:
         finally:
             del job.task  # an exception's traceback would form a cycle that keeps the request's body in memory
         return result
+
+    async def cancel_jobs(self) -> None:
+        """Cancel the jobs that a closed port has left, and wait until they end. Call this on the node's loop."""
+        await next_turn()  # starts the jobs that the port submitted while it was closing
+        await cancel_and_wait(*self._running)
 
     def _send_jobs(self) -> None:
         jobs, self._submitted = self._submitted, []
