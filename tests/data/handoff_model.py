@@ -158,6 +158,7 @@ class Replica:
 @dataclass
 class Move:
     """The progress of one slot move."""
+
     source: int
     target: int
     runs: SlotRuns
@@ -177,6 +178,7 @@ class Move:
 
 class History:
     """Three data groups, their expected content, and the random operations of one seed."""
+
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
         self.logs: dict[int, list[bytes]] = {number: [] for number in (1, 2, 3)}

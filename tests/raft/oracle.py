@@ -120,6 +120,7 @@ def sets_timeouts(oracle: Path) -> bool:
 @dataclass
 class Figures:
     """The counters of a comparison with etcd."""
+
     directives: int = 0
     scripts: int = 0
     lines: int = 0

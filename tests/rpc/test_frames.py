@@ -38,6 +38,7 @@ class FakeTransport(asyncio.Transport):
 
 class Taker(FramedConnection):
     """A framed connection that records the frames and protocol violations that it receives."""
+
     def __init__(self, frame_bytes_max: int = 1000, budget: ReceiveBudget | None = None) -> None:
         self.budget = budget or ReceiveBudget()
         super().__init__(frame_bytes_max, 1000, self.budget)
