@@ -242,6 +242,11 @@ def test_subpackages_import_only_lower_ones() -> None:
         TopologicalSorter(graph).prepare()  # raises CycleError for a cycle through one of the package's own modules
 
 
+def test_common_imports_no_other_package() -> None:
+    imported = [(path.name, name) for path in modules("common") for _, name in own_imports(path)]
+    assert not [(file, name) for file, name in imported if layer_of(name) != "common"]
+
+
 def test_there_are_no_import_cycles() -> None:
     """Imports under TYPE_CHECKING count too."""
     graph = {module_name(path): {name for _, name in own_imports(path)} for path in PACKAGE.rglob("*.py")}
