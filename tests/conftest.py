@@ -92,9 +92,9 @@ def fork_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
     """A running cluster for the module; `indirect` parameters are those of `Processes` (default: 3 nodes)."""
-    made = Processes(tmp_path_factory.mktemp("cluster"), **getattr(request, "param", {"nodes": 3}))
-    with made:
-        yield made
+    processes = Processes(tmp_path_factory.mktemp("cluster"), **getattr(request, "param", {"nodes": 3}))
+    with processes:
+        yield processes
 
 
 @pytest.fixture(scope="module")
@@ -114,20 +114,20 @@ def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Call
     """A factory for clusters that are stopped after the test. It takes the parameters of `Processes` and does not start
     them.
     """
-    made: list[Processes] = []
+    clusters: list[Processes] = []
 
     def make(**parameters: Any) -> Processes:
-        one = Processes(tmp_path / f"cluster{len(made)}", **parameters)
-        made.append(one)
-        return one
+        processes = Processes(tmp_path / f"cluster{len(clusters)}", **parameters)
+        clusters.append(processes)
+        return processes
 
-    request.node.stash[MADE] = made
+    request.node.stash[TEST_CLUSTERS] = clusters
     yield make
-    for one in made:
-        one.stop()
+    for processes in clusters:
+        processes.stop()
 
 
-MADE = pytest.StashKey[list[Processes]]()
+TEST_CLUSTERS = pytest.StashKey[list[Processes]]()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -135,12 +135,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """Add the end of the nodes' logs to the report of a failed test."""
     report = yield
     if report.failed:
-        clusters = list(item.stash.get(MADE, []))
+        clusters = list(item.stash.get(TEST_CLUSTERS, []))
         clusters += [
             value
             for name, value in getattr(item, "funcargs", {}).items()
             if name == "cluster" and hasattr(value, "tails")
         ]
-        for one in clusters:
-            report.sections.append(("nodes' logs", one.tails()))
+        for processes in clusters:
+            report.sections.append(("nodes' logs", processes.tails()))
     return report

@@ -24,12 +24,14 @@ def covered(pattern: str) -> set[str]:
 
 
 @given(st.lists(CHANGES, max_size=8))
-def test_what_a_history_of_grants_covers(changes: list[tuple[bool, GroupedPrivilege, str]]) -> None:
+def test_permissions_match_a_set_model_after_random_grants_and_revokes(
+    changes: list[tuple[bool, GroupedPrivilege, str]],
+) -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     held: set[tuple[GroupedPrivilege, str]] = set()
     for grant, privilege, pattern in changes:
-        inside = {one for one in held if one[0] is privilege and covered(one[1]) <= covered(pattern)}
+        inside = {item for item in held if item[0] is privilege and covered(item[1]) <= covered(pattern)}
         if grant:
             auth.grant_grouped("user", False, [privilege], [pattern], False)
             held.add((privilege, pattern))
@@ -41,7 +43,7 @@ def test_what_a_history_of_grants_covers(changes: list[tuple[bool, GroupedPrivil
                 auth.revoke_grouped("user", False, [privilege], [pattern])
     auth = AuthState.load(auth.dump())
     assert {(path, name) for _, path, name, _ in auth.grouped_rows("user", False)} == {
-        (path, one) for one, path in held
+        (path, item) for item, path in held
     }
     writes = {path for privilege, pattern in held if privilege is WRITE for path in covered(pattern)}
     reads = writes | {path for privilege, pattern in held if privilege is READ for path in covered(pattern)}
@@ -51,7 +53,7 @@ def test_what_a_history_of_grants_covers(changes: list[tuple[bool, GroupedPrivil
     assert readable is None or {path for pattern in readable for path in covered(pattern)} == reads
 
 
-def test_grants_of_0_12_are_seen_listed_and_revoked_by_later_clients() -> None:
+def test_0_12_grants_can_be_listed_and_revoked_as_1_0_privileges() -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     before = auth.dump()
@@ -67,7 +69,7 @@ def test_grants_of_0_12_are_seen_listed_and_revoked_by_later_clients() -> None:
     assert not auth.permits("user", "INSERT", "root.b.d.s")
 
 
-def test_a_grant_of_a_role_ends_with_the_role() -> None:
+def test_dropping_a_role_removes_its_privileges_from_its_users() -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     auth.create_role("role")
@@ -85,7 +87,7 @@ def test_a_grant_of_a_role_ends_with_the_role() -> None:
     assert not auth.permits("user", "QUERY", "root.a.d.s")
 
 
-def test_words_of_grant() -> None:
+def test_parse_privileges_expands_groups_and_rejects_invalid_names_and_paths() -> None:
     assert parse_privileges(["READ", "READ_DATA"], ["root.a.**"]) == (READ, GroupedPrivilege.READ_SCHEMA)
     assert parse_privileges(["ALL"], ["root.**"]) == tuple(GroupedPrivilege)
     for words, path, code in (

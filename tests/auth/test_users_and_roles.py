@@ -18,29 +18,29 @@ from iotdb_cluster.common.errors import CallerError, Status
 READ, INSERT = Privilege.READ_TIMESERIES, Privilege.INSERT_TIMESERIES
 
 
-def refused(message: str, call: Callable[[], object]) -> None:
+def assert_refused(message: str, call: Callable[[], object]) -> None:
     with pytest.raises(CallerError) as caught:
         call()
     assert (caught.value.code, caught.value.message) == (Status.QUERY_PROCESS_ERROR, message)
 
 
-def test_the_recorded_session() -> None:
+def test_user_and_role_commands_match_a_recorded_iotdb_session() -> None:
     auth = AuthState()
     assert (auth.users(), auth.roles()) == (["root"], [])
     auth.create_user("ln_user", "hash")
-    refused("User ln_user already exists", lambda: auth.create_user("ln_user", "again"))
-    refused("Username's size must be greater than or equal to 4", lambda: auth.create_user("ab", "x"))
-    refused("User root already exists", lambda: auth.create_user("root", "x"))
+    assert_refused("User ln_user already exists", lambda: auth.create_user("ln_user", "again"))
+    assert_refused("Username's size must be greater than or equal to 4", lambda: auth.create_user("ab", "x"))
+    assert_refused("User root already exists", lambda: auth.create_user("root", "x"))
     assert auth.users() == ["ln_user", "root"]
     auth.create_role("reader")
-    refused("Role reader already exists", lambda: auth.create_role("reader"))
-    refused("Role name's size must be greater than or equal to 4", lambda: auth.create_role("abc"))
+    assert_refused("Role reader already exists", lambda: auth.create_role("reader"))
+    assert_refused("Role name's size must be greater than or equal to 4", lambda: auth.create_role("abc"))
     auth.grant_user("ln_user", [READ], "root.au")
-    refused(
+    assert_refused(
         "User ln_user already has READ_TIMESERIES on root.au", lambda: auth.grant_user("ln_user", [READ], "root.au")
     )
-    refused("No such user nobody", lambda: auth.grant_user("nobody", [READ], "root.au"))
-    refused("No such privilege NOT_A_PRIVILEGE", lambda: privilege_of("NOT_A_PRIVILEGE"))
+    assert_refused("No such user nobody", lambda: auth.grant_user("nobody", [READ], "root.au"))
+    assert_refused("No such privilege NOT_A_PRIVILEGE", lambda: privilege_of("NOT_A_PRIVILEGE"))
     auth.grant_role_privileges("reader", [INSERT], "root.au")
     auth.grant_role("reader", "ln_user")
     assert auth.user_privileges("ln_user", "root.au") == [
@@ -62,56 +62,56 @@ def test_the_recorded_session() -> None:
     auth.revoke_role("reader", "ln_user")
     assert not auth.allowed("ln_user", INSERT, "root.au.d1")
     auth.revoke_user("ln_user", [READ], "root.au")
-    refused(
+    assert_refused(
         "User ln_user does not have READ_TIMESERIES on root.au", lambda: auth.revoke_user("ln_user", [READ], "root.au")
     )
     assert not auth.allowed("ln_user", READ, "root.au.d1")
     auth.drop_role("reader")
-    refused("Role reader does not exist", lambda: auth.drop_role("reader"))
+    assert_refused("Role reader does not exist", lambda: auth.drop_role("reader"))
     auth.drop_user("ln_user")
-    refused("User ln_user does not exist", lambda: auth.drop_user("ln_user"))
-    refused("Default administrator cannot be deleted", lambda: auth.drop_user("root"))
+    assert_refused("User ln_user does not exist", lambda: auth.drop_user("ln_user"))
+    assert_refused("Default administrator cannot be deleted", lambda: auth.drop_user("root"))
     assert not auth.allowed("ln_user", READ, "root.au.d1")
 
 
-def test_other_refusals() -> None:
+def test_invalid_user_and_role_commands_fail_with_iotdb_messages() -> None:
     auth = AuthState()
     auth.create_user("user", "")
     auth.create_role("role")
-    refused(
+    assert_refused(
         "Invalid operation, administrator already has all privileges", lambda: auth.grant_user("root", [READ], "root")
     )
-    refused(
+    assert_refused(
         "Invalid operation, administrator must have all privileges", lambda: auth.revoke_user("root", [READ], "root")
     )
-    refused("No such role : nothing", lambda: auth.grant_role("nothing", "user"))
-    refused("No such user nobody", lambda: auth.grant_role("role", "nobody"))
-    refused("No such role : nothing", lambda: auth.revoke_role("nothing", "user"))
-    refused("User user does not have role role", lambda: auth.revoke_role("role", "user"))
+    assert_refused("No such role : nothing", lambda: auth.grant_role("nothing", "user"))
+    assert_refused("No such user nobody", lambda: auth.grant_role("role", "nobody"))
+    assert_refused("No such role : nothing", lambda: auth.revoke_role("nothing", "user"))
+    assert_refused("User user does not have role role", lambda: auth.revoke_role("role", "user"))
     auth.grant_role("role", "user")
-    refused("User user already has role role", lambda: auth.grant_role("role", "user"))
-    refused("No such role nothing", lambda: auth.grant_role_privileges("nothing", [READ], "root"))
-    refused(
+    assert_refused("User user already has role role", lambda: auth.grant_role("role", "user"))
+    assert_refused("No such role nothing", lambda: auth.grant_role_privileges("nothing", [READ], "root"))
+    assert_refused(
         "Role role does not have READ_TIMESERIES on root.a",
         lambda: auth.revoke_role_privileges("role", [READ], "root.a"),
     )
     for call in (auth.roles_of, auth.user_privileges):
-        refused("No such user : nobody", lambda call=call: call("nobody"))
+        assert_refused("No such user : nobody", lambda call=call: call("nobody"))
     for call in (auth.users_of, auth.role_privileges):
-        refused("No such role : nothing", lambda call=call: call("nothing"))
-    refused("No such user nobody", lambda: auth.set_password("nobody", "x"))
+        assert_refused("No such role : nothing", lambda call=call: call("nothing"))
+    assert_refused("No such user nobody", lambda: auth.set_password("nobody", "x"))
     assert (no_permission("QUERY").code, no_permission("QUERY").message) == (
         Status.NO_PERMISSION,
         "No permissions for this operation QUERY",
     )
 
 
-def test_a_grant_of_several_is_whole_or_nothing() -> None:
+def test_granting_several_privileges_is_atomic() -> None:
     auth = AuthState()
     auth.create_user("user", "")
     auth.grant_user("user", [INSERT], "root.a")
     before = auth.dump()
-    refused(
+    assert_refused(
         "User user already has INSERT_TIMESERIES on root.a", lambda: auth.grant_user("user", [READ, INSERT], "root.a")
     )
     assert auth.dump() == before
@@ -122,7 +122,7 @@ def test_a_grant_of_several_is_whole_or_nothing() -> None:
     ]
 
 
-def test_all_on_a_path_is_not_all_on_root() -> None:
+def test_privilege_all_on_a_subpath_grants_nothing_outside_it() -> None:
     auth = AuthState()
     auth.create_user("user", "")
     auth.grant_user("user", [Privilege.ALL], "root.a")
@@ -135,7 +135,7 @@ def test_all_on_a_path_is_not_all_on_root() -> None:
     assert not auth.allowed("user", None, "root.b")
 
 
-def test_passwords() -> None:
+def test_password_hash_is_salted_and_verifies_only_the_right_password() -> None:
     hashed = hash_password("pässword", b"0123456789abcdef")
     assert hashed == hash_password("pässword", b"0123456789abcdef") != hash_password("pässword", b"0123456789abcdeg")
     assert verify_password("pässword", hashed)
@@ -144,12 +144,12 @@ def test_passwords() -> None:
     assert not verify_password("", "")
     assert not verify_password("x", "md5$1$1$00$00")
     assert "pässword" not in hashed
-    refused("Password's size must be greater than or equal to 4", lambda: check_password("abc"))
+    assert_refused("Password's size must be greater than or equal to 4", lambda: check_password("abc"))
     with pytest.raises(CallerError):
         check_password("x" * 2_000)
 
 
-def test_a_password_is_hashed_slowly_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verified_password_is_cached_and_not_hashed_again(monkeypatch: pytest.MonkeyPatch) -> None:
     hashed, newer = (hash_password("pässword", salt * 8) for salt in (b"01", b"10"))
     verified = VerifiedPasswords(b"key")
     assert not verified.is_verified("pässword", hashed)
@@ -233,7 +233,7 @@ class AuthMachine(RuleBasedStateMachine):
         self.attempt(legal, lambda: call(role, [privilege], path), fact, remove=not give)
 
     @rule(user=USERS, privilege=PRIVILEGES, path=PATHS)
-    def ask(self, user: str, privilege: Privilege, path: str) -> None:
+    def check_permission(self, user: str, privilege: Privilege, path: str) -> None:
         holders = [user, *(fact[2] for fact in self.facts if fact[:2] == ("in", user))]
         expected = user == "root" or any(
             fact[0] in ("has", "can")
@@ -256,5 +256,5 @@ class AuthMachine(RuleBasedStateMachine):
         assert self.auth.roles() == sorted(str(fact[1]) for fact in self.facts if fact[0] == "role")
 
 
-TestAuth = AuthMachine.TestCase
-TestAuth.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+TestAuthStateMatchesModel = AuthMachine.TestCase
+TestAuthStateMatchesModel.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)

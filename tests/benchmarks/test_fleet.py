@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.slow(seconds=13)
-def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_restart() -> None:
+def test_fleet_benchmark_verifies_results_before_and_after_flush_and_restart() -> None:
     options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
     command, environment = (
         [sys.executable, "-m", "bench.fleet", *options],
@@ -28,7 +28,7 @@ def test_the_untidy_fleet_gives_correct_results_before_and_after_flush_and_resta
 
 
 @pytest.mark.parametrize("kind", ["last", "count", "threshold", "hourly", "history", "max8"])
-def test_a_changed_cell_or_a_missing_row_is_reported(kind: str) -> None:
+def test_fleet_benchmark_detects_a_changed_cell_or_missing_row(kind: str) -> None:
     fleet = Fleet(400, 12, seed=1, untidy=True)
     fleet.stored[:] = fleet.sent
     query = fleet.query(kind)

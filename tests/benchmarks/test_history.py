@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.slow(seconds=15)
-def test_both_workloads_agree_with_duckdb() -> None:
+def test_history_benchmark_results_match_duckdb() -> None:
     sizes = ["--small", "--meters=21", "--weeks=2", "--hosts=9", "--trucks=9"]
     command = [sys.executable, "-m", "bench.history", *sizes, "--parts", "tree", "untidy", "analytics"]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "QUESTDB_JAR": ""}
@@ -26,7 +26,7 @@ def test_both_workloads_agree_with_duckdb() -> None:
     assert {name: len(part["queries"]) for name, part in parts.items()} == {"tree": 12, "untidy": 12, "analytics": 27}
 
 
-def test_wrong_cells_rows_and_orders_are_reported() -> None:
+def test_history_benchmark_detects_wrong_cells_rows_and_order() -> None:
     expected, reversed_rows = pa.table({"key": ["a", "b"], "mean": [1.0, None]}), [["b", "a"], [None, 1 + 1e-12]]
     assert not difference(reversed_rows, expected, ordered=False)
     assert difference(reversed_rows, expected, ordered=True)
@@ -34,7 +34,7 @@ def test_wrong_cells_rows_and_orders_are_reported() -> None:
         assert difference([list(keys), means], expected, ordered=False)
 
 
-def test_targets_compare_the_parts_that_ran() -> None:
+def test_history_benchmark_evaluates_targets_only_for_parts_that_ran() -> None:
     parts = {
         "history": {"queries": {"filtered": {"ms": 200, "duckdb_ms": 100}}},
         "nodes": {"queries": {"filtered": {"ms": 220, "busiest_ms": 60}}},

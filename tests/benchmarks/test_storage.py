@@ -16,8 +16,8 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize("name", ["read", "late", "open", "schema", "sparse"])
-def test_the_small_form_meets_what_it_judges(name: str) -> None:
-    done = subprocess.run(
+def test_small_storage_benchmark_passes_its_correctness_checks(name: str) -> None:
+    run = subprocess.run(
         [sys.executable, "-m", f"bench.storage.{name}", "--small"],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
@@ -25,8 +25,8 @@ def test_the_small_form_meets_what_it_judges(name: str) -> None:
         timeout=240,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    result = json.loads(done.stdout.splitlines()[-1])
+    assert run.returncode == 0, run.stdout + run.stderr
+    result = json.loads(run.stdout.splitlines()[-1])
     assert result["target"] == ("storage_thin" if name == "sparse" else f"storage_{name}")
     assert result["ok"] is True
     assert result["missed"] == []

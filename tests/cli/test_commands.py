@@ -38,53 +38,53 @@ def run(name: str, *words: str, cwd: Path = ROOT, **variables: str) -> subproces
 
 @pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("name", [*SCRIPTS, *(f"iotdb {command}" for command in COMMANDS)])
-def test_help_ends_with_0_and_names_the_command(name: str) -> None:
+def test_help_exits_with_0_and_names_the_command(name: str) -> None:
     script, *command = name.split()
-    texts = set()
+    outputs = set()
     for word in ("-h", "--help"):
-        made = run_iotdb(*command, word) if command else run(script, word)
-        assert (made.returncode, made.stderr) == (0, ""), made.stdout
-        texts.add(made.stdout)
-    (text,) = texts
+        process = run_iotdb(*command, word) if command else run(script, word)
+        assert (process.returncode, process.stderr) == (0, ""), process.stdout
+        outputs.add(process.stdout)
+    (text,) = outputs
     assert name in text.partition("\n")[0]
     assert "python -m" not in text
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_usage_error_ends_with_1_and_names_the_command() -> None:
+def test_usage_error_exits_with_1_and_names_the_command() -> None:
     for name, *words in (("start-cluster.sh", "--nonsense"), ("stop-node.sh", "a", "b"), ("iotdb", "start", "x")):
-        made = run(name, *words)
-        assert (made.returncode, made.stdout) == (1, "")
-        assert name in made.stderr
-        assert "python -m" not in made.stderr
+        process = run(name, *words)
+        assert (process.returncode, process.stdout) == (1, "")
+        assert name in process.stderr
+        assert "python -m" not in process.stderr
     for words in ((), ("nonsense",)):
-        made = run("iotdb", *words)
-        assert (made.returncode, made.stdout) == (1, "")
-        assert "Usage: " in made.stderr
+        process = run("iotdb", *words)
+        assert (process.returncode, process.stdout) == (1, "")
+        assert "Usage: " in process.stderr
 
 
 @pytest.mark.parametrize("words", [["iotdb"], ["iotdb", "nodetool"], ["start-node.sh"], ["add-node.sh"]], ids=" ".join)
-def test_every_command_tells_the_version_of_the_program(words: list[str]) -> None:
+def test_version_option_prints_package_version(words: list[str]) -> None:
     assert run(*words, "--version").stdout == f"iotdb-cluster {iotdb_cluster.__version__}\n"
 
 
 @pytest.mark.slow(seconds=6)
-def test_nothing_of_the_current_directory_is_run(tmp_path: Path) -> None:
+def test_commands_do_not_import_modules_from_current_directory(tmp_path: Path) -> None:
     (tmp_path / "iotdb_cluster").mkdir()
     for name in ("numpy.py", "click.py", "iotdb_cluster/__init__.py"):
         (tmp_path / name).write_text("raise SystemExit('of the current directory')\n")
     for path in ("", ":", str(tmp_path)):
         for words in (["start-node.sh", "-nonsense"], ["start-cli.sh", "-nonsense"], ["iotdb", "raft-log", "nowhere"]):
-            made = run(*words, cwd=tmp_path, PYTHONPATH=path)
-            assert made.returncode == 1
-            assert "of the current directory" not in made.stdout + made.stderr
+            process = run(*words, cwd=tmp_path, PYTHONPATH=path)
+            assert process.returncode == 1
+            assert "of the current directory" not in process.stdout + process.stderr
 
 
 @pytest.mark.slow(seconds=3)
-def test_commands_and_options_are_completed() -> None:
+def test_bash_completion_suggests_commands_and_options() -> None:
     def completed(text: str) -> set[str]:
-        made = run("iotdb", _IOTDB_COMPLETE="bash_complete", COMP_WORDS=text, COMP_CWORD=str(len(text.split()) - 1))
-        return {line.partition(",")[2] for line in made.stdout.splitlines()}
+        process = run("iotdb", _IOTDB_COMPLETE="bash_complete", COMP_WORDS=text, COMP_CWORD=str(len(text.split()) - 1))
+        return {line.partition(",")[2] for line in process.stdout.splitlines()}
 
     assert completed("iotdb st") == {"start", "stop"}
     assert "--nodes" in completed("iotdb start --n")

@@ -33,12 +33,12 @@ def start(checkout: Path, python: str = sys.executable) -> subprocess.Popen[str]
     )  # fmt: skip
 
 
-def works(checkout: Path) -> bool:
+def pip_works(checkout: Path) -> bool:
     pip = [str(checkout / ".venv" / "bin" / "python"), "-m", "pip", "--version"]
     return subprocess.run(pip, capture_output=True, check=False).returncode == 0
 
 
-def test_an_interrupted_environment_is_made_again(checkout: Path) -> None:
+def test_env_script_recreates_incomplete_virtualenv(checkout: Path) -> None:
     slow = checkout / "python"  # creates the environment without pip, then hangs
     bare = f'{sys.executable} -m venv --without-pip "$3" || exit 1'
     slow.write_text(f'#!/bin/sh\nif [ "$2" = venv ]; then {bare}; sleep 60; fi\nexec {sys.executable} "$@"\n')
@@ -51,11 +51,11 @@ def test_an_interrupted_environment_is_made_again(checkout: Path) -> None:
     os.killpg(first.pid, signal.SIGINT)  # Ctrl-C
     first.communicate(timeout=30)
     assert first.returncode
-    assert not works(checkout)
+    assert not pip_works(checkout)
 
     second = start(checkout)
-    said, _ = second.communicate(timeout=200)
-    assert second.returncode == 0, said
-    assert works(checkout)
+    output, _ = second.communicate(timeout=200)
+    assert second.returncode == 0, output
+    assert pip_works(checkout)
     third = start(checkout)
     assert third.communicate(timeout=30) == ("", None)

@@ -22,12 +22,12 @@ from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[2]
-OF_PROMETHEUS = {"up": {"job", "instance"}}
+PROMETHEUS_METRICS = {"up": {"job", "instance"}}
 pytestmark = [
     pytest.mark.slow(seconds=5),
     pytest.mark.parametrize("cluster", [{"nodes": 2}], indirect=True, scope="module"),
 ]
-TARGET = {"job", "instance"}  # labels that Prometheus adds to every scraped metric
+TARGET_LABELS = {"job", "instance"}  # labels that Prometheus adds to every scraped metric
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -42,27 +42,27 @@ def families(cluster: Processes) -> list[Any]:
     """Scrape the metric families of a node after one write and one query."""
     call(cluster, "nonQuery", "INSERT INTO root.a.d(time, x) VALUES (1, 2)")
     call(cluster, "query", "SELECT x FROM root.a.d")
-    with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/metrics", timeout=20) as answer:
-        return list(text_string_to_metric_families(answer.read().decode()))
+    with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/metrics", timeout=20) as response:
+        return list(text_string_to_metric_families(response.read().decode()))
 
 
 @pytest.fixture(scope="module")
 def metrics(families: list[Any]) -> dict[str, set[str]]:
     """Return the label names of each metric."""
-    found: dict[str, set[str]] = {}
+    labels_by_metric: dict[str, set[str]] = {}
     for sample in (sample for family in families for sample in family.samples):
-        found.setdefault(sample.name, set()).update(sample.labels)
-    return found
+        labels_by_metric.setdefault(sample.name, set()).update(sample.labels)
+    return labels_by_metric
 
 
-def call(cluster: Processes, what: str, sql: str) -> None:
+def call(cluster: Processes, endpoint: str, sql: str) -> None:
     request = urllib.request.Request(
-        f"http://127.0.0.1:{cluster.member(1).web_port}/rest/v2/{what}",
+        f"http://127.0.0.1:{cluster.member(1).web_port}/rest/v2/{endpoint}",
         json.dumps({"sql": sql}).encode(),
         {"Content-Type": "application/json", "Authorization": "Basic cm9vdDpyb290"},
     )
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        assert "code" not in (body := json.load(answer)) or body["code"] == 200, body
+    with urllib.request.urlopen(request, timeout=30) as response:
+        assert "code" not in (body := json.load(response)) or body["code"] == 200, body
 
 
 def check_expression(text: str, metrics: dict[str, set[str]]) -> None:
@@ -75,14 +75,14 @@ def check_expression(text: str, metrics: dict[str, set[str]]) -> None:
 
     promql.walk(promql.parse(text), visit)
     assert selectors, text
-    for one in selectors:
-        labels = (metrics | OF_PROMETHEUS).get(one.name)
-        assert labels is not None, f"no node reports {one.name}: {text}"
-        unknown = {matcher.name for matcher in one.matchers.matchers} - labels - TARGET
-        assert not unknown, f"{one.name} has no labels {unknown}: {text}"
+    for item in selectors:
+        labels = (metrics | PROMETHEUS_METRICS).get(item.name)
+        assert labels is not None, f"no node reports {item.name}: {text}"
+        unknown = {matcher.name for matcher in item.matchers.matchers} - labels - TARGET_LABELS
+        assert not unknown, f"{item.name} has no labels {unknown}: {text}"
 
 
-def test_the_alerts_are_about_metrics_that_exist(metrics: dict[str, set[str]]) -> None:
+def test_alert_rules_use_existing_metrics(metrics: dict[str, set[str]]) -> None:
     assert yaml.safe_load((ROOT / "deploy/prometheus.yml").read_text())["rule_files"] == ["alerts.yml"]
     (group,) = yaml.safe_load((ROOT / "deploy/alerts.yml").read_text())["groups"]
     manual = (ROOT / "docs/monitoring.md").read_text()
@@ -93,7 +93,7 @@ def test_the_alerts_are_about_metrics_that_exist(metrics: dict[str, set[str]]) -
         check_expression(rule["expr"], metrics)
 
 
-def test_the_dashboard_draws_metrics_that_exist(metrics: dict[str, set[str]]) -> None:
+def test_dashboard_uses_existing_metrics(metrics: dict[str, set[str]]) -> None:
     board = json.loads((ROOT / "deploy/grafana-dashboard.json").read_text())
     expressions = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
     assert len(expressions) > 20
@@ -102,23 +102,25 @@ def test_the_dashboard_draws_metrics_that_exist(metrics: dict[str, set[str]]) ->
 
 
 def test_the_manual_lists_all_metrics(families: list[Any]) -> None:
-    told = {f"{one.name}{'_total' * (one.type == 'counter')}" for one in families if one.name.startswith("iotdb_")}
+    reported = {
+        f"{item.name}{'_total' * (item.type == 'counter')}" for item in families if item.name.startswith("iotdb_")
+    }
     listed = re.findall(r"^\| `(iotdb_\w+)", (ROOT / "docs/monitoring.md").read_text(), re.MULTILINE)
-    assert sorted(listed) == sorted(told)
+    assert sorted(listed) == sorted(reported)
 
 
-def test_top(cluster: Processes) -> None:
+def test_top_shows_nodes_as_json_and_in_terminal(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
-    told = json.loads(run_iotdb("top", "-p", port, "--json").stdout)
-    assert [row["state"] for row in told["nodes"]] == ["on", "on"]
-    assert told["leaderless"] == []
+    reported = json.loads(run_iotdb("top", "-p", port, "--json").stdout)
+    assert [row["state"] for row in reported["nodes"]] == ["on", "on"]
+    assert reported["leaderless"] == []
     pid, terminal = pty.fork()
     if not pid:
         os.environ.update(PYTHONPATH=str(ROOT), TERM="xterm", COLUMNS="130", LINES="30")
         os.execv(sys.executable, [sys.executable, "-m", "iotdb_cluster", "top", "-p", port, "--interval", "0.5"])
     shown, end = b"", time.monotonic() + 60
-    for wanted, key in ((b"now: node", b"s"), (b"now: points", b"q")):
-        while wanted not in shown:
+    for expected, key in ((b"now: node", b"s"), (b"now: points", b"q")):
+        while expected not in shown:
             assert time.monotonic() < end, shown
             shown += os.read(terminal, 65_536)
         os.write(terminal, key)
@@ -126,7 +128,7 @@ def test_top(cluster: Processes) -> None:
     assert f"{cluster.member(2).client_port} on".encode() in shown
 
 
-def test_logs_as_json(cluster: Processes, families: list[Any]) -> None:
+def test_json_logging_writes_separate_main_and_audit_logs(cluster: Processes, families: list[Any]) -> None:
     assert families  # this fixture has logged in
     logs = cluster.member(1).directory / "logs"
     everything, audit = (
@@ -138,13 +140,13 @@ def test_logs_as_json(cluster: Processes, families: list[Any]) -> None:
     assert not any(line["logger"] == "iotdb_cluster.audit" for line in everything)
 
 
-def test_doctor(cluster: Processes) -> None:
+def test_doctor_passes_healthy_cluster_and_reports_dead_node(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
-    well = run_iotdb("doctor", "-p", port, "--json")
-    assert (well.returncode, json.loads(well.stdout)["ok"]) == (0, True), well.stdout
+    healthy = run_iotdb("doctor", "-p", port, "--json")
+    assert (healthy.returncode, json.loads(healthy.stdout)["ok"]) == (0, True), healthy.stdout
     cluster.kill(2)
-    ill = run_iotdb("doctor", "-p", port)
-    assert ill.returncode == 2, ill.stdout
-    assert re.search(rf"WRONG +127.0.0.1:\d+:\d+:{cluster.member(2).client_port} does not respond", ill.stdout)
-    nobody = run_iotdb("doctor", "-p", str(cluster.member(2).nodetool_port))
-    assert (nobody.returncode, "no node responds" in nobody.stderr) == (1, True)
+    degraded = run_iotdb("doctor", "-p", port)
+    assert degraded.returncode == 2, degraded.stdout
+    assert re.search(rf"WRONG +127.0.0.1:\d+:\d+:{cluster.member(2).client_port} does not respond", degraded.stdout)
+    unreachable = run_iotdb("doctor", "-p", str(cluster.member(2).nodetool_port))
+    assert (unreachable.returncode, "no node responds" in unreachable.stderr) == (1, True)

@@ -27,9 +27,9 @@ class Shell:
         self.directory = directory
         self.offset = offset
 
-    def translated(self, line: str) -> str:
+    def translate(self, line: str) -> str:
         """Rewrite a documented command to use this checkout and the test's ports."""
-        line = PORT.sub(lambda found: str(int(found[1]) + self.offset), line)
+        line = PORT.sub(lambda match: str(int(match[1]) + self.offset), line)
         words = line.split()
         if words[:2] == ["iotdb", "nodetool"] and "-p" not in words:
             line = line.replace("iotdb nodetool", f"iotdb nodetool -p {TOOL_PORT + self.offset}")
@@ -41,7 +41,7 @@ class Shell:
         return re.sub(r"^iotdb ", f"{ROOT}/sbin/iotdb ", line)
 
     def run(self, block: str) -> subprocess.CompletedProcess[str]:
-        lines = [self.translated(line) for line in block.splitlines() if line]
+        lines = [self.translate(line) for line in block.splitlines() if line]
         return subprocess.run(
             ["bash", "-euo", "pipefail", "-c", "\n".join(lines)],
             cwd=self.directory, capture_output=True, text=True, timeout=BLOCK_S_MAX, check=False,
@@ -58,20 +58,20 @@ class Shell:
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    made = Shell(tmp_path, processes.free_offset())
-    yield made
-    made.close()
+    instance = Shell(tmp_path, processes.free_offset())
+    yield instance
+    instance.close()
 
 
-def test_the_commands_of_the_document(shell: Shell) -> None:
+def test_operations_guide_commands_run_as_written(shell: Shell) -> None:
     blocks = BLOCK.findall((ROOT / "docs" / "operations.md").read_text())
     assert len(blocks) >= 10
-    said: list[str] = []
+    outputs: list[str] = []
     for block in blocks:
         run = shell.run(block)
         assert run.returncode == 0, f"{block}\n{run.stdout}\n{run.stderr}"
-        said.append(run.stdout)
-    everything = "\n".join(said)
+        outputs.append(run.stdout)
+    everything = "\n".join(outputs)
     assert everything.count("has joined and received its data") == 1
     assert "node 4 (" in everything
     assert "is successfully removed" in everything

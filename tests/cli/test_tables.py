@@ -22,9 +22,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
     assert started.complaints() == []
 
 
-def run(cluster: Processes, command: str, *words: object) -> int:
+def run(cluster: Processes, command: str, *arguments: object) -> int:
     try:
-        return main([command, "-p", str(cluster.ports[0]), *map(str, words)]) or 0
+        return main([command, "-p", str(cluster.ports[0]), *map(str, arguments)]) or 0
     except SystemExit as ended:
         return ended.code
 
@@ -41,7 +41,7 @@ def rows(cluster: Processes, database: str, sql: str) -> list[list]:
     return response["values"]
 
 
-def test_rest_and_the_console_route(cluster: Processes) -> None:
+def test_table_rows_inserted_by_rest_are_returned_by_rest_and_console(cluster: Processes) -> None:
     assert post(cluster, "/rest/table/v1/nonQuery", sql="CREATE DATABASE web")["code"] == 200
     tablet = {
         "database": "Web",
@@ -64,7 +64,7 @@ def test_rest_and_the_console_route(cluster: Processes) -> None:
     assert (first["values"], first["more"]) == ([[1], ["a"], ["x,y"], [1.5]], True)
 
 
-def test_the_shell(cluster: Processes, capsys: pytest.CaptureFixture[str]) -> None:
+def test_sql_command_creates_and_queries_tables(cluster: Processes, capsys: pytest.CaptureFixture[str]) -> None:
     script = "CREATE DATABASE sh; USE sh; CREATE TABLE t (d TAG, v INT32); INSERT INTO t VALUES (1, 'a', 7)"
     assert run(cluster, "sql", "--tables", "-e", script) == 0
     capsys.readouterr()
@@ -73,7 +73,7 @@ def test_the_shell(cluster: Processes, capsys: pytest.CaptureFixture[str]) -> No
     assert run(cluster, "sql", "-d", "missing", "-e", "SHOW TABLES") == 1
 
 
-def test_joins_and_set_operations_continue_a_statement() -> None:
+def test_shell_does_not_split_statement_at_join_or_union_line() -> None:
     lines = ["SELECT * FROM a", "LEFT JOIN", "b ON a.d = b.d", "UNION ALL", "SELECT * FROM c", "SHOW TABLES"]
     assert list(split_statements(lines)) == ["\n".join(lines[:5]), "SHOW TABLES"]
 
@@ -91,16 +91,16 @@ def test_export_and_import_keep_all_rows(cluster: Processes, tmp_path: Path, for
     assert (len(original), copy) == (2, original)
 
 
-def test_import_needs_tags_that_tell_rows_apart(cluster: Processes, tmp_path: Path) -> None:
+def test_table_import_requires_tag_option_for_rows_with_equal_timestamps(cluster: Processes, tmp_path: Path) -> None:
     file = tmp_path / "new.csv"
     file.write_text(f"time,Site,v\n{T0},a,1.5\n{T0},b,2.5\n")
-    words = "--database", "fresh", "--table", "t", file
-    assert run(cluster, "import", *words) != 0
-    assert run(cluster, "import", "--tag", "Site", *words) == 0
+    arguments = "--database", "fresh", "--table", "t", file
+    assert run(cluster, "import", *arguments) != 0
+    assert run(cluster, "import", "--tag", "Site", *arguments) == 0
     assert rows(cluster, "fresh", "SELECT time, site, v FROM t ORDER BY v") == [[T0, "a", 1.5], [T0, "b", 2.5]]
 
 
-def test_import_of_line_protocol(cluster: Processes, tmp_path: Path) -> None:
+def test_line_protocol_import_stores_valid_lines_and_saves_rejected_ones(cluster: Processes, tmp_path: Path) -> None:
     lines = [f"°C,room=r{row % 9} value={row}.5,note={json.dumps(str(row))} {T0 + row}" for row in range(30_000)]
     bad = {2: "°C value=", 29_000: f"°C value=true {T0}", 29_001: "°C value=1"}
     lines += [f"°c value=1 {T0}", f"°C Value=2 {T0}"]

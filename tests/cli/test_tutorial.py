@@ -50,14 +50,14 @@ def test_the_tutorial_runs_as_written(tmp_path: Path) -> None:
         for number, (commands, shown) in enumerate(steps):
             log = tmp_path / f"step{number}.log"
             with log.open("w") as file:  # not a pipe, which a background job would keep open
-                done = subprocess.run(
+                process = subprocess.run(
                     ["bash", "-euc", IOTDB + commands],
                     cwd=tmp_path, env=environment, stdout=file, stderr=file, timeout=STEP_S_MAX, check=False,
                 )  # fmt: skip
             output = log.read_text()
-            assert done.returncode == 0, commands + output
+            assert process.returncode == 0, commands + output
             assert re.search(output_pattern(shown, offset), output), commands + output
     finally:
-        for memory in tmp_path.glob("*/cluster.json"):
-            cluster = LoopbackCluster(memory.parent)
+        for cluster_file in tmp_path.glob("*/cluster.json"):
+            cluster = LoopbackCluster(cluster_file.parent)
             cluster.stop(cluster.members, quietly=True)

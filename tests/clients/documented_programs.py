@@ -14,17 +14,17 @@ BLOCKS = re.compile(rf"^```(\w+)\n{_LINES}^```\n\n```\n{_LINES}^```$", re.MULTIL
 class Program:
     """An example program and its expected output. `location` names the document and the language."""
 
-    where: str
+    location: str
     text: str
-    prints: str
+    expected_output: str
 
 
 def programs(language: str, port: int, *documents: str) -> list[Program]:
     """Return the documents' programs in one language, changed to connect to `port`."""
-    found = []
+    examples = []
     for name in documents:
-        for kind, text, prints in BLOCKS.findall((ROOT / name).read_text()):
+        for kind, text, output in BLOCKS.findall((ROOT / name).read_text()):
             if kind == language:
-                found.append(Program(f"{name}, {kind}", text.replace(str(PORT), str(port)), prints))
-    assert found, f"no program in {language}"
-    return found
+                examples.append(Program(f"{name}, {kind}", text.replace(str(PORT), str(port)), output))
+    assert examples, f"no program in {language}"
+    return examples

@@ -28,168 +28,188 @@ VALUES: list[Any] = [True, -7, 1 << 40, 1.5, -0.1, "漢字"]
 NEW_NAMES = ["ts", "day", "blob", "s"]
 NEW_TYPES = [T.TIMESTAMP, T.DATE, T.BLOB, T.STRING]
 NEW_VALUES: list[Any] = [99, datetime.date(2026, 12, 23), b"\xab\xff", "text"]
-SG = "root.newest"
+DATABASE = "root.newest"
 ROWS = 12_000  # more than one fetch
 
 failures: list[str] = []
 checks = 0
 
 
-def same(what: str, expected: object, run: Callable[[], object]) -> None:
+def check(label: str, expected: object, run: Callable[[], object]) -> None:
     """Record a failure unless `run` returns the expected value. An exception is compared as text."""
     global checks
     checks += 1
     try:
-        seen = run()
+        actual = run()
     except Exception as error:
-        seen = f"{type(error).__name__}: {error}"
-    if expected != seen and not (isinstance(expected, str) and str(seen).startswith(expected)):
-        failures.append(f"MISMATCH {what}\n  expected {str(expected)[:900]}\n  seen     {str(seen)[:900]}")
+        actual = f"{type(error).__name__}: {error}"
+    if expected != actual and not (isinstance(expected, str) and str(actual).startswith(expected)):
+        failures.append(f"MISMATCH {label}\n  expected {str(expected)[:900]}\n  seen     {str(actual)[:900]}")
 
 
 def rows(result: Any) -> list[list[Any]]:
     """Return the rows of a result, each starting with its timestamp if it has one."""
-    timed, found = result.get_column_names()[:1] == ["Time"], []
+    timed, records = result.get_column_names()[:1] == ["Time"], []
     while result.has_next():
         record = result.next()
         cells = [None if field.is_null() else field.get_string_value() for field in record.get_fields()]
-        found.append([record.get_timestamp(), *cells] if timed else cells)
+        records.append([record.get_timestamp(), *cells] if timed else cells)
     result.close_operation_handle()
-    return found
+    return records
 
 
-def schema(session: Session) -> None:
-    same("database", 0, lambda: session.set_storage_group(SG))
-    same("database twice", "StatementExecutionException: 501: ", lambda: session.set_storage_group(SG))
-    series = (f"{SG}.s.v", T.FLOAT, TSEncoding.GORILLA, Compressor.LZ4)
-    same("series", 0, lambda: session.create_time_series(*series))
-    same("series twice", "StatementExecutionException: 503: ", lambda: session.create_time_series(*series))
-    paths, plain, lz4 = [f"{SG}.s.m1", f"{SG}.s.m2"], [TSEncoding.PLAIN] * 2, [Compressor.LZ4] * 2
-    same("several", 0, lambda: session.create_multi_time_series(paths, [T.TEXT, T.INT64], plain, lz4))
-    aligned = (f"{SG}.al", ["x", "y"], [T.INT32, T.TEXT], plain, lz4)
-    same("aligned", 0, lambda: session.create_aligned_time_series(*aligned))
-    same("exists", True, lambda: session.check_time_series_exists(f"{SG}.s.v"))
-    same("exists not", False, lambda: session.check_time_series_exists(f"{SG}.s.none"))
+def check_schema(session: Session) -> None:
+    check("database", 0, lambda: session.set_storage_group(DATABASE))
+    check("database twice", "StatementExecutionException: 501: ", lambda: session.set_storage_group(DATABASE))
+    series = (f"{DATABASE}.s.v", T.FLOAT, TSEncoding.GORILLA, Compressor.LZ4)
+    check("series", 0, lambda: session.create_time_series(*series))
+    check("series twice", "StatementExecutionException: 503: ", lambda: session.create_time_series(*series))
+    paths, plain, lz4 = [f"{DATABASE}.s.m1", f"{DATABASE}.s.m2"], [TSEncoding.PLAIN] * 2, [Compressor.LZ4] * 2
+    check("several", 0, lambda: session.create_multi_time_series(paths, [T.TEXT, T.INT64], plain, lz4))
+    aligned = (f"{DATABASE}.al", ["x", "y"], [T.INT32, T.TEXT], plain, lz4)
+    check("aligned", 0, lambda: session.create_aligned_time_series(*aligned))
+    check("exists", True, lambda: session.check_time_series_exists(f"{DATABASE}.s.v"))
+    check("exists not", False, lambda: session.check_time_series_exists(f"{DATABASE}.s.none"))
 
 
-def inserts(session: Session) -> None:
-    d, names, types, values = f"{SG}.d1", NAMES, TYPES, VALUES
-    same("record", 0, lambda: session.insert_record(d, 1, names, types, values))
-    devices = [d, f"{SG}.d3"]
-    same("records", 0, lambda: session.insert_records(devices, [2, 3], [names] * 2, [types] * 2, [values] * 2))
-    same("one device", 0, lambda: session.insert_records_of_one_device(d, [3], [names], [types], [values]))
-    same("strings", 0, lambda: session.insert_str_record(f"{SG}.d2", 5, ["b", "t"], ["true", "'abc'"]))
-    texts = ([6, 7], [["b"], ["t"]], [["false"], ["'x'"]])
-    same("strings of one device", 0, lambda: session.insert_string_records_of_one_device(f"{SG}.d2", *texts))
-    tablet = Tablet(f"{SG}.d4", names, types, [values] * ROWS, list(range(ROWS)))
-    same("tablet", 0, lambda: session.insert_tablet(tablet))
-    tablets = [Tablet(f"{SG}.e{n}", names, types, [values], [n]) for n in range(3)]
-    same("tablets", 0, lambda: session.insert_tablets(tablets))
+def check_inserts(session: Session) -> None:
+    d, names, types, values = f"{DATABASE}.d1", NAMES, TYPES, VALUES
+    check("record", 0, lambda: session.insert_record(d, 1, names, types, values))
+    devices = [d, f"{DATABASE}.d3"]
+    check("records", 0, lambda: session.insert_records(devices, [2, 3], [names] * 2, [types] * 2, [values] * 2))
+    check("one device", 0, lambda: session.insert_records_of_one_device(d, [3], [names], [types], [values]))
+    check("strings", 0, lambda: session.insert_str_record(f"{DATABASE}.d2", 5, ["b", "t"], ["true", "'abc'"]))
+    strings = ([6, 7], [["b"], ["t"]], [["false"], ["'x'"]])
+    check("strings of one device", 0, lambda: session.insert_string_records_of_one_device(f"{DATABASE}.d2", *strings))
+    tablet = Tablet(f"{DATABASE}.d4", names, types, [values] * ROWS, list(range(ROWS)))
+    check("tablet", 0, lambda: session.insert_tablet(tablet))
+    tablets = [Tablet(f"{DATABASE}.e{n}", names, types, [values], [n]) for n in range(3)]
+    check("tablets", 0, lambda: session.insert_tablets(tablets))
     columns = [np.arange(20, dtype=">i4"), np.arange(20, dtype=">f8") / 2]
     bitmap = BitMap(20)
     bitmap.mark(3)
     arrays = NumpyTablet(
-        f"{SG}.n", ["i", "d"], [T.INT32, T.DOUBLE], columns, np.arange(20, dtype=">i8"), [bitmap, BitMap(20)]
+        f"{DATABASE}.n", ["i", "d"], [T.INT32, T.DOUBLE], columns, np.arange(20, dtype=">i8"), [bitmap, BitMap(20)]
     )
-    same("tablet of arrays", 0, lambda: session.insert_tablet(arrays))
-    new = Tablet(f"{SG}.new", NEW_NAMES, NEW_TYPES, [NEW_VALUES, [None] * 4], [1, 2])
-    same("new types", 0, lambda: session.insert_tablet(new))
-    same("new types in a record", 0, lambda: session.insert_record(f"{SG}.new", 3, NEW_NAMES, NEW_TYPES, NEW_VALUES))
-    same("test", 0, lambda: session.test_insert_record(d, 1, names, types, values))
+    check("tablet of arrays", 0, lambda: session.insert_tablet(arrays))
+    new = Tablet(f"{DATABASE}.new", NEW_NAMES, NEW_TYPES, [NEW_VALUES, [None] * 4], [1, 2])
+    check("new types", 0, lambda: session.insert_tablet(new))
+    check(
+        "new types in a record",
+        0,
+        lambda: session.insert_record(f"{DATABASE}.new", 3, NEW_NAMES, NEW_TYPES, NEW_VALUES),
+    )
+    check("test", 0, lambda: session.test_insert_record(d, 1, names, types, values))
     wrong = (d, 9, ["t"], [T.INT32], [1])
-    same("wrong type", "StatementExecutionException: 507: ", lambda: session.insert_record(*wrong))
+    check("wrong type", "StatementExecutionException: 507: ", lambda: session.insert_record(*wrong))
     both = ([d] * 2, [9, 10], [["t"], ["i"]], [[T.INT32]] * 2, [[1], [2]])
-    same("one wrong record of two", "StatementExecutionException: 507: ", lambda: session.insert_records(*both))
+    check("one wrong record of two", "StatementExecutionException: 507: ", lambda: session.insert_records(*both))
 
 
-def aligned(session: Session) -> None:
-    d = f"{SG}.al"
-    same("aligned record", 0, lambda: session.insert_aligned_record(d, 1, ["x", "y"], [T.INT32, T.TEXT], [1, "a"]))
-    same("aligned records", 0, lambda: session.insert_aligned_records([d], [2], [["x"]], [[T.INT32]], [[2]]))
-    one = (d, [3], [["x", "y"]], [[T.INT32, T.TEXT]], [[3, "c"]])
-    same("aligned one device", 0, lambda: session.insert_aligned_records_of_one_device(*one))
+def check_aligned(session: Session) -> None:
+    d = f"{DATABASE}.al"
+    check("aligned record", 0, lambda: session.insert_aligned_record(d, 1, ["x", "y"], [T.INT32, T.TEXT], [1, "a"]))
+    check("aligned records", 0, lambda: session.insert_aligned_records([d], [2], [["x"]], [[T.INT32]], [[2]]))
+    arguments = (d, [3], [["x", "y"]], [[T.INT32, T.TEXT]], [[3, "c"]])
+    check("aligned one device", 0, lambda: session.insert_aligned_records_of_one_device(*arguments))
     tablet = Tablet(d, ["x", "y"], [T.INT32, T.TEXT], [[4, "d"], [5, None]], [4, 5])
-    same("aligned tablet", 0, lambda: session.insert_aligned_tablet(tablet))
-    same("aligned strings", 0, lambda: session.insert_aligned_str_record(d, 6, ["x"], ["6"]))
+    check("aligned tablet", 0, lambda: session.insert_aligned_tablet(tablet))
+    check("aligned strings", 0, lambda: session.insert_aligned_str_record(d, 6, ["x"], ["6"]))
     expected = [[1, "1", "a"], [2, "2", None], [3, "3", "c"], [4, "4", "d"], [5, "5", None], [6, "6", None]]
-    same("aligned rows", expected, lambda: rows(session.execute_query_statement(f"SELECT x, y FROM {d}")))
+    check("aligned rows", expected, lambda: rows(session.execute_query_statement(f"SELECT x, y FROM {d}")))
 
 
-def templates(session: Session) -> None:
+def check_templates(session: Session) -> None:
     """Check the client's deprecated template calls."""
-    made = Template("newest", share_time=False)
-    made.add_template(MeasurementNode("x", T.FLOAT, TSEncoding.GORILLA, Compressor.LZ4))
-    made.add_template(MeasurementNode("y", T.TEXT, TSEncoding.PLAIN, Compressor.LZ4))
-    same("template", 0, lambda: session.create_schema_template(made))
-    same("templates", True, lambda: "newest" in session.show_all_templates())
-    same("its columns", ["x", "y"], lambda: sorted(session.show_measurements_in_template("newest")))
-    same("template set", 0, lambda: session.set_schema_template("newest", f"{SG}.tp"))
-    same("where it is set", [f"{SG}.tp"], lambda: session.show_paths_template_set_on("newest"))
-    same("a device of it", 0, lambda: session.insert_record(f"{SG}.tp", 1, ["x"], [T.FLOAT], [1.5]))
-    same("where it is used", [f"{SG}.tp"], lambda: session.show_paths_template_using_on("newest"))
-    away = f"DEACTIVATE DEVICE TEMPLATE newest FROM {SG}.tp"
-    same("template away", 0, lambda: session.execute_non_query_statement(away))
-    same("template unset", 0, lambda: session.unset_schema_template("newest", f"{SG}.tp"))
-    same("template dropped", 0, lambda: session.drop_schema_template("newest"))
+    template = Template("newest", share_time=False)
+    template.add_template(MeasurementNode("x", T.FLOAT, TSEncoding.GORILLA, Compressor.LZ4))
+    template.add_template(MeasurementNode("y", T.TEXT, TSEncoding.PLAIN, Compressor.LZ4))
+    check("template", 0, lambda: session.create_schema_template(template))
+    check("templates", True, lambda: "newest" in session.show_all_templates())
+    check("its columns", ["x", "y"], lambda: sorted(session.show_measurements_in_template("newest")))
+    check("template set", 0, lambda: session.set_schema_template("newest", f"{DATABASE}.tp"))
+    check("where it is set", [f"{DATABASE}.tp"], lambda: session.show_paths_template_set_on("newest"))
+    check("a device of it", 0, lambda: session.insert_record(f"{DATABASE}.tp", 1, ["x"], [T.FLOAT], [1.5]))
+    check("where it is used", [f"{DATABASE}.tp"], lambda: session.show_paths_template_using_on("newest"))
+    deactivate = f"DEACTIVATE DEVICE TEMPLATE newest FROM {DATABASE}.tp"
+    check("template away", 0, lambda: session.execute_non_query_statement(deactivate))
+    check("template unset", 0, lambda: session.unset_schema_template("newest", f"{DATABASE}.tp"))
+    check("template dropped", 0, lambda: session.drop_schema_template("newest"))
 
 
-def queries(session: Session) -> None:
-    def ask(sql: str) -> list[list[Any]]:
+def check_queries(session: Session) -> None:
+    def query(sql: str) -> list[list[Any]]:
         return rows(session.execute_query_statement(sql))
 
-    texts = ["True", "-7", str(1 << 40), "1.5", "-0.1", "漢字"]
-    same("rows", [[time, *texts] for time in (1, 2, 3)], lambda: ask(f"SELECT b,i,l,f,d,t FROM {SG}.d1 WHERE time < 9"))
-    same("many rows", [[time, *texts] for time in range(ROWS)], lambda: ask(f"SELECT b,i,l,f,d,t FROM {SG}.d4"))
-    same("nulls", [[2, "2"], [4, "4"]], lambda: ask(f"SELECT i FROM {SG}.n WHERE time > 1 AND time < 5"))
-    new = ["1970-01-01T00:00:00.099+00:00", "2026-12-23", "0xabff", "text"]
-    same("new types", [[1, *new], [3, *new]], lambda: ask(f"SELECT ts, day, blob, s FROM {SG}.new"))
-    same("count", [[str(ROWS), str(ROWS)]], lambda: ask(f"SELECT count(i), count(t) FROM {SG}.d4"))
-    same("nothing", [], lambda: ask(f"SELECT i FROM {SG}.d1 WHERE time > 100"))
-    same("frame", (ROWS, 7), lambda: session.execute_query_statement(f"SELECT b,i,l,f,d,t FROM {SG}.d4").todf().shape)
-    same("raw", [[2, "-7"]], lambda: rows(session.execute_raw_data_query([f"{SG}.d1.i"], 2, 3)))
-    last = [[10, f"{SG}.d1.i", "2", "INT32"]]
-    same("last", last, lambda: rows(session.execute_last_data_query([f"{SG}.d1.i"], 0)))
-    same("last by SQL", last, lambda: ask(f"SELECT LAST i FROM {SG}.d1"))
-    same("databases", [SG], lambda: [row[0] for row in ask(f"SHOW DATABASES {SG}")])
-    same("devices", [[f"{SG}.al", "true"]], lambda: [row[:2] for row in ask(f"SHOW DEVICES {SG}.al")])
-    same(
-        "series",
-        [[f"{SG}.s.v", None, SG, "FLOAT", "GORILLA", "LZ4"]],
-        lambda: [r[:6] for r in ask(f"SHOW TIMESERIES {SG}.s.v")],
+    strings = ["True", "-7", str(1 << 40), "1.5", "-0.1", "漢字"]
+    check(
+        "rows",
+        [[time, *strings] for time in (1, 2, 3)],
+        lambda: query(f"SELECT b,i,l,f,d,t FROM {DATABASE}.d1 WHERE time < 9"),
     )
-    same(
+    check(
+        "many rows", [[time, *strings] for time in range(ROWS)], lambda: query(f"SELECT b,i,l,f,d,t FROM {DATABASE}.d4")
+    )
+    check("nulls", [[2, "2"], [4, "4"]], lambda: query(f"SELECT i FROM {DATABASE}.n WHERE time > 1 AND time < 5"))
+    new = ["1970-01-01T00:00:00.099+00:00", "2026-12-23", "0xabff", "text"]
+    check("new types", [[1, *new], [3, *new]], lambda: query(f"SELECT ts, day, blob, s FROM {DATABASE}.new"))
+    check("count", [[str(ROWS), str(ROWS)]], lambda: query(f"SELECT count(i), count(t) FROM {DATABASE}.d4"))
+    check("nothing", [], lambda: query(f"SELECT i FROM {DATABASE}.d1 WHERE time > 100"))
+    check(
+        "frame",
+        (ROWS, 7),
+        lambda: session.execute_query_statement(f"SELECT b,i,l,f,d,t FROM {DATABASE}.d4").todf().shape,
+    )
+    check("raw", [[2, "-7"]], lambda: rows(session.execute_raw_data_query([f"{DATABASE}.d1.i"], 2, 3)))
+    last = [[10, f"{DATABASE}.d1.i", "2", "INT32"]]
+    check("last", last, lambda: rows(session.execute_last_data_query([f"{DATABASE}.d1.i"], 0)))
+    check("last by SQL", last, lambda: query(f"SELECT LAST i FROM {DATABASE}.d1"))
+    check("databases", [DATABASE], lambda: [row[0] for row in query(f"SHOW DATABASES {DATABASE}")])
+    check("devices", [[f"{DATABASE}.al", "true"]], lambda: [row[:2] for row in query(f"SHOW DEVICES {DATABASE}.al")])
+    check(
+        "series",
+        [[f"{DATABASE}.s.v", None, DATABASE, "FLOAT", "GORILLA", "LZ4"]],
+        lambda: [r[:6] for r in query(f"SHOW TIMESERIES {DATABASE}.s.v")],
+    )
+    check(
         "by executeStatement",
         [[1, "-7"]],
-        lambda: rows(session.execute_statement(f"SELECT i FROM {SG}.d1 WHERE time = 1")),
+        lambda: rows(session.execute_statement(f"SELECT i FROM {DATABASE}.d1 WHERE time = 1")),
     )
-    same("update by SQL", 0, lambda: session.execute_non_query_statement(f"INSERT INTO {SG}.d7(time, s) VALUES (1, 2)"))
-    same("SQL that is none", "StatementExecutionException: 700: ", lambda: ask("SELCT"))
+    check(
+        "update by SQL",
+        0,
+        lambda: session.execute_non_query_statement(f"INSERT INTO {DATABASE}.d7(time, s) VALUES (1, 2)"),
+    )
+    check("SQL that is none", "StatementExecutionException: 700: ", lambda: query("SELCT"))
 
 
-def deletes(session: Session) -> None:
-    sub = f"INSERT INTO {SG}.s.below(time, deep) VALUES (1, 2)"
-    same("deeper series", 0, lambda: session.execute_non_query_statement(sub))
-    same("delete a range", 0, lambda: session.delete_data_in_range([f"{SG}.d4.i"], 0, ROWS - 11))
-    same("what is left", [["10"]], lambda: rows(session.execute_query_statement(f"SELECT count(i) FROM {SG}.d4")))
-    same("delete one level", 0, lambda: session.delete_time_series([f"{SG}.s.*"]))
-    same("what is deeper stays", True, lambda: session.check_time_series_exists(f"{SG}.s.below.deep"))
-    device = lambda: session.delete_time_series([f"{SG}.s.below"])  # noqa: E731
-    same("a device is no series", "StatementExecutionException: 508: ", device)
-    same("end", 0, lambda: session.delete_storage_group(SG))
+def check_deletes(session: Session) -> None:
+    sub = f"INSERT INTO {DATABASE}.s.below(time, deep) VALUES (1, 2)"
+    check("deeper series", 0, lambda: session.execute_non_query_statement(sub))
+    check("delete a range", 0, lambda: session.delete_data_in_range([f"{DATABASE}.d4.i"], 0, ROWS - 11))
+    check(
+        "what is left", [["10"]], lambda: rows(session.execute_query_statement(f"SELECT count(i) FROM {DATABASE}.d4"))
+    )
+    check("delete one level", 0, lambda: session.delete_time_series([f"{DATABASE}.s.*"]))
+    check("what is deeper stays", True, lambda: session.check_time_series_exists(f"{DATABASE}.s.below.deep"))
+    device = lambda: session.delete_time_series([f"{DATABASE}.s.below"])  # noqa: E731
+    check("a device is no series", "StatementExecutionException: 508: ", device)
+    check("end", 0, lambda: session.delete_storage_group(DATABASE))
 
 
-def others(host: str, port: str) -> None:
+def check_pool_and_dbapi(host: str, port: str) -> None:
     """Check the DB-API and the session pool."""
     pool = SessionPool(PoolConfig(host=host, port=port, user_name="root", password="root"), 2, 3_000)
     session = pool.get_session()
-    same("pool", 0, lambda: session.execute_non_query_statement(f"INSERT INTO {SG}.p(time, s) VALUES (1, 2)"))
+    check("pool", 0, lambda: session.execute_non_query_statement(f"INSERT INTO {DATABASE}.p(time, s) VALUES (1, 2)"))
     pool.put_back(session)
     pool.close()
     connection = connect(host, port, "root", "root")
     cursor = connection.cursor()
-    cursor.execute(f"SELECT s FROM {SG}.p")
-    same("cursor", [[1, 2.0]], lambda: [list(map(float, row)) for row in cursor.fetchall()])
-    cursor.execute(f"DROP DATABASE {SG}")
+    cursor.execute(f"SELECT s FROM {DATABASE}.p")
+    check("cursor", [[1, 2.0]], lambda: [list(map(float, row)) for row in cursor.fetchall()])
+    cursor.execute(f"DROP DATABASE {DATABASE}")
     cursor.close()
     connection.close()
 
@@ -202,11 +222,11 @@ def main() -> int:
         for port in ports:
             session = Session(host, int(port), "root", "root", zone_id="UTC+8")
             session.open(compact)
-            same("zone", "UTC+8", session.get_time_zone)
-            for part in (schema, inserts, aligned, templates, queries, deletes):
+            check("zone", "UTC+8", session.get_time_zone)
+            for part in (check_schema, check_inserts, check_aligned, check_templates, check_queries, check_deletes):
                 part(session)
             session.close()
-            others(host, port)
+            check_pool_and_dbapi(host, port)
     print("\n".join([*failures, f"checks {checks} failures {len(failures)}"]))
     return 1 if failures else 0
 

@@ -33,38 +33,38 @@ RUN_S_MAX = 300
 LINES_SHOWN = 40
 HOST = "127.0.0.1"
 JAVA_PARTS = ["session", "leaders", "pool", "jdbc", "big", "failover"]
-OPENED = "--add-opens=java.base/java.nio=ALL-UNNAMED"  # the clients' Thrift needs it since Java 17
+ADD_OPENS = "--add-opens=java.base/java.nio=ALL-UNNAMED"  # the clients' Thrift needs it since Java 17
 
 
-class Missing(Exception):
+class MissingToolError(Exception):
     """A tool that the target needs is not installed."""
 
 
-def need(*tools: str) -> None:
+def require_tools(*tools: str) -> None:
     for tool in tools:
         if shutil.which(tool) is None:
-            raise Missing(f"no {tool} here")
+            raise MissingToolError(f"no {tool} here")
 
 
 def build(command: list[str], directory: Path) -> None:
     """Run a build command, and raise RuntimeError with its output if it fails."""
-    made = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=BUILD_S_MAX, check=False)
-    if made.returncode != 0:
-        raise RuntimeError(f"{command[0]} failed: {(made.stdout + made.stderr).strip()[-2_000:]}")
+    process = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=BUILD_S_MAX, check=False)
+    if process.returncode != 0:
+        raise RuntimeError(f"{command[0]} failed: {(process.stdout + process.stderr).strip()[-2_000:]}")
 
 
 def run_java(sources: str, name: str, parts: list[str], cluster: Processes, scratch: Path) -> dict[str, Any]:
-    need("java", "javac", "mvn")
+    require_tools("java", "javac", "mvn")
     classes = scratch / "java"
     path = scratch / "classpath"
     goals = ["compile", "dependency:build-classpath", f"-Dmdep.outputFile={path}", f"-Dinto={classes}"]
     build(["mvn", "-q", "-B", *goals], HERE / sources)
-    found = f"{classes / 'classes'}{os.pathsep}{path.read_text().strip()}"
-    return run(["java", OPENED, "-cp", found, name, HOST, ports(cluster), *parts], cluster)
+    classpath = f"{classes / 'classes'}{os.pathsep}{path.read_text().strip()}"
+    return run(["java", ADD_OPENS, "-cp", classpath, name, HOST, ports(cluster), *parts], cluster)
 
 
 def run_go(sources: str, cluster: Processes, scratch: Path) -> dict[str, Any]:
-    need("go")
+    require_tools("go")
     build(["go", "build", "-o", str(scratch / "clients"), "."], HERE / sources)
     return run([str(scratch / "clients"), HOST, ports(cluster)], cluster)
 
@@ -74,7 +74,7 @@ def run_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
     try:
         import iotdb.Session  # noqa: F401 - only whether it is there
     except ImportError as error:
-        raise Missing(f"no stock Python client here: {error}") from None
+        raise MissingToolError(f"no stock Python client here: {error}") from None
     return run([sys.executable, "-m", "tests.clients.stock_python", HOST, ports(cluster)], cluster)
 
 
@@ -89,8 +89,8 @@ def run_newest_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
 
 def run_documents(cluster: Processes, scratch: Path) -> dict[str, Any]:
     """Build and run the Java and Go examples of docs/clients.md. `test_newest_python.py` runs the Python ones."""
-    need("java", "javac", "mvn", "go")
-    said = []
+    require_tools("java", "javac", "mvn", "go")
+    errors = []
     for program in programs("java", cluster.ports[0], "docs/clients.md"):
         name = program.text.partition("public class ")[2].split()[0]
         source = scratch / name / "src" / "main" / "java" / f"{name}.java"
@@ -100,22 +100,22 @@ def run_documents(cluster: Processes, scratch: Path) -> dict[str, Any]:
         path = scratch / f"{name}.path"
         build(["mvn", "-q", "-B", "compile", "dependency:build-classpath", f"-Dmdep.outputFile={path}"], scratch / name)
         classes = f"{scratch / name / 'target' / 'classes'}{os.pathsep}{path.read_text().strip()}"
-        said += differences(program, ["java", "-cp", classes, name])
+        errors += differences(program, ["java", "-cp", classes, name])
     for program in programs("go", cluster.ports[0], "docs/clients.md"):
         (scratch / "first").mkdir()
         (scratch / "first" / "main.go").write_text(program.text)
         for file in ("go.mod", "go.sum"):
             shutil.copy(HERE / "newest_go" / file, scratch / "first")
-        said += differences(program, ["go", "run", "."], scratch / "first")
-    return {"ok": not said, "said": said}
+        errors += differences(program, ["go", "run", "."], scratch / "first")
+    return {"ok": not errors, "said": errors}
 
 
 def differences(program: Program, command: list[str], directory: Path = HERE) -> list[str]:
     """Run an example program, and return error lines if it fails or its output differs from the documented one."""
-    ran = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
-    if (ran.returncode, ran.stdout) == (0, program.prints):
+    process = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
+    if (process.returncode, process.stdout) == (0, program.expected_output):
         return []
-    return [f"{program.where} ended with {ran.returncode} and printed:", ran.stdout, ran.stderr[-2_000:]]
+    return [f"{program.location} ended with {process.returncode} and printed:", process.stdout, process.stderr[-2_000:]]
 
 
 def ports(cluster: Processes) -> str:
@@ -170,7 +170,7 @@ def main() -> int:
     unknown = [target for target in targets if target not in TARGETS]
     if unknown:
         parser.error(f"no such target: {', '.join(unknown)}")
-    good = True
+    all_passed = True
     with (
         tempfile.TemporaryDirectory(prefix="clients-") as name,
         Processes(Path(name) / "cluster", redirect_clients="true") as cluster,
@@ -181,16 +181,16 @@ def main() -> int:
             scratch.mkdir()
             try:
                 outcome = TARGETS[target](cluster, scratch)
-            except Missing as why:
-                outcome = {"ok": True, "skipped": str(why)}
+            except MissingToolError as missing:
+                outcome = {"ok": True, "skipped": str(missing)}
             except (RuntimeError, subprocess.TimeoutExpired) as error:
                 outcome = {"ok": False, "error": str(error)}
-            good &= bool(outcome["ok"])
+            all_passed &= bool(outcome["ok"])
             print(json.dumps({"target": target, **outcome, "seconds": round(time.monotonic() - began, 1)}), flush=True)
         complaints = cluster.complaints()
         if complaints:
             print(json.dumps({"target": "cluster", "ok": False, "said": complaints[:LINES_SHOWN]}), flush=True)
-    return 0 if good and not complaints else 1
+    return 0 if all_passed and not complaints else 1
 
 
 if __name__ == "__main__":

@@ -51,38 +51,38 @@ def run_example(python: str, example: Path, ports: list[int], *switches: str) ->
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_the_newest_client_and_the_programs_of_the_documents(cluster: Processes, newest: str) -> None:
+def test_newest_python_client_passes_api_checks_and_documented_examples(cluster: Processes, newest: str) -> None:
     outcome = run.run([newest, "-m", "tests.clients.newest_python", run.HOST, run.ports(cluster)], cluster)
     assert outcome["ok"], "\n".join(outcome["said"])
     for program in programs("python", cluster.ports[0], "README.md", "docs/clients.md", "docs/tutorial.md"):
         assert run.differences(program, [newest, "-c", program.text]) == []
 
 
-def test_the_table_session(cluster: Processes, newest: str) -> None:
+def test_python_table_session_inserts_and_queries_rows(cluster: Processes, newest: str) -> None:
     outcome = run.run([newest, "-m", "tests.clients.newest_python_tables", run.HOST, run.ports(cluster)], cluster)
     assert outcome["ok"], "\n".join(outcome["said"])
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
-def test_the_documented_tls_session(new_cluster: Callable[..., Processes], newest: str, tmp_path: Path) -> None:
+def test_documented_tls_example_logs_in(new_cluster: Callable[..., Processes], newest: str, tmp_path: Path) -> None:
     make_authority(tmp_path)
     secured = new_cluster(nodes=1, **{f"rpc_tls_{name}": path for name, path in make_certificate(tmp_path).items()})
     secured.loopback.start()
     (program,) = re.findall(r"```python\n([^`]*use_ssl=True[^`]*)```", PAGE.read_text())
     program = program.replace("55560", str(secured.ports[0]))
     program += "print(session.execute_query_statement('SHOW CURRENT_USER').next().get_fields()[0])"
-    done = subprocess.run(
+    process = subprocess.run(
         [newest, "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
     )
-    assert (done.returncode, done.stdout) == (0, "root\n"), done.stderr
+    assert (process.returncode, process.stdout) == (0, "root\n"), process.stderr
 
 
-def test_every_example_works_after_the_others_and_again(cluster: Processes, python: str) -> None:
+def test_examples_succeed_repeatedly_and_in_reverse_order(cluster: Processes, python: str) -> None:
     outputs = {}
     for example in [*EXAMPLES, *reversed(EXAMPLES)]:
-        done = run_example(python, example, cluster.ports[:2])
-        assert (done.returncode, done.stderr) == (0, ""), example.name
-        outputs[example.name] = done.stdout
+        process = run_example(python, example, cluster.ports[:2])
+        assert (process.returncode, process.stderr) == (0, ""), example.name
+        outputs[example.name] = process.stdout
     assert outputs["quickstart.py"].count("sixth") == 2  # in all rows, and as the last value
     rows = outputs["client_main.py"].split("> SELECT s1 FROM root.beijing.d1\n")[1].splitlines()[1:11]
     assert rows == [f"{day * 86_400_000} | {day * 0.1}" for day in range(10)]
@@ -91,8 +91,8 @@ def test_every_example_works_after_the_others_and_again(cluster: Processes, pyth
 def test_steps_of_the_cluster_demo_can_be_repeated(cluster: Processes, python: str) -> None:
     example = HERE.parents[1] / "examples" / "client_main.py"
     for switches in (["-i"], ["-i", "-dsg"], ["-q", "-ds", "-dsg"]):
-        done = run_example(python, example, cluster.ports[:1], *switches)
-        assert (done.returncode, done.stderr) == (0, ""), switches
+        process = run_example(python, example, cluster.ports[:1], *switches)
+        assert (process.returncode, process.stderr) == (0, ""), switches
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.name)
@@ -101,12 +101,12 @@ def test_examples_exit_with_1_if_a_step_fails(
 ) -> None:
     admin.execute("SET SYSTEM TO READONLY")
     try:
-        done = run_example(python, example, cluster.ports[:1])
+        process = run_example(python, example, cluster.ports[:1])
     finally:
         admin.execute("SET SYSTEM TO RUNNING")
-    assert done.returncode == 1
-    assert "read-only" in done.stderr.lower()
-    assert "Traceback" not in done.stderr
+    assert process.returncode == 1
+    assert "read-only" in process.stderr.lower()
+    assert "Traceback" not in process.stderr
 
 
 def test_the_nodes_logged_no_errors(cluster: Processes) -> None:

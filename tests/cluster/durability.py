@@ -25,7 +25,7 @@ from typing import Any
 
 from tests.support import processes
 from tests.support.processes import Processes
-from tests.support.replay import Peer, first_bad
+from tests.support.replay import TranscriptSession, first_failed_status
 
 KINDS = ("tablet", "records", "sql")
 ROWS = 20  # per tablet or batch of records
@@ -58,7 +58,7 @@ class Call:
 class Writer(threading.Thread):
     """A thread that writes new points through one node continuously, and continues after any failure."""
 
-    def __init__(self, trial: "Trial", node: int, kind: str, number: int) -> None:
+    def __init__(self, trial: "DurabilityTrial", node: int, kind: str, number: int) -> None:
         super().__init__(daemon=True)
         self._trial = trial
         self.node = node
@@ -67,7 +67,7 @@ class Writer(threading.Thread):
         self._random = random.Random(f"{trial.seed} {number}")
         self._next = itertools.count(1)
         self._values = itertools.count(number * 1_000_000_000)
-        self._peer: Peer | None = None
+        self._peer: TranscriptSession | None = None
         self.written = Written(f"root.dur{number % 4}.w{number}")
         self.calls: list[Call] = []
 
@@ -88,7 +88,7 @@ class Writer(threading.Thread):
                 self._peer = self._trial.connect(self._port)
                 began = time.monotonic()  # the login does not count towards the latency
             self.written.attempted.update(points)
-            bad = first_bad(self._send(points))
+            bad = first_failed_status(self._send(points))
             error = "" if bad is None else f"{bad.code}: {bad.message}"
         except Exception as failed:  # whatever the client's libraries raise when the node goes away
             self._drop()
@@ -128,7 +128,7 @@ class Writer(threading.Thread):
             self._peer = None
 
 
-class Trial:
+class DurabilityTrial:
     """Writers on a running cluster, with methods to inject faults and verify the data."""
 
     def __init__(self, cluster: Processes, seed: int = 1) -> None:
@@ -144,15 +144,15 @@ class Trial:
             Writer(self, node, kind, number) for number, (node, kind) in enumerate(itertools.product(nodes, KINDS))
         ]
 
-    def connect(self, port: int) -> Peer:
-        return Peer("127.0.0.1", port, {})
+    def connect(self, port: int) -> TranscriptSession:
+        return TranscriptSession("127.0.0.1", port, {})
 
     def begin(self) -> None:
         peer = self.connect(self.cluster.ports[0])
         for writer in self.writers:
-            made = peer.answer(f"CREATE TIMESERIES {writer.written.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
-            if made != ["ok"]:
-                raise RuntimeError(f"{writer.written.device}: {made}")
+            result = peer.answer(f"CREATE TIMESERIES {writer.written.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
+            if result != ["ok"]:
+                raise RuntimeError(f"{writer.written.device}: {result}")
         peer.close()
         self.running.set()
         for writer in self.writers:
@@ -212,8 +212,8 @@ class Trial:
         problems: list[str] = []
         for port in self.cluster.ports:
             problems += self._missing(port)
-        problems += self._slow()
-        problems += self._unequal()
+        problems += self._slow_or_failed_calls()
+        problems += self._digest_mismatches()
         problems += self.cluster.complaints()
         calls = [call for writer in self.writers for call in writer.calls]
         errors: dict[str, int] = {}
@@ -225,7 +225,9 @@ class Trial:
             "calls": len(calls),
             "failed": sum(not call.ok for call in calls),
             "points": sum(len(writer.written.acknowledged) for writer in self.writers),
-            "longest_wait_s": round(max((call.ended - call.began for call, _ in self._fair()), default=0.0), 3),
+            "longest_wait_s": round(
+                max((call.ended - call.began for call, _ in self._calls_with_quorum()), default=0.0), 3
+            ),
             "outages": len(self.down),
             "errors": dict(sorted(errors.items(), key=lambda item: -item[1])[:10]),
             "problems": len(problems),
@@ -236,25 +238,25 @@ class Trial:
         peer = self.connect(port)
         for writer in self.writers:
             written = writer.written
-            answer = peer.answer(f"SELECT v FROM {written.device}")
-            if not written.acknowledged and answer[0].startswith("error"):
+            lines = peer.answer(f"SELECT v FROM {written.device}")
+            if not written.acknowledged and lines[0].startswith("error"):
                 continue
-            if answer[0] != f"Time:INT64 | {written.device}.v:DOUBLE":
-                yield f"port {port}: {written.device}: {answer[:3]}"
+            if lines[0] != f"Time:INT64 | {written.device}.v:DOUBLE":
+                yield f"port {port}: {written.device}: {lines[:3]}"
                 continue
-            found = {int(when): float(value) for when, value in (line.split(" | ") for line in answer[1:])}
-            lost = [when for when, value in written.acknowledged.items() if found.get(when) != value]
+            stored = {int(when): float(value) for when, value in (line.split(" | ") for line in lines[1:])}
+            lost = [when for when, value in written.acknowledged.items() if stored.get(when) != value]
             if lost:
                 yield (
                     f"port {port}: {written.device} lost {len(lost)} of {len(written.acknowledged)} acknowledged "
                     f"points, such as {lost[:3]}"
                 )
-            alien = [when for when, value in found.items() if written.attempted.get(when) != value]
-            if alien:
-                yield f"port {port}: {written.device} has {len(alien)} points that no client wrote, such as {alien[:3]}"
+            unwritten = [when for when, value in stored.items() if written.attempted.get(when) != value]
+            if unwritten:
+                yield f"port {port}: {written.device} has {len(unwritten)} unwritten points, such as {unwritten[:3]}"
         peer.close()
 
-    def _fair(self) -> Iterator[tuple[Call, Writer]]:
+    def _calls_with_quorum(self) -> Iterator[tuple[Call, Writer]]:
         """Yield the calls during which both their node and a quorum were running."""
         for writer in self.writers:
             for call in writer.calls:
@@ -262,15 +264,15 @@ class Trial:
                 if call.node not in overlapping and len(overlapping) * 2 < len(self.cluster.ports):
                     yield call, writer
 
-    def _slow(self) -> Iterator[str]:
-        for call, writer in self._fair():
+    def _slow_or_failed_calls(self) -> Iterator[str]:
+        for call, writer in self._calls_with_quorum():
             waited = call.ended - call.began
             if waited > WAIT_S_MAX:
                 yield f"a write of {writer.written.device} through node {call.node} waited {waited:.1f} s; {call.error}"
             elif call.error and "TTransportException" not in call.error:
                 yield f"a write of {writer.written.device} through node {call.node}, which lived, failed: {call.error}"
 
-    def _unequal(self) -> Iterator[str]:
+    def _digest_mismatches(self) -> Iterator[str]:
         run = self.cluster.nodetool("--json", "digest")
         if run.returncode not in (0, 2) or not run.stdout:
             yield f"nodetool digest: {run.stderr}"
@@ -281,7 +283,7 @@ class Trial:
                 yield f"group {row['group']}: digests {row['digests']}"
 
 
-def rounds(trial: Trial) -> Iterator[Callable[[], None]]:
+def rounds(trial: DurabilityTrial) -> Iterator[Callable[[], None]]:
     """Yield an endless sequence of functions that each inject a fault."""
     nodes = list(range(1, len(trial.cluster.ports) + 1))
     while True:
@@ -303,12 +305,12 @@ def main() -> int:
     print(f"three nodes, nine writers, faults for {options.minutes:g} minutes", file=sys.stderr)
     directory = Path(tempfile.mkdtemp(prefix="durability-"))
     with Processes(directory) as cluster:
-        trial = Trial(cluster, options.seed)
+        trial = DurabilityTrial(cluster, options.seed)
         trial.begin()
-        for misfortune in rounds(trial):
+        for inject_fault in rounds(trial):
             if time.monotonic() - began > options.minutes * 60:
                 break
-            misfortune()
+            inject_fault()
             time.sleep(trial.random.uniform(0, 2))
         trial.end()
         figures = trial.verify()

@@ -116,7 +116,7 @@ class Writer:
             self.connection = None
 
 
-class Trial:
+class FailoverTrial:
     """Writers on a running cluster, with methods to fail nodes and measure the effect."""
 
     def __init__(self, cluster: Processes, seed: int) -> None:
@@ -129,7 +129,7 @@ class Trial:
         self.leader_of_meta_killed = 0
         self.began = time.monotonic()
         self.events: list[tuple[float, str]] = []
-        self._texts = {
+        self._node_by_address = {
             f"127.0.0.1:{member.meta_port}:{member.data_port}:{member.client_port}": member.number
             for member in cluster.members
         }
@@ -137,14 +137,14 @@ class Trial:
     async def prepare(self) -> None:
         """Find a database stored in each data group, and create writers for it."""
         connection = await AsyncSession.open(self.cluster.ports[0])
-        wanted = set(self._texts.values())
+        wanted = set(self._node_by_address.values())
         for number in range(100):
             path = f"root.failover{number}"
             status = await connection.call("setStorageGroup", connection.id, path)
             if status.code not in SUCCESS_CODES_0_12:
                 raise RuntimeError(f"{path}: {status.message}")
-            answer = json.loads(self._tool("--json", "partition", "-path", path, "-st", "0", "-et", "1"))
-            group = self._texts[answer["partitions"][0][2][0]]
+            response = json.loads(self._tool("--json", "partition", "-path", path, "-st", "0", "-et", "1"))
+            group = self._node_by_address[response["partitions"][0][2][0]]
             if group in wanted:
                 wanted.remove(group)
                 self._make_writers(path, group)
@@ -169,8 +169,8 @@ class Trial:
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             rows = json.loads(await asyncio.to_thread(self._tool, "--json", "groups"))["groups"]
-            led = {row["group"]: self._texts[row["node"]] for row in rows if row["role"] == "leader"}
-            if len(led) == len(self._texts) + 1 and all(row["group"] >= 0 for row in rows):
+            led = {row["group"]: self._node_by_address[row["node"]] for row in rows if row["role"] == "leader"}
+            if len(led) == len(self._node_by_address) + 1 and all(row["group"] >= 0 for row in rows):
                 return led
             await asyncio.sleep(0.1)
         raise RuntimeError("the groups have no leaders after 30 s")
@@ -180,7 +180,7 @@ class Trial:
         deadline = time.monotonic() + BALANCED_S_MAX
         while time.monotonic() < deadline:
             led = await self.leaders()
-            if {node for group, node in led.items() if group} == set(self._texts.values()):
+            if {node for group, node in led.items() if group} == set(self._node_by_address.values()):
                 return led
             await asyncio.sleep(0.5)
         raise RuntimeError(f"after {BALANCED_S_MAX:g} s the leaders are not spread over the nodes: {led}")
@@ -192,14 +192,14 @@ class Trial:
         group = self.random.choice(sorted(set(led) - {0}))
         victim = led[group]
         self.leader_of_meta_killed += led[0] == victim
-        moment = time.monotonic()
+        instant = time.monotonic()
         self._note(f"kill {victim}, leaders {led}")
         await asyncio.to_thread(self.cluster.kill, victim)
         await asyncio.sleep(WINDOW_S)
         end = time.monotonic()
         for other in (other for other, leader in led.items() if other and leader == victim):
-            self.resumed.append(self._resumed(other, victim, moment, end))
-        for call in self._calls(victim, moment, end):
+            self.resumed.append(self._resumed(other, victim, instant, end))
+        for call in self._calls(victim, instant, end):
             if led[call.group] != victim:
                 self.elsewhere.append(call.ended - call.began)
         await self._restart(victim)
@@ -218,11 +218,11 @@ class Trial:
         """Describe the slowest calls, each with the events around it."""
         written = [call for writer in self.writers for call in writer.calls if not call.error]
         slow = [call for call in written if call.ended - call.began > SLOW_S]
-        return [self._told(call) for call in sorted(slow, key=lambda call: call.began - call.ended)[:SLOW_SHOWN]]
+        return [self._describe(call) for call in sorted(slow, key=lambda call: call.began - call.ended)[:SLOW_SHOWN]]
 
-    def _told(self, call: Call) -> str:
+    def _describe(self, call: Call) -> str:
         low, high = call.began - self.began, call.ended - self.began
-        events = [f"{moment:.1f} {event}" for moment, event in self.events if low - WINDOW_S < moment < high + 1]
+        events = [f"{instant:.1f} {event}" for instant, event in self.events if low - WINDOW_S < instant < high + 1]
         return f"{low:.1f} to {high:.1f} group {call.group} node {call.node}; {'; '.join(events)}"
 
     async def absence(self, how: str, pause_s: float) -> dict[str, Any]:
@@ -231,7 +231,7 @@ class Trial:
         victim = self.random.choice(sorted({node for group, node in led.items() if group}))
         began = time.monotonic()
         await asyncio.sleep(pause_s)
-        moment = time.monotonic()
+        instant = time.monotonic()
         pid = self.cluster.pid(victim)
         os.kill(pid, signal.SIGKILL if how == "kill" else signal.SIGSTOP)
         await asyncio.sleep(pause_s)
@@ -241,8 +241,8 @@ class Trial:
         else:
             os.kill(pid, signal.SIGCONT)
         others = {group for group, node in led.items() if group and node != victim}
-        before = [c.ended - c.began for c in self._calls(victim, began, moment) if c.group in others]
-        during = [c.ended - c.began for c in self._calls(victim, moment, end) if c.group in others]
+        before = [c.ended - c.began for c in self._calls(victim, began, instant) if c.group in others]
+        during = [c.ended - c.began for c in self._calls(victim, instant, end) if c.group in others]
         if not before or not during:
             raise RuntimeError(f"no group is led by another node than {victim}: {led}")
         low, high = (float(np.percentile(times, 99)) * 1000 for times in (before, during))
@@ -269,15 +269,15 @@ class Trial:
                         self.problems.append(f"a write of group {call.group} through node {call.node}: {call.error}")
                     yield call
 
-    def _resumed(self, group: int, victim: int, moment: float, end: float) -> float:
+    def _resumed(self, group: int, victim: int, killed: float, end: float) -> float:
         """Return the seconds from the kill until all of the group's writers on surviving nodes resumed."""
         longest = 0.0
         for writer in self.writers:
             if writer.group != group or writer.node == victim:
                 continue
             # A call in flight during the kill counts, unless its response followed immediately.
-            after = [c.ended for c in writer.calls if not c.error and (c.began > moment or c.ended > moment + 0.2)]
-            longest = max(longest, (min(after) if after else end) - moment)
+            after = [c.ended for c in writer.calls if not c.error and (c.began > killed or c.ended > killed + 0.2)]
+            longest = max(longest, (min(after) if after else end) - killed)
         return longest
 
     # --- what must hold -----------------------------------------------------------------------------------------------
@@ -286,15 +286,15 @@ class Trial:
         for port in self.cluster.ports:
             connection = await AsyncSession.open(port)
             for writer in self.writers:
-                answer = await connection.query(f"SELECT count(v) FROM {writer.device}")
-                found = int.from_bytes(answer.queryDataSet.valueList[0], "big") if answer.queryDataSet else 0
-                if answer.status.code != 200 or found < len(writer.acknowledged):
+                response = await connection.query(f"SELECT count(v) FROM {writer.device}")
+                count = int.from_bytes(response.queryDataSet.valueList[0], "big") if response.queryDataSet else 0
+                if response.status.code != 200 or count < len(writer.acknowledged):
                     self.problems.append(
-                        f"port {port}: {writer.device} has {found} points, {len(writer.acknowledged)} were acknowledged"
+                        f"port {port}: {writer.device} has {count} points, {len(writer.acknowledged)} were acknowledged"
                     )
             connection.close()
         for row in json.loads(self._tool("--json", "digest"))["groups"]:
-            if not row["equal"] or len(row["digests"]) != len(self._texts):
+            if not row["equal"] or len(row["digests"]) != len(self._node_by_address):
                 self.problems.append(f"group {row['group']}: digests {row['digests']}")
         self.problems += self.cluster.complaints()
 
@@ -323,7 +323,7 @@ def _quantile(values: Iterable[float], percent: float, scale: float = 1) -> floa
 
 async def run(cluster: Processes, trials: int, pause_s: float, seed: int) -> dict[str, Any]:
     """Run all trials on a running cluster, and return the measurements with `ok` and `problems`."""
-    trial = Trial(cluster, seed)
+    trial = FailoverTrial(cluster, seed)
     await trial.prepare()
     stopped = asyncio.Event()
     async with asyncio.TaskGroup() as tasks:
@@ -338,8 +338,8 @@ async def run(cluster: Processes, trials: int, pause_s: float, seed: int) -> dic
         finally:
             stopped.set()
     await trial.verify()
-    figures = {**trial.figures(), **{f"absent_{how}": found for how, found in absences.items()}}
-    ok = figures["ok"] and all(found["ok"] for found in absences.values()) and not trial.problems
+    figures = {**trial.figures(), **{f"absent_{how}": absence for how, absence in absences.items()}}
+    ok = figures["ok"] and all(absence["ok"] for absence in absences.values()) and not trial.problems
     calls = sum(len(writer.calls) for writer in trial.writers)
     examples = list(dict.fromkeys(trial.problems))[:PROBLEMS_SHOWN]
     shown = {"problems": len(trial.problems), "examples": examples, "slow": trial.slow()}
@@ -369,10 +369,10 @@ def three_hosts(directory: Path) -> Processes:
     return cluster
 
 
-class HostTrial(Trial):
+class HostTrial(FailoverTrial):
     def __init__(self, cluster: Processes, seed: int) -> None:
         super().__init__(cluster, seed)
-        self._texts = {address_of(member): member.number for member in cluster.members}
+        self._node_by_address = {address_of(member): member.number for member in cluster.members}
 
     def _make_writers(self, path: str, group: int) -> None:
         for host in range(HOSTS):

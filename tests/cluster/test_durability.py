@@ -11,7 +11,7 @@ from tests.support.processes import Processes
 pytestmark = pytest.mark.slow(seconds=50)
 
 
-def verified(trial: durability.Trial) -> dict[str, Any]:
+def verified(trial: durability.DurabilityTrial) -> dict[str, Any]:
     trial.end()
     figures = trial.verify()
     print(figures)
@@ -21,8 +21,8 @@ def verified(trial: durability.Trial) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("cluster", [pytest.param({"nodes": 3, "replication": 3}, id="3-replicas")], indirect=True)
-def test_each_node_is_killed_in_turn_then_all_at_once(cluster: Processes) -> None:
-    trial = durability.Trial(cluster, seed=1)
+def test_acknowledged_points_survive_killing_each_node_and_then_all(cluster: Processes) -> None:
+    trial = durability.DurabilityTrial(cluster, seed=1)
     trial.begin()
     time.sleep(0.5)
     for node in (1, 2, 3):
@@ -39,8 +39,8 @@ def test_each_node_is_killed_in_turn_then_all_at_once(cluster: Processes) -> Non
 
 
 @pytest.mark.parametrize("cluster", [pytest.param({"nodes": 3, "replication": 1}, id="1-replica")], indirect=True)
-def test_fewer_replicas_survive_a_restart_of_all(cluster: Processes) -> None:
-    trial = durability.Trial(cluster, seed=2)
+def test_acknowledged_points_survive_a_full_restart_with_one_replica(cluster: Processes) -> None:
+    trial = durability.DurabilityTrial(cluster, seed=2)
     trial.begin()
     time.sleep(1)
     trial.kill_and_restart(2, 3, 1, pause_s=0)

@@ -10,7 +10,7 @@ from tests.support.processes import Processes
 pytestmark = pytest.mark.slow(seconds=33)
 
 
-def test_writes_of_a_group_go_on_when_its_leader_is_killed(cluster: Processes) -> None:
+def test_writes_resume_after_their_group_leader_is_killed(cluster: Processes) -> None:
     figures = asyncio.run(failover.run(cluster, trials=2, pause_s=0, seed=1))
     assert figures["problems"] == 0, "\n".join(figures["examples"])
     assert figures["failovers"] >= 2

@@ -13,7 +13,7 @@ from tests.support.simulated_cluster import Trial
 RESERVE = 1 * MIB
 
 
-class Filling(Trial):
+class FullDiskTrial(Trial):
     """Three simulated nodes whose disk capacity can be limited."""
 
     def __init__(self, seed: int) -> None:
@@ -58,8 +58,8 @@ class Filling(Trial):
 
 
 @pytest.mark.slow(seconds=3)
-def test_points_are_refused_and_all_else_goes_on_in_the_reserve() -> None:
-    with Filling(1) as trial:
+def test_low_disk_space_rejects_inserts_but_allows_deletes_flushes_and_elections() -> None:
+    with FullDiskTrial(1) as trial:
         assert trial.write(300) is None
         trial.execute("CREATE TIMESERIES root.full0.spare.s WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
         trial.leave(RESERVE // 2)
@@ -89,9 +89,9 @@ def test_points_are_refused_and_all_else_goes_on_in_the_reserve() -> None:
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_disk_without_a_byte_left_keeps_flushes_for_later() -> None:
+def test_flush_fails_on_a_full_disk_and_succeeds_once_space_is_freed() -> None:
     """Another process has also used up the reserve."""
-    with Filling(2) as trial:
+    with FullDiskTrial(2) as trial:
         assert trial.write(300) is None
         trial.leave(0)
         trial.simulation.run_until(1_000.0)
@@ -114,8 +114,8 @@ def test_a_disk_without_a_byte_left_keeps_flushes_for_later() -> None:
 
 
 @pytest.mark.slow(seconds=5)
-def test_a_node_whose_disk_is_short_is_told_of_and_the_rest_serves() -> None:
-    with Filling(3) as trial:
+def test_cluster_accepts_writes_until_a_majority_of_disks_is_full() -> None:
+    with FullDiskTrial(3) as trial:
         assert trial.write(300) is None
         trial.leave(16 * KIB, 2)
         trial.simulation.run_until(10_000.0)
@@ -138,7 +138,7 @@ def test_a_node_whose_disk_is_short_is_told_of_and_the_rest_serves() -> None:
 @pytest.mark.parametrize("seed", [1, 4])
 def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
     """No block is free on any node. A copy-on-write file system then cannot even overwrite the log."""
-    with Filling(seed) as trial:
+    with FullDiskTrial(seed) as trial:
         assert trial.write(300) is None
         for number in trial.numbers:
             trial.disk(number).copy_on_write = copies
@@ -162,7 +162,7 @@ def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
 
 @pytest.mark.slow(seconds=3)
 def test_failed_writes_leave_no_file_open() -> None:
-    with Filling(5) as trial:
+    with FullDiskTrial(5) as trial:
         assert trial.write(300) is None
         trial.leave(0)
         trial.simulation.run_until(3_000.0)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=21)
 
@@ -49,7 +49,7 @@ def fill(disk: Path) -> None:
 def test_a_node_starts_again_on_a_full_disk(small_disk: Path, new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1, replication=1)
     cluster.loopback.start()
-    peer = Peer("127.0.0.1", cluster.ports[0], {})
+    peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     for number in range(100):
         assert peer.answer(f"INSERT INTO root.full.d(timestamp, s) VALUES ({number}, {number}.5)") == ["ok"]
     fill(small_disk)
@@ -63,7 +63,7 @@ def test_a_node_starts_again_on_a_full_disk(small_disk: Path, new_cluster: Calla
         fill(small_disk)
         cluster.launch(1)
         cluster.wait_for(1)
-        peer = Peer("127.0.0.1", cluster.ports[0], {})
+        peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
         assert peer.answer("SELECT count(s) FROM root.full.d")[1] == "100"
     (small_disk / "others").unlink()
     time.sleep(1)

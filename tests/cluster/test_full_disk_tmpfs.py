@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=36)
 
@@ -44,7 +44,7 @@ class Tablets:
     """Tablets of full-precision values through each port, and how many rows of each device were acknowledged."""
 
     def __init__(self, cluster: Processes) -> None:
-        self._peers = [Peer("127.0.0.1", port, {}) for port in cluster.ports]
+        self._peers = [TranscriptSession("127.0.0.1", port, {}) for port in cluster.ports]
         self.rows: dict[str, int] = {}
         self._written = 0
 
@@ -98,7 +98,9 @@ class Tablets:
             peer.close()
 
 
-def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable[..., Processes]) -> None:
+def test_full_tmpfs_rejects_writes_and_recovers_without_data_loss(
+    small_disk: Path, new_cluster: Callable[..., Processes]
+) -> None:
     keys = {"log_bytes_max": 33_554_432, "disk_free_min_bytes": RESERVE_MIB << 20}
     with new_cluster(nodes=3, replication=3, **keys) as cluster:
         resize(small_disk, SIZE_MIB)
@@ -123,14 +125,14 @@ def test_a_small_disk_fills_and_is_freed(small_disk: Path, new_cluster: Callable
             cluster.kill(node)
         cluster.launch(1, 2, 3)
         cluster.wait()
-        tablets = _again(cluster, tablets)
+        tablets = _reconnect(cluster, tablets)
         for node in (1, 2, 3):
             assert tablets.counts(node) == tablets.rows
         assert cluster.nodetool("digest").returncode == 0
         tablets.close()
 
 
-def _again(cluster: Processes, before: Tablets) -> Tablets:
+def _reconnect(cluster: Processes, before: Tablets) -> Tablets:
     """Return a writer with new connections and the same acknowledged row counts."""
     tablets = Tablets(cluster)
     tablets.rows = before.rows

@@ -26,7 +26,7 @@ def test_killing_any_host_loses_nothing(cluster: Processes) -> None:
     assert (figures["problems"], len(figures["resumed_s"])) == ([], 3)
 
 
-def test_the_tools_show_hosts_and_remove_one(cluster: Processes) -> None:
+def test_admin_tools_list_hosts_and_remove_a_whole_host(cluster: Processes) -> None:
     rows = [line.split()[2:] for line in cluster.nodetool("placement").stdout.splitlines()[1:]]
     assert rows == [[f"127.0.0.{host}", "-", "3", "voter"] for host in (1, 1, 2, 2, 3, 3)]
     seed = failover.address_of(cluster.member(1))

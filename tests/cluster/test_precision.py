@@ -12,7 +12,7 @@ import pytest
 from iotdb_cluster.common.precision import PER_SECOND
 from tests.support import processes
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=12)
 
@@ -20,12 +20,12 @@ JANUARY_2021 = 1_609_459_200
 DAY = 86_400
 
 
-def ok(peer: Peer, *statements: str) -> None:
+def ok(peer: TranscriptSession, *statements: str) -> None:
     for sql in statements:
         assert peer.answer(sql) == ["ok"], sql
 
 
-def times(peer: Peer, sql: str) -> list[int]:
+def times(peer: TranscriptSession, sql: str) -> list[int]:
     return [int(line.split(" | ")[0]) for line in peer.answer(sql)[1:]]
 
 
@@ -33,7 +33,7 @@ def times(peer: Peer, sql: str) -> list[int]:
 def node(request: pytest.FixtureRequest, new_cluster: Callable[..., Processes]) -> Any:
     """A node with the parameter's precision, a session, and the number of ticks per second."""
     with new_cluster(nodes=1, timestamp_precision=request.param) as cluster:
-        peer = Peer("127.0.0.1", cluster.ports[0], {})
+        peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
 
         def shell(text: str) -> Any:
             return processes.run_tool("cli", "-p", str(cluster.ports[0]), "-e", text)
@@ -43,33 +43,37 @@ def node(request: pytest.FixtureRequest, new_cluster: Callable[..., Processes]) 
         peer.close()
 
 
-def test_everything_has_the_unit_of_the_cluster(node: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partitions_ttls_windows_and_imports_use_the_timestamp_precision(
+    node: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("TZ", "UTC")  # for the shell
     assert node.peer.client.getProperties().timestampPrecision == node.unit
-    partitions_are_weeks(node)
-    ttls_hide_what_is_older(node)
-    windows_may_be_months_or_a_single_unit(node)
-    now_has_all_its_digits(node)
-    times_of_files_are_exact(node, tmp_path)
+    check_partitions(node)
+    check_ttl(node)
+    check_windows(node)
+    check_now(node)
+    check_import(node, tmp_path)
     assert node.cluster.complaints() == []
 
 
-def partitions_are_weeks(node: Any) -> None:
+def check_partitions(node: Any) -> None:
     rows = [f"({(JANUARY_2021 + day * DAY) * node.second}, {day})" for day in range(100)]
     ok(node.peer, *(f"INSERT INTO root.weeks.d(timestamp, a) VALUES{row}" for row in rows))
     words = ("-path", "root.weeks", "-st", f"{JANUARY_2021 * node.second}")
-    told = node.cluster.nodetool("partition", *words, "-et", f"{(JANUARY_2021 + 99 * DAY) * node.second}").stdout
-    assert told.count("DATA<") == 15
+    output = node.cluster.nodetool("partition", *words, "-et", f"{(JANUARY_2021 + 99 * DAY) * node.second}").stdout
+    assert output.count("DATA<") == 15
     week = 604_800 * node.second
-    (at,) = re.findall(r"DATA<root.weeks, (\d+), \1>", node.cluster.nodetool("partition", "-path", "root.weeks").stdout)
-    assert abs(int(at) / node.second - time.time()) < 60
+    (ticks,) = re.findall(
+        r"DATA<root.weeks, (\d+), \1>", node.cluster.nodetool("partition", "-path", "root.weeks").stdout
+    )
+    assert abs(int(ticks) / node.second - time.time()) < 60
     second_of_year = JANUARY_2021 * node.second // week + 1
     ok(node.peer, f"DELETE PARTITION root.weeks {second_of_year}")
     left = times(node.peer, f"SELECT a FROM root.weeks.d WHERE time < {(second_of_year + 1) * week}")
     assert left == [(JANUARY_2021 + day * DAY) * node.second for day in range(6)]  # Thursdays begin a partition
 
 
-def ttls_hide_what_is_older(node: Any) -> None:
+def check_ttl(node: Any) -> None:
     now = int(time.time())
     for age in (7_200, 0):
         ok(node.peer, f"INSERT INTO root.fading.d(timestamp, a) VALUES({(now - age) * node.second}, {age})")
@@ -79,30 +83,30 @@ def ttls_hide_what_is_older(node: Any) -> None:
     assert node.peer.answer(late)[0] == "error 305"
 
 
-def windows_may_be_months_or_a_single_unit(node: Any) -> None:
+def check_windows(node: Any) -> None:
     ok(node.peer, "INSERT INTO root.months.d(timestamp, a) VALUES(2021-02-15T12:00:00.000001, 1)")
-    found = node.peer.answer("SELECT count(a) FROM root.months.d GROUP BY ([2021-01-01, 2021-04-01), 1mo)")[1:]
+    results = node.peer.answer("SELECT count(a) FROM root.months.d GROUP BY ([2021-01-01, 2021-04-01), 1mo)")[1:]
     starts = [(JANUARY_2021 + day * DAY) * node.second for day in (0, 31, 59)]
-    assert found == [f"{start} | {count}" for start, count in zip(starts, (0, 1, 0), strict=True)]
+    assert results == [f"{start} | {count}" for start, count in zip(starts, (0, 1, 0), strict=True)]
     noon = (JANUARY_2021 + 45 * DAY + DAY // 2) * node.second
     window = f"[{noon}, {noon + 3 * node.second // 10**6}), 1us"
-    found = node.peer.answer(f"SELECT count(a) FROM root.months.d GROUP BY ({window})")[1:]
-    assert [line.split(" | ")[1] for line in found] == ["0", "1", "0"]
+    results = node.peer.answer(f"SELECT count(a) FROM root.months.d GROUP BY ({window})")[1:]
+    assert [line.split(" | ")[1] for line in results] == ["0", "1", "0"]
 
 
-def now_has_all_its_digits(node: Any) -> None:
+def check_now(node: Any) -> None:
     ok(node.peer, *["INSERT INTO root.quick.d(timestamp, a) VALUES(now(), 1)"] * 20)
-    found = times(node.peer, "SELECT a FROM root.quick.d WHERE time > now() - 1h")
-    assert len(found) == 20
-    assert any(one * 1000 % node.second for one in found)
+    results = times(node.peer, "SELECT a FROM root.quick.d WHERE time > now() - 1h")
+    assert len(results) == 20
+    assert any(timestamp * 1000 % node.second for timestamp in results)
 
 
-def times_of_files_are_exact(node: Any, tmp_path: Path) -> None:
+def check_import(node: Any, tmp_path: Path) -> None:
     digits = {"us": 6, "ns": 9}[node.unit]
-    rows = [f"2021-01-01T00:00:00.{at:0{digits}}Z,{at}" for at in (1, 2)] + ["2250-01-01T00:00:00Z,3"]
+    rows = [f"2021-01-01T00:00:00.{ticks:0{digits}}Z,{ticks}" for ticks in (1, 2)] + ["2250-01-01T00:00:00Z,3"]
     (tmp_path / "fine.csv").write_text("\n".join(["time,a", *rows]) + "\n")
     done = node.shell(f"import {tmp_path / 'fine.csv'}")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert times(node.peer, "SELECT a FROM root.fine")[:2] == [JANUARY_2021 * node.second + at for at in (1, 2)]
+    assert times(node.peer, "SELECT a FROM root.fine")[:2] == [JANUARY_2021 * node.second + ticks for ticks in (1, 2)]
     shown = node.shell("SELECT a FROM root.fine").stdout
     assert all(row.split(",")[0] in shown for row in rows[:2])

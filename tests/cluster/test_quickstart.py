@@ -13,7 +13,7 @@ import pytest
 from tests.support import processes
 from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=22)
 
@@ -33,24 +33,24 @@ def lines(run: subprocess.CompletedProcess[str]) -> list[str]:
     return run.stdout.splitlines()
 
 
-def node_texts(cluster: Processes) -> list[str]:
+def node_addresses(cluster: Processes) -> list[str]:
     return [f"127.0.0.1:{m.meta_port}:{m.data_port}:{m.client_port}" for m in cluster.members]
 
 
 @pytest.fixture(scope="module")
-def peer(cluster: Processes) -> Iterator[Peer]:
+def peer(cluster: Processes) -> Iterator[TranscriptSession]:
     """A session on a cluster that has the database root.tool."""
-    made = Peer("127.0.0.1", cluster.ports[0], {})
-    assert made.answer("SET STORAGE GROUP TO root.tool") == ["ok"]
-    assert made.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
-    yield made
-    made.close()
+    session = TranscriptSession("127.0.0.1", cluster.ports[0], {})
+    assert session.answer("SET STORAGE GROUP TO root.tool") == ["ok"]
+    assert session.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
+    yield session
+    session.close()
 
 
 # --- the examples -----------------------------------------------------------------------------------------------------
 
 
-def test_the_quickstart_runs_to_its_end_through_every_node_and_again(cluster: Processes) -> None:
+def test_quickstart_example_runs_repeatedly_through_every_node(cluster: Processes) -> None:
     for port in [*cluster.ports, cluster.ports[0]]:
         run = example("quickstart.py", "--port", str(port))
         assert run.returncode == 0, run.stderr
@@ -59,14 +59,14 @@ def test_the_quickstart_runs_to_its_end_through_every_node_and_again(cluster: Pr
         assert "sixth" in run.stdout
 
 
-def test_the_demo_client_runs_to_its_end(cluster: Processes) -> None:
+def test_demo_client_gets_the_same_results_through_every_node(cluster: Processes) -> None:
     run = example("client_main.py", "-ip", str(cluster.ports[0]), "-qp", ",".join(map(str, cluster.ports)))
     assert run.returncode == 0, run.stderr
     assert "Failed queries" not in run.stdout
     sections = run.stdout.split("--- queries through port ")[1:]
-    answers = [section.split("\n", 1)[1].split("delete the four series")[0] for section in sections]
-    assert len(answers) == 3
-    assert len(set(answers)) == 1, "the same queries have the same answers through every node"
+    results = [section.split("\n", 1)[1].split("delete the four series")[0] for section in sections]
+    assert len(results) == 3
+    assert len(set(results)) == 1, "the same queries have the same answers through every node"
     assert "root.batch1,\nroot.batch2,\nroot.batch3,\nroot.batch4,\n" in run.stdout
     assert "batch: done" in run.stdout
 
@@ -75,7 +75,7 @@ def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster:
     cluster = new_cluster(nodes=3)
     began = time.monotonic()
     cluster.loopback.start()
-    peer = Peer("127.0.0.1", cluster.ports[0], {})
+    peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.first.d1(timestamp, s1) VALUES (1, 1)") == ["ok"]
     seconds = time.monotonic() - began
     peer.close()
@@ -87,20 +87,20 @@ def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster:
 
 
 @pytest.mark.usefixtures("peer")
-def test_ring_and_status(cluster: Processes) -> None:
-    texts = node_texts(cluster)
+def test_nodetool_ring_and_status_list_all_nodes(cluster: Processes) -> None:
+    addresses = node_addresses(cluster)
     assert lines(run_nodetool(cluster, "ring")) == [
         f"{'Node Identifier':<20}  {'Node':>30}",
-        *(f"{i:<20}->{text:>30}" for i, text in enumerate(texts, 1)),
+        *(f"{i:<20}->{text:>30}" for i, text in enumerate(addresses, 1)),
     ]
     assert lines(run_nodetool(cluster, "status", node=2)) == [
         f"{'Node':<30}  {'Status':>10}",
-        *(f"{text:<30}->{'on':>10}" for text in texts),
+        *(f"{text:<30}->{'on':>10}" for text in addresses),
     ]
 
 
 @pytest.mark.usefixtures("peer")
-def test_host_shows_the_groups_and_their_slots(cluster: Processes) -> None:
+def test_nodetool_host_lists_groups_and_slot_counts(cluster: Processes) -> None:
     for words in (["host"], ["host", "-a"], ["host", "--all"]):
         head, *rows = lines(cluster.nodetool(*words, node=3))
         assert head == f"{'Raft group':<50}  {'Slot Number':>20}"
@@ -110,17 +110,17 @@ def test_host_shows_the_groups_and_their_slots(cluster: Processes) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_partition_shows_who_holds_what(cluster: Processes) -> None:
+def test_nodetool_partition_lists_the_replicas_of_a_path(cluster: Processes) -> None:
     week = 604_800_000
     members = rf"\[{NODE}, {NODE}, {NODE}\]"
     rows = lines(run_nodetool(cluster, "partition", "-path", "root.tool.d1", "-st", "5", "-et", str(2 * week + 7)))
     bounds = [(5, week), (week, 2 * week), (2 * week, 2 * week + 7)]
     assert len(rows) == 3
     for row, (low, high) in zip(rows, bounds, strict=True):
-        found = re.fullmatch(rf"DATA<root\.tool\.d1, (-?\d+), (-?\d+)>\t->\t{members}", row)
-        assert found, row
-        assert int(found[1]) == low
-        assert int(found[2]) in (high - 1, high)
+        match = re.fullmatch(rf"DATA<root\.tool\.d1, (-?\d+), (-?\d+)>\t->\t{members}", row)
+        assert match, row
+        assert int(match[1]) == low
+        assert int(match[2]) in (high - 1, high)
     (row,) = lines(run_nodetool(cluster, "partition", "--path", "root.tool.d1", "-m"))
     assert re.fullmatch(rf"META<root\.tool\.d1>\t->\t{members}", row)
     (row,) = lines(run_nodetool(cluster, "partition", "-path", "root.tool.d1"))
@@ -132,7 +132,7 @@ def test_partition_shows_who_holds_what(cluster: Processes) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_groups_show_one_leader_each(cluster: Processes) -> None:
+def test_nodetool_groups_shows_one_leader_per_group(cluster: Processes) -> None:
     wanted = [["follower", "follower", "leader"]] * 4
     deadline = time.monotonic() + 30
     while True:  # a new cluster balances its leaders, and a group has none during a transfer
@@ -140,7 +140,7 @@ def test_groups_show_one_leader_each(cluster: Processes) -> None:
         assert head.split() == ["Group", "Node", "Role", "Term", "Commit", "Applied", "Lag"]
         cells = [row.split() for row in rows]
         assert sorted((int(row[0]), row[1]) for row in cells) == [
-            (g, t) for g in range(4) for t in sorted(node_texts(cluster))
+            (g, t) for g in range(4) for t in sorted(node_addresses(cluster))
         ]
         roles = [sorted(row[2] for row in cells if row[0] == str(group)) for group in range(4)]
         if roles == wanted or time.monotonic() > deadline:
@@ -149,7 +149,7 @@ def test_groups_show_one_leader_each(cluster: Processes) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_digests_are_equal(cluster: Processes) -> None:
+def test_nodetool_digest_reports_equal_replicas(cluster: Processes) -> None:
     head, *rows = lines(run_nodetool(cluster, "digest"))
     assert head.split() == ["Group", "Applied", "Replicas", "Equal", "Digest"]
     assert [row.split()[0] for row in rows] == ["1", "2", "3"]
@@ -157,7 +157,7 @@ def test_digests_are_equal(cluster: Processes) -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_log_describes_a_directory_without_a_node(cluster: Processes) -> None:
+def test_nodetool_log_describes_a_log_directory(cluster: Processes) -> None:
     directory = cluster.member(1).directory / "data" / "wal"
     assert lines(run_nodetool(cluster, "log", "-path", str(directory)))
     detailed = lines(run_nodetool(cluster, "log", "-path", str(directory), "-d"))
@@ -168,9 +168,9 @@ def test_log_describes_a_directory_without_a_node(cluster: Processes) -> None:
     assert facts[-1]["what"] == "end"
     assert not [fact for fact in facts if fact["what"] in ("corrupt", "damaged")]
     segment = str(directory / "segment-00000001.log")
-    told = subprocess.run([ROOT / "sbin" / "iotdb", "raft-log", segment], capture_output=True, text=True, check=False)
-    assert told.returncode == 0, told.stderr
-    assert told.stdout.splitlines()[-1].startswith("the file ends after batch")
+    run = subprocess.run([ROOT / "sbin" / "iotdb", "raft-log", segment], capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stderr
+    assert run.stdout.splitlines()[-1].startswith("the file ends after batch")
 
 
 @pytest.mark.parametrize(
@@ -178,12 +178,12 @@ def test_log_describes_a_directory_without_a_node(cluster: Processes) -> None:
     ids=lambda words: words[0],
 )  # fmt: skip
 @pytest.mark.usefixtures("peer")
-def test_json_is_one_object(cluster: Processes, words: list[str]) -> None:
+def test_nodetool_json_output_is_a_single_object(cluster: Processes, words: list[str]) -> None:
     (text,) = lines(run_nodetool(cluster, "--json", *words))
     assert isinstance(json.loads(text), dict)
 
 
-def test_help_names_the_commands(cluster: Processes) -> None:
+def test_nodetool_help_lists_the_commands(cluster: Processes) -> None:
     for words in ([], ["help"]):
         text = "\n".join(lines(cluster.nodetool(*words)))
         for command in ("ring", "status", "host", "partition", "groups", "digest", "log"):
@@ -195,7 +195,7 @@ def test_help_names_the_commands(cluster: Processes) -> None:
     "words", [["nonsense"], ["partition"], ["ring", "-x"], ["-p", "x", "ring"], ["log"], ["partition", "-path"]],
     ids=" ".join,
 )  # fmt: skip
-def test_wrong_usage_is_said_on_stdout_with_a_hint_and_exit_1(cluster: Processes, words: list[str]) -> None:
+def test_nodetool_usage_error_prints_a_hint_and_exits_with_1(cluster: Processes, words: list[str]) -> None:
     run = cluster.nodetool(*words)
     assert run.returncode == 1
     assert run.stdout.startswith("nodetool: ")
@@ -203,7 +203,7 @@ def test_wrong_usage_is_said_on_stdout_with_a_hint_and_exit_1(cluster: Processes
     assert run.stderr == ""
 
 
-def test_nobody_there_is_said_on_stderr_with_exit_1() -> None:
+def test_nodetool_connection_failure_goes_to_stderr_and_exits_with_1() -> None:
     port = str(31_999 + processes.free_offset())
     run = processes.run_tool("nodetool", "-p", port, "status")
     assert (run.returncode, run.stdout) == (1, "")
@@ -211,7 +211,7 @@ def test_nobody_there_is_said_on_stderr_with_exit_1() -> None:
 
 
 @pytest.mark.usefixtures("peer")
-def test_a_node_that_is_down_is_off_and_the_rest_answers(cluster: Processes) -> None:
+def test_nodetool_reports_a_killed_node_as_off_and_keeps_working(cluster: Processes) -> None:
     cluster.kill(3)
     rows = lines(run_nodetool(cluster, "status"))
     assert [row.split("->")[1].strip() for row in rows[1:]] == ["on", "on", "off"]
@@ -223,5 +223,5 @@ def test_a_node_that_is_down_is_off_and_the_rest_answers(cluster: Processes) -> 
     assert [row.split("->")[1].strip() for row in lines(run_nodetool(cluster, "status"))[1:]] == ["on"] * 3
 
 
-def test_the_nodes_had_nothing_to_complain_of(cluster: Processes) -> None:
+def test_examples_and_nodetool_leave_no_errors_in_the_node_logs(cluster: Processes) -> None:
     assert cluster.complaints() == []

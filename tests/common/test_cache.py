@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import InvariantViolation
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_cache_matches_a_list_in_eviction_order(seed: int) -> None:
+def test_cache_contents_and_counters_match_an_lru_list_model(seed: int) -> None:
     rng, name = random.Random(seed), f"model_{seed}"
     cache = Cache[int, int](name, entries_max=5, bytes_max=100)
     model: list[tuple[int, int, int]] = []  # key, value, size; the first is evicted next
@@ -41,7 +41,7 @@ def test_a_cache_matches_a_list_in_eviction_order(seed: int) -> None:
     assert cache_statistics()[name] == expected
 
 
-def test_a_lookup_of_many_keys_counts_and_refreshes_each() -> None:
+def test_get_many_counts_hits_and_refreshes_each_key() -> None:
     cache = Cache[str, int]("test_many", entries_max=3)
     for value, key in enumerate("abc"):
         cache.put(key, value)
@@ -52,7 +52,7 @@ def test_a_lookup_of_many_keys_counts_and_refreshes_each() -> None:
     assert (statistics.hits, statistics.misses) == (2, 1)
 
 
-def test_a_cache_needs_a_limit() -> None:
+def test_cache_without_a_limit_is_rejected() -> None:
     with pytest.raises(InvariantViolation):
         Cache("unbounded")
 
@@ -77,7 +77,7 @@ def test_clearing_empties_all_caches_and_keeps_the_counters() -> None:
     assert cache_statistics()["squares"] == CacheStatistics(hits=1, misses=3, evictions=1)
 
 
-def test_threads_share_a_cache() -> None:
+def test_cache_stays_consistent_under_concurrent_threads() -> None:
     cache = Cache[int, int]("shared", bytes_max=70)
 
     def use(seed: int) -> None:

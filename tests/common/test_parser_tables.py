@@ -35,7 +35,7 @@ def cache_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
 
 
-def test_tables_are_reused_with_a_new_transformer(tmp_path: Path) -> None:
+def test_cached_parser_tables_are_reused_with_a_new_transformer(tmp_path: Path) -> None:
     assert lalr_parser(PAIR, WordLexer, Joiner("+")).parse("a b") == "a+b"
     (path,) = tmp_path.iterdir()
     written = path.stat().st_mtime_ns
@@ -43,19 +43,19 @@ def test_tables_are_reused_with_a_new_transformer(tmp_path: Path) -> None:
     assert path.stat().st_mtime_ns == written
 
 
-def test_a_changed_grammar_gets_new_tables() -> None:
+def test_changed_grammar_gets_new_parser_tables() -> None:
     lalr_parser(PAIR, WordLexer, Joiner("+"))
     assert lalr_parser(TRIPLE, WordLexer, Joiner("+")).parse("a b c") == "a+b+c"
 
 
-def test_a_truncated_file_is_ignored(tmp_path: Path) -> None:
+def test_truncated_parser_table_cache_is_ignored(tmp_path: Path) -> None:
     lalr_parser(PAIR, WordLexer, Joiner("+"))
     (path,) = tmp_path.iterdir()
     path.write_bytes(path.read_bytes()[:-20])
     assert lalr_parser(PAIR, WordLexer, Joiner("+")).parse("a b") == "a+b"
 
 
-def test_an_unwritable_directory_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parser_works_without_a_writable_cache_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parser_tables, "DIRECTORY", tmp_path / "missing")
     assert lalr_parser(PAIR, WordLexer, Joiner("+")).parse("a b") == "a+b"
     assert not list(tmp_path.iterdir())

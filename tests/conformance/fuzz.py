@@ -21,14 +21,14 @@ import time
 from pathlib import Path
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer, cases
+from tests.support.replay import TranscriptSession, cases
 
 HERE = Path(__file__).parent
 
 
 HOST = "127.0.0.1"
-ANSWER_S_MAX = 60
-ROUND = 60  # statements and frames per round
+RESPONSE_S_MAX = 60
+ROUND_REQUESTS = 60  # statements and frames per round
 SCHEMA = [
     "SET STORAGE GROUP TO root.fz",
     *(
@@ -39,45 +39,45 @@ SCHEMA = [
     *(f"INSERT INTO root.fz.d0(time, s0, s3, s4, s5) VALUES ({t}, {t}, {t}.5, true, 'x{t}')" for t in range(20)),
 ]
 # These statements could lock the fuzzer out.
-LEFT_OUT = re.compile(r"password|user|system", re.IGNORECASE)
+EXCLUDED = re.compile(r"password|user|system", re.IGNORECASE)
 
 
-def sources() -> list[list[str]]:
+def seed_statements() -> list[list[str]]:
     """Return the tokens of each transcript statement, with its paths changed to the fuzzer's database."""
-    found = []
+    statements = []
     for path in sorted((HERE / "transcripts").glob("*.transcript")):
         for case in cases(path):
             text = re.sub(r"root\.[a-z0-9]+(?=[. ,)]|$)", "root.fz", case.statement)
-            if not LEFT_OUT.search(text):
-                found.append(re.findall(r"\s+|\w+|.", text))
-    return found
+            if not EXCLUDED.search(text):
+                statements.append(re.findall(r"\s+|\w+|.", text))
+    return statements
 
 
-def mutated(chance: random.Random, pieces: list[list[str]]) -> str:
-    words = list(chance.choice(pieces))
-    for _ in range(chance.randint(0, 4)):
-        at = chance.randrange(len(words))
-        match chance.randrange(6):
-            case 0 if len(words) > 1:
-                del words[at]
+def mutated_statement(rng: random.Random, corpus: list[list[str]]) -> str:
+    tokens = list(rng.choice(corpus))
+    for _ in range(rng.randint(0, 4)):
+        index = rng.randrange(len(tokens))
+        match rng.randrange(6):
+            case 0 if len(tokens) > 1:
+                del tokens[index]
             case 1:
-                words.insert(at, chance.choice(words))
+                tokens.insert(index, rng.choice(tokens))
             case 2:
-                words[at] = chance.choice(chance.choice(pieces))
+                tokens[index] = rng.choice(rng.choice(corpus))
             case 3:
-                words.insert(at, chr(chance.choice((0, 10, 39, 34, 92, 96, 0x4E2D, chance.randrange(1, 0xD000)))))
+                tokens.insert(index, chr(rng.choice((0, 10, 39, 34, 92, 96, 0x4E2D, rng.randrange(1, 0xD000)))))
             case 4:
-                words[at] = chance.choice(
+                tokens[index] = rng.choice(
                     ("-1", "0", "9" * 30, "1e400", "NaN", "*", "root", "now()", "''", "1mo", "()")
                 )
             case _:
-                words = words[: at + 1] + chance.choice(pieces)[-6:]
-    return "".join(words)
+                tokens = tokens[: index + 1] + rng.choice(corpus)[-6:]
+    return "".join(tokens)
 
 
-def megabytes(chance: random.Random) -> str:
-    n = chance.randint(1_000, 400_000)
-    return chance.choice(
+def huge_statement(rng: random.Random) -> str:
+    n = rng.randint(1_000, 400_000)
+    return rng.choice(
         [
             "SELECT a FROM root.fz WHERE " + "(" * n,
             "SELECT a FROM root.fz WHERE " + "NOT (" * n + "a > 1" + ")" * n,
@@ -93,36 +93,36 @@ def megabytes(chance: random.Random) -> str:
             "INSERT INTO root.fz.d0(time" + ", s0" * n + ") VALUES (1" + ", 1" * n + ")",
             "DELETE FROM " + ", ".join(["root.fz.d0.s0"] * (n // 200)) + " WHERE time = 99",
             "'" + "\\'" * n,
-            chance.choice("'\"([{") * n,
+            rng.choice("'\"([{") * n,
         ]
     )
 
 
-def noise(chance: random.Random) -> str:
-    return chance.randbytes(chance.randint(0, 300)).decode(chance.choice(("latin-1", "utf-8")), "replace")
+def noise(rng: random.Random) -> str:
+    return rng.randbytes(rng.randint(0, 300)).decode(rng.choice(("latin-1", "utf-8")), "replace")
 
 
-class Statements:
+class StatementSender:
     """Sends statements through one session. `send` returns a description of the failure, or an empty string."""
 
     def __init__(self, port: int) -> None:
         self._port = port
-        self._peer = Peer(HOST, port, {})
+        self._peer = TranscriptSession(HOST, port, {})
 
     def send(self, text: str, call: str) -> str:
         peer = self._peer
         types = peer.types
         try:
-            answer = getattr(peer.client, call)(
+            response = getattr(peer.client, call)(
                 types.TSExecuteStatementReq(peer.session, text, peer.statement, 100, 20_000)
             )
-            code = answer.status.code
-            if code == 500 and "Exception occurred while" in (answer.status.message or ""):
-                return f"{code}: {answer.status.message[:300]}"
-            if answer.columns is not None:
-                peer.client.closeOperation(types.TSCloseOperationReq(peer.session, answer.queryId, peer.statement))
+            code = response.status.code
+            if code == 500 and "Exception occurred while" in (response.status.message or ""):
+                return f"{code}: {response.status.message[:300]}"
+            if response.columns is not None:
+                peer.client.closeOperation(types.TSCloseOperationReq(peer.session, response.queryId, peer.statement))
         except Exception as error:
-            self._peer = Peer(HOST, self._port, {})
+            self._peer = TranscriptSession(HOST, self._port, {})
             return repr(error)
         return ""
 
@@ -130,7 +130,7 @@ class Statements:
         self._peer.close()
 
 
-def good_frame(session: int, statement: int, compact: bool, text: str) -> bytes:
+def valid_frame(session: int, statement: int, compact: bool, text: str) -> bytes:
     from iotdb.thrift.rpc import TSIService, ttypes
     from thrift.protocol import TBinaryProtocol, TCompactProtocol
     from thrift.transport import TTransport
@@ -143,27 +143,27 @@ def good_frame(session: int, statement: int, compact: bool, text: str) -> bytes:
     return struct.pack(">I", len(data)) + data
 
 
-def odd_frame(chance: random.Random, good: bytes) -> bytes:
+def malformed_frame(rng: random.Random, good: bytes) -> bytes:
     data = bytearray(good)
-    match chance.randrange(8):
+    match rng.randrange(8):
         case 0:
-            return bytes(data[: chance.randrange(len(data))])
+            return bytes(data[: rng.randrange(len(data))])
         case 1:
-            for _ in range(chance.randint(1, 5)):
-                data[chance.randrange(4, len(data))] = chance.randrange(256)
+            for _ in range(rng.randint(1, 5)):
+                data[rng.randrange(4, len(data))] = rng.randrange(256)
         case 2:
-            return struct.pack(">I", chance.choice((0, 1, 0x7FFFFFFF, 0xFFFFFFFF, 600_000_000))) + bytes(data[4:])
+            return struct.pack(">I", rng.choice((0, 1, 0x7FFFFFFF, 0xFFFFFFFF, 600_000_000))) + bytes(data[4:])
         case 3:
-            at = chance.randrange(4, len(data) - 4)
-            data[at : at + 4] = chance.choice((b"\x7f\xff\xff\xff", b"\xff\xff\xff\xff", b"\x00\x10\x00\x00"))
+            index = rng.randrange(4, len(data) - 4)
+            data[index : index + 4] = rng.choice((b"\x7f\xff\xff\xff", b"\xff\xff\xff\xff", b"\x00\x10\x00\x00"))
         case 4:
-            inner = chance.randbytes(chance.randint(1, 400))
+            inner = rng.randbytes(rng.randint(1, 400))
             return struct.pack(">I", len(inner)) + inner
         case 5:
-            inner = chance.choice((b"\x80\x01\x00\x01", b"\x82\x21\x01")) + chance.randbytes(chance.randint(0, 60))
+            inner = rng.choice((b"\x80\x01\x00\x01", b"\x82\x21\x01")) + rng.randbytes(rng.randint(0, 60))
             return struct.pack(">I", len(inner)) + inner
         case 6:
-            nested = b"\x0c\x00\x01" * chance.randint(1, 100_000)
+            nested = b"\x0c\x00\x01" * rng.randint(1, 100_000)
             inner = b"\x80\x01\x00\x01\x00\x00\x00\x10executeStatement\x00\x00\x00\x01" + nested
             return struct.pack(">I", len(inner)) + inner
         case _:
@@ -174,70 +174,72 @@ def odd_frame(chance: random.Random, good: bytes) -> bytes:
 def send_frame(port: int, frame: bytes) -> str:
     """Send a frame, and return an error message if the server does not close the connection in time."""
     try:
-        with socket.create_connection((HOST, port), timeout=ANSWER_S_MAX) as link:
+        with socket.create_connection((HOST, port), timeout=RESPONSE_S_MAX) as link:
             link.sendall(frame)
             link.shutdown(socket.SHUT_WR)
             while link.recv(65_536):
                 pass
     except TimeoutError:
-        return f"no answer and no end within {ANSWER_S_MAX} s to {frame[:40]!r}..."
+        return f"no answer and no end within {RESPONSE_S_MAX} s to {frame[:40]!r}..."
     except OSError:
         pass  # the server closed the connection before the whole frame was sent
     return ""
 
 
-def alive(port: int) -> str:
+def check_health(port: int) -> str:
     """Check that a new session can write and read. Return an error message, or an empty string."""
     try:
-        peer = Peer(HOST, port, {})
+        peer = TranscriptSession(HOST, port, {})
         for text in ("SET SYSTEM TO WRITABLE", "DELETE STORAGE GROUP root.fz", *SCHEMA):
             peer.answer(text)
-        got = peer.answer("SELECT count(s0) FROM root.fz.d0")
+        result = peer.answer("SELECT count(s0) FROM root.fz.d0")
         peer.close()
     except Exception as error:
         return f"another session: {error!r}"
-    return "" if got == ["count(root.fz.d0.s0):INT64", "20"] else f"another session was answered {got}"
+    return "" if result == ["count(root.fz.d0.s0):INT64", "20"] else f"another session was answered {result}"
 
 
-def run_round(cluster: Processes, pieces: list[list[str]], seed: int) -> tuple[int, list[str]]:
+def run_round(cluster: Processes, corpus: list[list[str]], seed: int) -> tuple[int, list[str]]:
     """Run one round of fuzzing. Return the number of requests and the failures."""
-    chance = random.Random(seed)
-    port = chance.choice(cluster.ports)
-    wrong = [one for one in [alive(port)] if one]
-    statements = Statements(port)
+    rng = random.Random(seed)
+    port = rng.choice(cluster.ports)
+    failures = [error for error in [check_health(port)] if error]
+    statements = StatementSender(port)
     sent = 0
-    for _ in range(ROUND):
-        shape = chance.random()
+    for _ in range(ROUND_REQUESTS):
+        shape = rng.random()
         if shape < 0.75:
-            text = mutated(chance, pieces) if shape < 0.65 else noise(chance) if shape < 0.72 else megabytes(chance)
-            if LEFT_OUT.search(text):
+            text = (
+                mutated_statement(rng, corpus) if shape < 0.65 else noise(rng) if shape < 0.72 else huge_statement(rng)
+            )
+            if EXCLUDED.search(text):
                 continue
-            call = chance.choice(
+            call = rng.choice(
                 ("executeStatement", "executeStatement", "executeQueryStatement", "executeUpdateStatement")
             )
-            found = statements.send(text, call)
+            failure = statements.send(text, call)
             shown = text if len(text) < 300 else text[:200] + f"... ({len(text)} characters)"
         else:
-            good = good_frame(1, 1, chance.random() < 0.3, mutated(chance, pieces))
-            frame = odd_frame(chance, good)
-            found, shown = send_frame(port, frame), repr(frame[:100])
+            good = valid_frame(1, 1, rng.random() < 0.3, mutated_statement(rng, corpus))
+            frame = malformed_frame(rng, good)
+            failure, shown = send_frame(port, frame), repr(frame[:100])
         sent += 1
-        if found:
-            wrong.append(f"seed {seed}: {shown}\n    {found}")
+        if failure:
+            failures.append(f"seed {seed}: {shown}\n    {failure}")
     statements.close()
-    return sent, wrong
+    return sent, failures
 
 
 def run(cluster: Processes, seconds: float, seed: int) -> tuple[int, list[str]]:
-    pieces = sources()
-    ends = time.monotonic() + seconds
-    sent, wrong, at = 0, list[str](), 0
-    while time.monotonic() < ends and not wrong:
-        more, wrong = run_round(cluster, pieces, seed * 100_000 + at)
-        sent, at = sent + more, at + 1
-    wrong += [one for one in [alive(port) for port in cluster.ports] if one]
-    wrong += cluster.complaints()
-    return sent, wrong
+    corpus = seed_statements()
+    deadline = time.monotonic() + seconds
+    sent, failures, index = 0, list[str](), 0
+    while time.monotonic() < deadline and not failures:
+        more, failures = run_round(cluster, corpus, seed * 100_000 + index)
+        sent, index = sent + more, index + 1
+    failures += [error for error in [check_health(port) for port in cluster.ports] if error]
+    failures += cluster.complaints()
+    return sent, failures
 
 
 def main() -> int:
@@ -249,13 +251,13 @@ def main() -> int:
     print(f"sends nonsense to {options.nodes} node(s) for {options.minutes} min; ends what it starts")
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as scratch, Processes(Path(scratch), options.nodes) as cluster:
-        sent, wrong = run(cluster, options.minutes * 60, options.seed)
-        if wrong:
-            print(*wrong[:20], sep="\n")
+        sent, failures = run(cluster, options.minutes * 60, options.seed)
+        if failures:
+            print(*failures[:20], sep="\n")
             print(cluster.tails(40))
-    figures = {"target": "fuzz", "ok": not wrong, "sent": sent, "wrong": len(wrong), "seed": options.seed}
+    figures = {"target": "fuzz", "ok": not failures, "sent": sent, "wrong": len(failures), "seed": options.seed}
     print(json.dumps({**figures, "seconds": round(time.monotonic() - began, 1)}))
-    return 1 if wrong else 0
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer, cases, replay
+from tests.support.replay import TranscriptSession, cases, replay
 
 HERE = Path(__file__).parent
 
@@ -30,15 +30,15 @@ LONG_EVERY = 20
 SIZES = ((1, 1), (3, 1), (3, 3))  # nodes, replicas
 
 
-class Flushing:
+class Flusher:
     """Flushes and merges all data between statements, and checks that the memtables are empty."""
 
     def __init__(self, cluster: Processes, every: int) -> None:
         self.cluster = cluster
         self.every = every
         self.flushes = 0
-        self.files_most = 0  # the largest number of chunk files seen
-        self._peer = Peer(HOST, cluster.ports[0], {})
+        self.peak_files = 0  # the largest number of chunk files seen
+        self._peer = TranscriptSession(HOST, cluster.ports[0], {})
 
     def before(self, number: int) -> None:
         """Flush if a flush is due before the statement with this number."""
@@ -56,7 +56,7 @@ class Flushing:
                 break
             assert time.monotonic() < deadline, f"memtables hold {left} bytes after FLUSH"
         self.flushes += 1
-        self.files_most = max(self.files_most, len(list(self.cluster.directory.rglob("*.chunk"))))
+        self.peak_files = max(self.peak_files, len(list(self.cluster.directory.rglob("*.chunk"))))
 
     def close(self) -> None:
         self._peer.close()
@@ -64,8 +64,8 @@ class Flushing:
 
 def memtable_bytes(web_port: int) -> float:
     """Return a node's memtable size from its metrics."""
-    with urllib.request.urlopen(f"http://{HOST}:{web_port}/metrics", timeout=10) as answer:
-        lines = answer.read().decode().splitlines()
+    with urllib.request.urlopen(f"http://{HOST}:{web_port}/metrics", timeout=10) as response:
+        lines = response.read().decode().splitlines()
     return float(next(line.split()[1] for line in lines if line.startswith("iotdb_memtable_bytes ")))
 
 
@@ -75,13 +75,13 @@ def transcripts(directory: Path) -> list[Path]:
 
 
 def run_files(
-    title: str, files: list[Path], ports: Callable[[int], list[int]], flushing: Flushing | None = None
+    title: str, files: list[Path], ports: Callable[[int], list[int]], flusher: Flusher | None = None
 ) -> tuple[int, int]:
     """Replay each file through its ports. Return the numbers of matching and differing responses."""
     right_all = wrong_all = 0
-    for at, path in enumerate(files):
-        for port in ports(at):
-            right, wrong = replay(HOST, port, path, None if flushing is None else flushing.before)
+    for index, path in enumerate(files):
+        for port in ports(index):
+            right, wrong = replay(HOST, port, path, None if flusher is None else flusher.before)
             print(*wrong, sep="\n", end="\n" if wrong else "")
             right_all, wrong_all = right_all + right, wrong_all + len(wrong)
     print(f"{title}: {right_all} right, {wrong_all} wrong", flush=True)
@@ -98,28 +98,28 @@ def main() -> int:
     began = time.monotonic()
     right = wrong = flushes = 0
 
-    def count(found: tuple[int, int]) -> None:
+    def count(counts: tuple[int, int]) -> None:
         nonlocal right, wrong
-        right, wrong = right + found[0], wrong + found[1]
+        right, wrong = right + counts[0], wrong + counts[1]
 
     with tempfile.TemporaryDirectory() as scratch:
         for nodes, replicas in SIZES:
             with Processes(Path(scratch) / f"{nodes}x{replicas}", nodes, replicas, **keys) as cluster:
                 every = cluster.ports
-                ports = (lambda _: every) if options.long else (lambda at: [every[at % len(every)]])  # noqa: B023
+                ports = (lambda _: every) if options.long else (lambda index: [every[index % len(every)]])  # noqa: B023
                 count(run_files(f"{nodes} nodes, {replicas} replicas", files, ports))
         with Processes(Path(scratch) / "flushed", 3, 3, **keys) as cluster:
-            flushing = Flushing(cluster, LONG_EVERY if options.long else 1)
+            flusher = Flusher(cluster, LONG_EVERY if options.long else 1)
             chosen, seen = [], 0
             for path in sorted(files, reverse=True):
                 if options.long or seen < SHORT_STATEMENTS:
                     chosen.append(path)
                     seen += len(list(cases(path)))
-            some = [cluster.ports[1]]
-            count(run_files(f"flushed every {flushing.every}", chosen, lambda _: some, flushing))
-            flushes = flushing.flushes
-            assert flushing.files_most, "no chunk file was written"
-            flushing.close()
+            flush_ports = [cluster.ports[1]]
+            count(run_files(f"flushed every {flusher.every}", chosen, lambda _: flush_ports, flusher))
+            flushes = flusher.flushes
+            assert flusher.peak_files, "no chunk file was written"
+            flusher.close()
     figures = {"target": "conformance", "ok": not wrong, "right": right, "wrong": wrong, "flushes": flushes}
     figures["precision"] = options.precision
     print(json.dumps({**figures, "long": options.long, "seconds": round(time.monotonic() - began, 1)}))

@@ -20,7 +20,7 @@ SIZES = [
 
 
 @pytest.mark.parametrize("cluster", SIZES, indirect=True)
-def test_the_battery_is_right_through_every_port(cluster: Processes) -> None:
+def test_every_node_matches_iotdb_transcript_at_each_cluster_size(cluster: Processes) -> None:
     for port in cluster.ports:
         right, wrong = replay.replay("127.0.0.1", port, BATTERY)
         assert not wrong, "\n".join(wrong)

@@ -13,12 +13,12 @@ HERE = Path(__file__).parent
 STATEMENTS = 200
 
 
-def test_answers_stay_right_when_everything_is_in_files(cluster: Processes) -> None:
-    flushing = run.Flushing(cluster, every=1)
+def test_responses_match_iotdb_transcript_when_flushed_after_each_statement(cluster: Processes) -> None:
+    flushing = run.Flusher(cluster, every=1)
     path = HERE / "transcripts" / "fuzz_8.transcript"
     right, wrong = run.replay("127.0.0.1", cluster.ports[2], path, flushing.before, STATEMENTS)
     flushing.close()
     assert not wrong, "\n".join(wrong)
     assert right == flushing.flushes == STATEMENTS
-    assert flushing.files_most > 0
+    assert flushing.peak_files > 0
     assert cluster.complaints() == []

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow(seconds=9)
 SECONDS = 6.0
 
 
-def test_nonsense_does_no_harm(new_cluster: Callable[..., Processes]) -> None:
+def test_node_survives_fuzzed_statements_and_frames(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1) as cluster:
         sent, wrong = fuzz.run(cluster, SECONDS, seed=2)
     assert not wrong, "\n".join(wrong)

@@ -26,27 +26,29 @@ TABLE_FILES = sorted((HERE / "tables").glob("*.transcript"))
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("nodes", "words"), [(1, ["--flush", "10"]), (3, [])], ids=["1-node-flushed", "3-nodes"])
-def test_every_answer_is_the_one_wanted(new_cluster: Callable[..., Processes], nodes: int, words: list[str]) -> None:
+def test_responses_match_iotdb_0_13_and_2_0_transcripts(
+    new_cluster: Callable[..., Processes], nodes: int, words: list[str]
+) -> None:
     with new_cluster(nodes=nodes) as cluster:
         address = f"127.0.0.1:{','.join(map(str, cluster.ports))}"
-        ran = subprocess.run(
+        process = subprocess.run(
             [newest_python(), "-m", "tests.support.replay", *words, address, *map(str, FILES)],
             cwd=ROOT, capture_output=True, text=True, timeout=500, check=False,
         )  # fmt: skip
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        assert ran.stdout.count(".transcript: ") == len(FILES)
+        assert process.returncode == 0, process.stdout + process.stderr
+        assert process.stdout.count(".transcript: ") == len(FILES)
         assert cluster.complaints() == []
 
 
 @pytest.mark.timeout(600)
-def test_table_transcripts(new_cluster: Callable[..., Processes]) -> None:
+def test_table_model_responses_match_iotdb_transcripts(new_cluster: Callable[..., Processes]) -> None:
     """`make conformance` also replays these transcripts on three nodes."""
     with new_cluster(nodes=int(os.environ.get("TABLE_NODES", "1"))) as cluster:
         address = f"127.0.0.1:{','.join(map(str, cluster.ports))}"
-        ran = subprocess.run(
+        process = subprocess.run(
             [newest_python(), "-m", "tests.support.replay", address, *map(str, TABLE_FILES)],
             cwd=ROOT, capture_output=True, text=True, timeout=500, check=False,
         )  # fmt: skip
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        assert ran.stdout.count(".transcript: ") == len(TABLE_FILES) > 0
+        assert process.returncode == 0, process.stdout + process.stderr
+        assert process.stdout.count(".transcript: ") == len(TABLE_FILES) > 0
         assert cluster.complaints() == []

@@ -14,7 +14,9 @@ TRANSCRIPTS = Path(__file__).parent / "transcripts"
 
 
 @pytest.mark.parametrize(("precision", "odd"), [("us", 0), ("ns", 1)])
-def test_answers_are_the_same_in_another_unit(new_cluster: Callable[..., Processes], precision: str, odd: int) -> None:
+def test_responses_match_transcripts_at_us_and_ns_precision(
+    new_cluster: Callable[..., Processes], precision: str, odd: int
+) -> None:
     """Each precision replays all handwritten transcripts and half of the generated ones."""
     files = [*sorted(TRANSCRIPTS.glob("0*")), *sorted(TRANSCRIPTS.glob("fuzz_*"))[odd::2]]
     with new_cluster(nodes=1, timestamp_precision=precision) as cluster:

@@ -13,7 +13,7 @@ CASES = [pytest.param(path, marks=() if path.name.startswith("0") else pytest.ma
 
 
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
-def test_every_answer_is_the_one_wanted(cluster: Processes, path: Path) -> None:
+def test_three_node_cluster_matches_iotdb_transcript(cluster: Processes, path: Path) -> None:
     port = cluster.ports[FILES.index(path) % len(cluster.ports)]
     right, wrong = replay.replay("127.0.0.1", port, path)
     assert not wrong, "\n".join(wrong)

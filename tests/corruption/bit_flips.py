@@ -61,14 +61,14 @@ class Subject:
         self.disk = disk
         self.close = close
         self._read = read
-        self._whole = snapshot(disk)
+        self._original = snapshot(disk)
         self.content = read()
         self.restore()
 
     def restore(self) -> None:
-        for path in sorted(snapshot(self.disk).keys() - self._whole.keys()):
+        for path in sorted(snapshot(self.disk).keys() - self._original.keys()):
             self.disk.remove(path)
-        for path, data in self._whole.items():
+        for path, data in self._original.items():
             file = self.disk.open(path, create=True)
             if file.read(0, file.size()) != data:
                 file.truncate(0)
@@ -76,37 +76,37 @@ class Subject:
             file.close()
 
     def paths(self, part: str) -> list[str]:
-        return [path for path in sorted(self._whole) if part in path.rsplit("/", 1)[-1]]
+        return [path for path in sorted(self._original) if part in path.rsplit("/", 1)[-1]]
 
-    def spots(self, path: str) -> list[int]:
+    def used_offsets(self, path: str) -> list[int]:
         """Return the offsets of a file's bytes, excluding 4 KiB blocks that are all zero."""
-        data = self._whole[path]
-        used = [at for at in range(0, len(data), 4_096) if data[at : at + 4_096].strip(b"\0")]
-        return [spot for at in used for spot in range(at, min(at + 4_096, len(data)))]
+        data = self._original[path]
+        used = [index for index in range(0, len(data), 4_096) if data[index : index + 4_096].strip(b"\0")]
+        return [spot for index in used for spot in range(index, min(index + 4_096, len(data)))]
 
     def flip(self, path: str, offset: int, bit: int) -> str:
         """Flip one bit, read everything, and return "noticed", "harmless" or a description of the wrong result."""
         self.disk.flip(path, offset, bit)
         try:
-            found = self._read()
+            result = self._read()
         except SystemFault:
             return "noticed"
         finally:
             self.restore()
-        return "harmless" if found == self.content else f"{path} byte {offset} bit {bit}: another content is read"
+        return "harmless" if result == self.content else f"{path} byte {offset} bit {bit}: another content is read"
 
 
 def snapshot(disk: SimulatedDisk, path: str = "") -> Snapshot:
-    found: Snapshot = {}
+    result: Snapshot = {}
     for name in disk.list(path or "/"):
         below = f"{path}/{name}"
         try:
             file = disk.open(below)
         except IsADirectoryError:
-            found.update(snapshot(disk, below))
+            result.update(snapshot(disk, below))
         else:
-            found[below] = file.read(0, file.size())
-    return found
+            result[below] = file.read(0, file.size())
+    return result
 
 
 # --- a data group -----------------------------------------------------------------------------------------------------
@@ -114,8 +114,8 @@ def snapshot(disk: SimulatedDisk, path: str = "") -> Snapshot:
 
 def columns(rng: np.random.Generator) -> list[Column]:
     some = rng.random(ROWS) < 0.8
-    texts = [f"text {rng.integers(1 << 40)}".encode() for _ in range(ROWS)]
-    words = [[b"on", b"off", b"", "später".encode()][at] for at in rng.integers(0, 4, ROWS)]
+    strings = [f"text {rng.integers(1 << 40)}".encode() for _ in range(ROWS)]
+    words = [[b"on", b"off", b"", "später".encode()][index] for index in rng.integers(0, 4, ROWS)]
     return [
         Column(DataType.DOUBLE, rng.normal(size=ROWS).cumsum().round(2), some),
         Column(DataType.INT64, np.arange(ROWS, dtype=np.int64) * 7 + rng.integers(0, 3, ROWS)),
@@ -123,7 +123,7 @@ def columns(rng: np.random.Generator) -> list[Column]:
         Column(DataType.INT32, (np.arange(ROWS) // 100).astype(np.int32), ~some),
         Column(DataType.BOOLEAN, rng.random(ROWS) < 0.3, some),
         Column(DataType.TEXT, TextColumn.of(words)),
-        Column(DataType.TEXT, TextColumn.of(texts), some),
+        Column(DataType.TEXT, TextColumn.of(strings), some),
     ]
 
 
@@ -168,18 +168,18 @@ def read_group(disk: SimulatedDisk) -> Any:
     try:
         if group.store.corrupt:
             raise SystemFault(str(group.store.corrupt))
-        found: list[Any] = [group.dump_state(), group.applied]
-        for unit in group.store.shards():
-            with group.store.reader(unit) as reader:
-                found.append((unit, reader.digest()))
+        result: list[Any] = [group.dump_state(), group.applied]
+        for shard in group.store.shards():
+            with group.store.reader(shard) as reader:
+                result.append((shard, reader.digest()))
                 for device, name, kind in reader.series():
                     if device != DEVICE:  # the digest has read all bytes of multi-device groups
                         continue
                     for width in (10_000_000, 1_500_000):
                         starts = np.arange(0, 20_000_000, width)
-                        got = statistics_of([reader], [(device, name, kind)], starts, starts + width - 1)
-                        found.append((name, width, [bits(part) for part in all_parts(got)]))
-        return found
+                        statistics = statistics_of([reader], [(device, name, kind)], starts, starts + width - 1)
+                        result.append((name, width, [bits(part) for part in all_parts(statistics)]))
+        return result
     finally:
         group.close()
 
@@ -210,7 +210,7 @@ def group_subject(seed: int, compacted: bool) -> Subject:
             job.run()
             job.finish()
         group.store.collect_garbage()
-        if any(len(group.store.files_of(unit)) != 1 for unit in group.store.shards()):
+        if any(len(group.store.files_of(shard)) != 1 for shard in group.store.shards()):
             raise RuntimeError("the files were not merged")
     group.close()
     return Subject(disk, lambda: read_group(disk))
@@ -220,8 +220,8 @@ def group_subject(seed: int, compacted: bool) -> Subject:
 
 
 def log_subject(seed: int) -> Subject:
-    bench = log_model.Bench(seed)
-    generator, model = log_model.Generator(random.Random(seed)), log_model.Model()
+    bench = log_model.LogHarness(seed)
+    generator, model = log_model.SubmissionGenerator(random.Random(seed)), log_model.LogModel()
     submissions = []
     for _ in range(60):
         records = generator.submission(model)
@@ -262,18 +262,18 @@ def run_kind(kind: str, count: int, seed: int) -> dict[str, Any]:
     """Flip `count` bits in files of one kind, and return the noticed and harmless counts and any wrong results."""
     subject, paths = subject_of(kind, seed)
     rng = random.Random(f"{kind}:{seed}")
-    spots = {path: found for path in paths if (found := subject.spots(path))}
+    spots = {path: result for path in paths if (result := subject.used_offsets(path))}
     paths = list(spots)
-    found: dict[str, Any] = {"noticed": 0, "harmless": 0, "wrong": []}
+    result: dict[str, Any] = {"noticed": 0, "harmless": 0, "wrong": []}
     for number in range(count):
         path = paths[number % len(paths)]
         outcome = subject.flip(path, rng.choice(spots[path]), rng.randrange(8))
-        if outcome in found:
-            found[outcome] += 1
+        if outcome in result:
+            result[outcome] += 1
         else:
-            found["wrong"].append(outcome)
+            result["wrong"].append(outcome)
     subject.close()
-    return found
+    return result
 
 
 def main() -> int:
@@ -281,22 +281,24 @@ def main() -> int:
     parser.add_argument("--n", type=int, default=2_000)
     parser.add_argument("--kind", choices=KINDS, action="append")
     parser.add_argument("--seed", type=int, default=1)
-    given = parser.parse_args()
-    kinds = given.kind or list(KINDS)
-    print(f"{given.n} flipped bits in each of {len(kinds)} kinds of files; some minutes", flush=True)
+    options = parser.parse_args()
+    kinds = options.kind or list(KINDS)
+    print(f"{options.n} flipped bits in each of {len(kinds)} kinds of files; some minutes", flush=True)
     began = time.monotonic()
     figures: dict[str, Any] = {}
     wrong: list[str] = []
     for kind in kinds:
-        found = run_kind(kind, given.n, given.seed)
-        wrong += found["wrong"]
-        figures[kind] = {"noticed": found["noticed"], "harmless": found["harmless"], "wrong": len(found["wrong"])}
-        print(f"{kind}: {figures[kind]} {found['wrong'][:3]}", flush=True)
+        result = run_kind(kind, options.n, options.seed)
+        wrong += result["wrong"]
+        figures[kind] = {"noticed": result["noticed"], "harmless": result["harmless"], "wrong": len(result["wrong"])}
+        print(f"{kind}: {figures[kind]} {result['wrong'][:3]}", flush=True)
     commit = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], cwd=TESTS, capture_output=True, text=True, check=False
     ).stdout.strip()
-    summary = {"target": "bitflips", "ok": not wrong, "n": given.n, "kinds": figures, "wrong": wrong[:10]}
-    print(json.dumps({**summary, "seed": given.seed, "commit": commit, "seconds": round(time.monotonic() - began, 1)}))
+    summary = {"target": "bitflips", "ok": not wrong, "n": options.n, "kinds": figures, "wrong": wrong[:10]}
+    print(
+        json.dumps({**summary, "seed": options.seed, "commit": commit, "seconds": round(time.monotonic() - began, 1)})
+    )
     return 1 if wrong else 0
 
 

@@ -14,6 +14,6 @@ KINDS = ("chunk", "compacted chunk", "manifest", "checkpoint", "schema", "log se
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_flipped_bit_is_noticed_or_harmless(kind: str) -> None:
     assert kind in bit_flips.KINDS
-    found = bit_flips.run_kind(kind, SHORT, 7)
-    assert found["wrong"] == []
-    assert found["noticed"] > SHORT // 8, "many bits of a file mean something"
+    outcomes = bit_flips.run_kind(kind, SHORT, 7)
+    assert outcomes["wrong"] == []
+    assert outcomes["noticed"] > SHORT // 8, "many bits of a file mean something"

@@ -27,5 +27,5 @@ def insert_payloads() -> list[bytes]:
     ]
     rows = RowBlock("root.sg.d1", plain, table.tobytes())
     tablet = Tablet("root.sg.d2", text, np.arange(3, dtype=">i8"), columns)
-    several = encode_shards([(header, [rows]), (header._replace(shard_key=1), [tablet, rows])])
-    return [*(encode_insert(header, some) for some in ([rows], [tablet], [rows, tablet, rows])), several]
+    multi_shard = encode_shards([(header, [rows]), (header._replace(shard_key=1), [tablet, rows])])
+    return [*(encode_insert(header, blocks) for blocks in ([rows], [tablet], [rows, tablet, rows])), multi_shard]

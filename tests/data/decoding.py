@@ -20,5 +20,5 @@ def decode(payload: bytes, strict: bool = False) -> Entry:
     """Decode an entry's header and content. Raise CorruptData if either is malformed."""
     kind, header = decode_header(payload)
     if kind in INSERTS:
-        return Entry(kind, header, [block for some in decode_points(kind, payload, strict) for block in some], None)
+        return Entry(kind, header, [block for blocks in decode_points(kind, payload, strict) for block in blocks], None)
     return Entry(kind, header, [], decode_body(kind, payload))

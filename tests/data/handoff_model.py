@@ -67,32 +67,32 @@ PATHS = {5: "root.a", 6: "root.b"}
 SHAPE = shape_of(("s",), (DataType.INT64,))
 PARTITIONS = (0, 1, 2)
 SLOTS = [base + at for base in (100, 200) for at in range(5)]  # 0 to 2: partitions, 3: nothing, 4: the schema
-PERSISTENT = 40  # a request may be retried until this many newer ones have been sent
+RETRY_WINDOW = 40  # a request may be retried until this many newer ones have been sent
 
 
-def slot_of(storage_group: int, partition: int | None) -> int:
+def slot_of(database: int, partition: int | None) -> int:
     """Return the slot of a partition, or the database's schema slot if `partition` is None."""
-    return (storage_group - 4) * 100 + (4 if partition is None else partition)
+    return (database - 4) * 100 + (4 if partition is None else partition)
 
 
-class Wrong(AssertionError):
+class ModelMismatch(AssertionError):
     """The data groups disagree with the model."""
 
 
-def ensure(good: bool, message: str, *details: object) -> None:
-    if not good:
-        raise Wrong(f"{message}: {details}" if details else message)
+def ensure(condition: bool, message: str, *details: object) -> None:
+    if not condition:
+        raise ModelMismatch(f"{message}: {details}" if details else message)
 
 
 class Replica:
     """One replica with a disk of its own."""
 
-    def __init__(self, number: int, at: int, log: list[bytes], random_: random.Random) -> None:
+    def __init__(self, number: int, index: int, log: list[bytes], random_: random.Random) -> None:
         self.number = number
         self.random = random_
         self.log = log
         self.disk = SimulatedDisk(random.Random(random_.random()), directories=("/data",))
-        self.base = self.directory = f"/data/group-{number}-1-{at}"
+        self.base = self.directory = f"/data/group-{number}-1-{index}"
         self.cuts = 0
         self.open()
 
@@ -144,8 +144,8 @@ class Replica:
         file.close()
         return data
 
-    def flush(self, units: list[ShardId] | None = None) -> None:
-        jobs = self.group.store.seal(units)
+    def flush(self, shards: list[ShardId] | None = None) -> None:
+        jobs = self.group.store.seal(shards)
         for job in jobs:
             job.run()
             job.finish()
@@ -183,14 +183,14 @@ class History:
         self.random = random.Random(seed)
         self.logs: dict[int, list[bytes]] = {number: [] for number in (1, 2, 3)}
         self.replicas = {
-            number: [Replica(number, at, log, self.random) for at in (1, 2)] for number, log in self.logs.items()
+            number: [Replica(number, index, log, self.random) for index in (1, 2)] for number, log in self.logs.items()
         }
         self.meta_index = 1
         self.sequence = {1: 0, 2: 0}
         self.owner: dict[int, tuple[int, int]] = {}  # (group, epoch)
         self.highest = dict.fromkeys(SLOTS, 1)
         self.moves: dict[int, Move] = {}
-        self.over: dict[int, Move] = {}
+        self.finished_moves: dict[int, Move] = {}
         self.points: dict[tuple[int, int], dict[int, int]] = {}  # (database, partition) -> time -> value
         self.series: dict[int, set[str]] = {number: set() for number in PATHS}
         self.intents: dict[tuple[int, int], int] = {}
@@ -201,9 +201,9 @@ class History:
         self.counts: Counter[str] = Counter()
         self.expiries: list[EntryHeader] = []
         for number in self.logs:
-            mine = [slot for at, slot in enumerate(SLOTS) if at % 3 == number - 1]
-            self.owner.update(dict.fromkeys(mine, (number, 1)))
-            self.add(number, OwnSlots(runs_of((slot, 1) for slot in mine), 1))
+            slots = [slot for index, slot in enumerate(SLOTS) if index % 3 == number - 1]
+            self.owner.update(dict.fromkeys(slots, (number, 1)))
+            self.add(number, OwnSlots(runs_of((slot, 1) for slot in slots), 1))
 
     # --- entries ------------------------------------------------------------------------------------------------------
 
@@ -216,10 +216,10 @@ class History:
         except CallerError as error:
             refused = type(error)
         self.logs[number].append(payload)
-        one, other = (replica.apply(payload) for replica in self.replicas[number])
-        ensure((one.value, type(one.error)) == (other.value, type(other.error)), "replicas differ", one, other)
-        ensure(refused in (None, type(one.error)), "validate refused what apply took", refused, one)
-        return one
+        result, other = (replica.apply(payload) for replica in self.replicas[number])
+        ensure((result.value, type(result.error)) == (other.value, type(other.error)), "replicas differ", result, other)
+        ensure(refused in (None, type(result.error)), "validate refused what apply took", refused, result)
+        return result
 
     def add(self, number: int, body: EntryBody, header: EntryHeader | None = None) -> EntryResult:
         return self.put(number, encode(header or EntryHeader(NO_REQUEST), body))
@@ -227,11 +227,11 @@ class History:
     def request(self) -> RequestId:
         node = self.random.choice([1, 2])
         self.sequence[node] += 1
-        return RequestId(node, 1, self.sequence[node], max(1, self.sequence[node] - PERSISTENT))
+        return RequestId(node, 1, self.sequence[node], max(1, self.sequence[node] - RETRY_WINDOW))
 
-    def header(self, storage_group: int, partition: int | None) -> EntryHeader:
-        slot = slot_of(storage_group, partition)
-        return EntryHeader(self.request(), storage_group, slot, self.owner[slot][1], 0, partition or 0)
+    def header(self, database: int, partition: int | None) -> EntryHeader:
+        slot = slot_of(database, partition)
+        return EntryHeader(self.request(), database, slot, self.owner[slot][1], 0, partition or 0)
 
     def serves(self, slot: int) -> bool:
         """Return whether the slot's owner has applied its ownership and has not fenced the slot."""
@@ -242,35 +242,35 @@ class History:
     # --- client operations --------------------------------------------------------------------------------------------
 
     def create(self) -> None:
-        storage_group, name = self.random.choice(list(PATHS)), self.random.choice("st")
-        header = self.header(storage_group, None)
-        path = PATHS[storage_group]
+        database, name = self.random.choice(list(PATHS)), self.random.choice("st")
+        header = self.header(database, None)
+        path = PATHS[database]
         body = EnsureSeries(path, (SeriesSpec.default(f"{path}.d.{name}", DataType.INT64),))
         if self.add(self.owner[header.slot][0], body, header).error is None:
-            self.series[storage_group].add(f"{path}.d.{name}")
+            self.series[database].add(f"{path}.d.{name}")
         else:
-            ensure(not self.serves(header.slot) or storage_group in self.dropped, "not created")
+            ensure(not self.serves(header.slot) or database in self.dropped, "not created")
 
-    def open(self, storage_group: int, partition: int) -> bool:
-        if (storage_group, partition) in self.points:
+    def open(self, database: int, partition: int) -> bool:
+        if (database, partition) in self.points:
             return True
-        header = self.header(storage_group, None)._replace(shard_key=partition)
-        slot = slot_of(storage_group, partition)
-        answer = self.add(self.owner[header.slot][0], ListPartition(slot), header)
-        if answer.error is not None or not self.serves(slot) or storage_group in self.dropped:
+        header = self.header(database, None)._replace(shard_key=partition)
+        slot = slot_of(database, partition)
+        result = self.add(self.owner[header.slot][0], ListPartition(slot), header)
+        if result.error is not None or not self.serves(slot) or database in self.dropped:
             return False
-        listed = self.replicas[self.owner[header.slot][0]][0].group.listed(storage_group, partition)[1]
-        opened = self.add(self.owner[slot][0], listed, self.header(storage_group, partition))
+        listed = self.replicas[self.owner[header.slot][0]][0].group.listed(database, partition)[1]
+        opened = self.add(self.owner[slot][0], listed, self.header(database, partition))
         ensure(opened.error is None, "not opened", opened)
-        self.points[storage_group, partition] = {}
-        self.intents[storage_group, partition] = listed.last_intent
+        self.points[database, partition] = {}
+        self.intents[database, partition] = listed.last_intent
         return True
 
     def insert(self) -> None:
-        storage_group, partition = self.random.choice(list(PATHS)), self.random.choice(PARTITIONS)
-        if not self.open(storage_group, partition):
+        database, partition = self.random.choice(list(PATHS)), self.random.choice(PARTITIONS)
+        if not self.open(database, partition):
             return
-        header = self.header(storage_group, partition)
+        header = self.header(database, partition)
         value = self.meta_index * 1_000 + len(self.sent)
         times = [self.random.randrange(12) for _ in range(self.random.randrange(1, 4))]
         if self.random.random() < 0.1:  # from a coordinator with an outdated slot table
@@ -304,14 +304,14 @@ class History:
             ensure(not serving or code in (Status.STORAGE_GROUP_NOT_EXIST, Status.TIME_OUT), "refused", result, header)
 
     def delete(self) -> None:
-        storage_group = self.random.choice(list(PATHS))
+        database = self.random.choice(list(PATHS))
         low = self.random.randrange(12)
-        pattern = PathPattern.parse(f"{PATHS[storage_group]}.d.*")
+        pattern = PathPattern.parse(f"{PATHS[database]}.d.*")
         body = DeleteIntent(IntentKind.RANGE, (pattern,), low, low + self.random.randrange(4))
-        header = self.header(storage_group, None)
+        header = self.header(database, None)
         self.add(self.owner[header.slot][0], body, header)
 
-    def drive(self) -> None:
+    def drive_deletes(self) -> None:
         """Perform some of the pending delete actions of a random group, as its leader would."""
         progress = DeleteProgress()
         for key, number in self.intents.items():
@@ -335,14 +335,14 @@ class History:
                         del self.points[where][time]
 
     def expire(self) -> None:
-        storage_group, number = self.random.choice(list(PATHS)), self.random.choice(list(self.logs))
-        header, before = EntryHeader(self.request(), storage_group), self.random.randrange(5)
+        database, number = self.random.choice(list(PATHS)), self.random.choice(list(self.logs))
+        header, before = EntryHeader(self.request(), database), self.random.randrange(5)
         group = self.replicas[number][0].group
-        here = [
-            key for key, unit in group.shards().items() if key[0] == storage_group and not group.is_fenced(unit.slot)
+        stored = [
+            key for key, shard in group.shards().items() if key[0] == database and not group.is_fenced(shard.slot)
         ]
         if self.add(number, Expire(before), header).error is None:
-            for key in here:
+            for key in stored:
                 for time in [time for time in self.points[key] if time < before]:
                     del self.points[key][time]
 
@@ -351,11 +351,11 @@ class History:
         if not self.dropped and self.random.random() < 0.1:
             self.meta_index += 1
             self.dropped[self.random.choice(list(PATHS))] = self.meta_index
-        for storage_group, meta_index in self.dropped.items():
+        for database, meta_index in self.dropped.items():
             number = self.random.choice(list(self.logs))
-            result = self.add(number, DropDatabaseEntry(meta_index), EntryHeader(NO_REQUEST, storage_group))
+            result = self.add(number, DropDatabaseEntry(meta_index), EntryHeader(NO_REQUEST, database))
             ensure(result.error is None, "not dropped")
-            self.dropped_in[number].add(storage_group)
+            self.dropped_in[number].add(database)
 
     # --- moves --------------------------------------------------------------------------------------------------------
 
@@ -382,7 +382,7 @@ class History:
             self.decide(move, move.source)
         elif not move.fenced:
             for slot in move.slots:
-                self.tell(slot)
+                self.announce_epoch(slot)
             ensure(self.add(move.source, Fence(number, move.runs, number)).error is None, "not fenced", move)
             move.fenced = True
         elif move.staged is None or self.random.random() < 0.1:
@@ -403,7 +403,7 @@ class History:
         else:
             self.decide(move, move.target)
 
-    def tell(self, slot: int) -> None:
+    def announce_epoch(self, slot: int) -> None:
         """Make the slot's owner apply the current slot epoch, if it has not yet."""
         number, epoch = self.owner[slot]
         if self.replicas[number][0].group.slot_epoch(slot) < epoch:
@@ -413,14 +413,16 @@ class History:
     def stage(self, number: int, move: Move) -> None:
         """Copy the flushed shards of a move from one source replica to one or both target replicas."""
         source = self.random.choice(self.replicas[move.source])
-        units = source.group.shards_in(move.slots)
-        if any(unit in source.group.store.corrupt for unit in units):
-            self.mend()
+        shards = source.group.shards_in(move.slots)
+        if any(shard in source.group.store.corrupt for shard in shards):
+            self.repair()
             return
-        source.flush(units)
-        takers = self.random.sample(self.replicas[move.target], self.random.randrange(1, 3))
-        taken = [replica.run(lambda replica=replica: self.copy(number, move, source, replica)) for replica in takers]
-        move.staged = next((checksum for checksum in taken if checksum is not None), None)
+        source.flush(shards)
+        targets = self.random.sample(self.replicas[move.target], self.random.randrange(1, 3))
+        checksums = [
+            replica.run(lambda replica=replica: self.copy(number, move, source, replica)) for replica in targets
+        ]
+        move.staged = next((checksum for checksum in checksums if checksum is not None), None)
         self.counts["staged"] += move.staged is not None
         for replica in self.replicas[move.target]:
             for work in replica.group.import_decoders().values():
@@ -429,15 +431,15 @@ class History:
     def copy(self, number: int, move: Move, source: Replica, target: Replica) -> int:
         stage = target.group.stage(number)
         stage.begin([list(run) for run in move.runs])
-        units = []
+        shards = []
         for pinned, epoch in source.group.pin_fenced(number):
             directory = stage.make_shard_directory(pinned.name)
             for info in pinned.files:
                 if not stage.has_file(pinned.name, info):
                     target.write(f"{directory}/{info.name}", source.read(info.path))
-            units.append(StagedShard(pinned.name, pinned.manifest, epoch))
+            shards.append(StagedShard(pinned.name, pinned.manifest, epoch))
             pinned.release()
-        return stage.finish(units)
+        return stage.finish(shards)
 
     def decide(self, move: Move, to: int) -> None:
         self.meta_index += 1
@@ -464,7 +466,7 @@ class History:
             ensure(self.add(move.target, DiscardImport(number)).error is None, "not discarded")
             move.left = True
         if move.owned and move.left:
-            self.over[number] = self.moves.pop(number)
+            self.finished_moves[number] = self.moves.pop(number)
 
     def dissolve(self) -> None:
         """Check that a random group refuses to dissolve while it owns slots."""
@@ -475,29 +477,29 @@ class History:
 
     # --- node maintenance ---------------------------------------------------------------------------------------------
 
-    def upkeep(self) -> None:
+    def maintain(self) -> None:
         replica = self.random.choice(self.replicas[self.random.choice(list(self.logs))])
-        what = self.random.random()
-        if what < 0.3:
+        draw = self.random.random()
+        if draw < 0.3:
             replica.run(replica.flush)
-        elif what < 0.6:
+        elif draw < 0.6:
             replica.run(replica.checkpoint)
-        elif what < 0.7:
+        elif draw < 0.7:
             replica.open()
-        elif what < 0.75:
+        elif draw < 0.75:
             replica.disk.power_cut()
             replica.recover()
-        elif what < 0.8:
+        elif draw < 0.8:
             self.install(replica)
-        elif what < 0.9:
+        elif draw < 0.9:
             replica.run(lambda: self.sweep(replica))
         else:
-            self.mend()
+            self.repair()
 
     def sweep(self, replica: Replica) -> None:
         for number, runs in replica.group.stages().items():
-            known = number in self.moves
-            if not known and replica.group.can_remove_stage(number, runs, lambda slot: self.owner[slot][1]):
+            active = number in self.moves
+            if not active and replica.group.can_remove_stage(number, runs, lambda slot: self.owner[slot][1]):
                 replica.group.remove_stage(number)
                 self.counts["swept"] += 1
         replica.group.store.collect_garbage()
@@ -528,127 +530,129 @@ class History:
         replica.open()
         self.counts["installed"] += 1
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Repair every missing or corrupt shard from the other replica."""
-        for one, other in (pair for pair in self.replicas.values()):
-            for damaged, whole in ((one, other), (other, one)):
-                for unit in sorted(damaged.group.store.corrupt):
-                    if unit not in whole.group.store.corrupt:
-                        damaged.run(lambda unit=unit, damaged=damaged, whole=whole: self.fetch(unit, damaged, whole))
+        for first, second in (pair for pair in self.replicas.values()):
+            for corrupt, intact in ((first, second), (second, first)):
+                for shard in sorted(corrupt.group.store.corrupt):
+                    if shard not in intact.group.store.corrupt:
+                        corrupt.run(
+                            lambda shard=shard, corrupt=corrupt, intact=intact: self.fetch(shard, corrupt, intact)
+                        )
 
-    def fetch(self, unit: ShardId, damaged: Replica, whole: Replica) -> None:
-        store = damaged.group.store
+    def fetch(self, shard: ShardId, corrupt: Replica, intact: Replica) -> None:
+        store = corrupt.group.store
         store.persist_corruption()
-        whole.flush([unit])
-        pinned = whole.group.store.pin_files(unit)
-        directory = store.begin_repair(unit)
-        damaged.files.make_directories(directory)
+        intact.flush([shard])
+        pinned = intact.group.store.pin_files(shard)
+        directory = store.begin_repair(shard)
+        corrupt.files.make_directories(directory)
         for info in pinned.files:
-            damaged.write(f"{directory}/{info.name}", whole.read(info.path))
-        damaged.files.sync_directory(directory)
-        damaged.files.sync_directory(store.directory)
-        store.finish_repair(store.open_repaired(unit, directory, pinned.manifest))
+            corrupt.write(f"{directory}/{info.name}", intact.read(info.path))
+        corrupt.files.sync_directory(directory)
+        corrupt.files.sync_directory(store.directory)
+        store.finish_repair(store.open_repaired(shard, directory, pinned.manifest))
         pinned.release()
         store.collect_garbage()
         self.counts["fetched"] += 1
 
     # --- invariants ---------------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
-        for number, (one, other) in self.replicas.items():
-            ensure(one.group.dump_state() == other.group.dump_state(), "states differ", number)
+    def check_invariants(self) -> None:
+        for number, (first, second) in self.replicas.items():
+            ensure(first.group.dump_state() == second.group.dump_state(), "states differ", number)
         for slot, (owner, epoch) in self.owner.items():
-            serving = [number for number in self.logs if self.answers(number, slot)]
+            serving = [number for number in self.logs if self.accepts_read(number, slot)]
             ensure(len(serving) <= 1 and serving in ([], [owner]), "served", slot, serving, owner, epoch)
 
-    def answers(self, number: int, slot: int) -> bool:
+    def accepts_read(self, number: int, slot: int) -> bool:
         """Return whether a group accepts a read of the slot under any epoch."""
         group = self.replicas[number][0].group
-        found = False
+        accepted = False
         for epoch in range(1, self.owner[slot][1] + 2):
             try:
                 group.schema(9, slot, epoch)
-                found = True
+                accepted = True
             except CallerError:
                 continue
-        return found
+        return accepted
 
     def compare(self) -> None:
         """Compare the points and series of all served slots with the model. At most one replica may lack a shard."""
-        for (storage_group, partition), points in sorted(self.points.items()):
-            slot = slot_of(storage_group, partition)
+        for (database, partition), points in sorted(self.points.items()):
+            slot = slot_of(database, partition)
             owner, epoch = self.owner[slot]
             read = 0
             for replica in self.replicas[owner]:
                 try:
-                    found = self.read(replica, storage_group, partition, slot, epoch)
+                    actual = self.read(replica, database, partition, slot, epoch)
                 except CorruptData:
                     continue
                 except CallerError as error:
-                    gone = storage_group in self.dropped_in[owner] or replica.group.is_dropped(storage_group)
+                    gone = database in self.dropped_in[owner] or replica.group.is_dropped(database)
                     ensure(gone or (not self.serves(slot)), "not read", error.message)
                     continue
                 read += 1
-                ensure(found == points, "points differ", storage_group, partition, owner, found, points)
-            served = self.serves(slot) and not self.replicas[owner][0].group.is_dropped(storage_group)
+                ensure(actual == points, "points differ", database, partition, owner, actual, points)
+            served = self.serves(slot) and not self.replicas[owner][0].group.is_dropped(database)
             ensure(read > 0 or not served, "lost", slot)
-        for storage_group, series in self.series.items():
-            slot = slot_of(storage_group, None)
+        for database, series in self.series.items():
+            slot = slot_of(database, None)
             owner, epoch = self.owner[slot]
             group = self.replicas[owner][0].group
-            if self.serves(slot) and not group.is_dropped(storage_group):
-                known = group.schema(storage_group, slot, epoch)
-                found = [] if known is None else known.tree.match(PathPattern.parse(f"{PATHS[storage_group]}.*.*"))
-                ensure({one.path for one in found} == series, "series differ", found, series)
+            if self.serves(slot) and not group.is_dropped(database):
+                schema = group.schema(database, slot, epoch)
+                actual = [] if schema is None else schema.tree.match(PathPattern.parse(f"{PATHS[database]}.*.*"))
+                ensure({match.path for match in actual} == series, "series differ", actual, series)
 
-    def read(self, replica: Replica, storage_group: int, partition: int, slot: int, epoch: int) -> dict[int, int]:
-        found: dict[int, int] = {}
-        with replica.group.reader(storage_group, partition, slot, epoch, 1_000) as reader:
-            device = f"{PATHS[storage_group]}.d"
+    def read(self, replica: Replica, database: int, partition: int, slot: int, epoch: int) -> dict[int, int]:
+        points: dict[int, int] = {}
+        with replica.group.reader(database, partition, slot, epoch, 1_000) as reader:
+            device = f"{PATHS[database]}.d"
             for times, values in reader.read(device, "s", DataType.INT64, INT64_MIN, INT64_MAX):
-                found.update(zip(times.tolist(), values.tolist(), strict=True))
-        return found
+                points.update(zip(times.tolist(), values.tolist(), strict=True))
+        return points
 
     def run(self, steps: int) -> None:
-        deeds: list[tuple[Callable[[], None], int]] = [
+        operations: list[tuple[Callable[[], None], int]] = [
             (self.insert, 10),
             (self.repeat, 3),
             (self.create, 1),
             (self.delete, 1),
-            (self.drive, 3),
+            (self.drive_deletes, 3),
             (self.expire, 1),
             (self.drop, 1),
             (self.step_move, 14),
             (self.begin_move, 1),
             (self.dissolve, 1),
-            (self.upkeep, 6),
+            (self.maintain, 6),
         ]
-        for at in range(steps):
-            self.random.choices([deed for deed, _ in deeds], [weight for _, weight in deeds])[0]()
-            self.look()
-            if at % 10 == 9:
+        for index in range(steps):
+            self.random.choices([operation for operation, _ in operations], [weight for _, weight in operations])[0]()
+            self.check_invariants()
+            if index % 10 == 9:
                 self.compare()
         while self.moves:
             self.step_move()
-        for storage_group, meta_index in self.dropped.items():
+        for database, meta_index in self.dropped.items():
             for number in self.logs:
-                self.add(number, DropDatabaseEntry(meta_index), EntryHeader(NO_REQUEST, storage_group))
-                self.dropped_in[number].add(storage_group)
+                self.add(number, DropDatabaseEntry(meta_index), EntryHeader(NO_REQUEST, database))
+                self.dropped_in[number].add(database)
                 group = self.replicas[number][0].group
-                here = {key[0] for key in group.shards()} | set(group.database_ids())
-                ensure(storage_group not in here, "dropped, and still here", number, storage_group)
-        self.look()
+                stored = {key[0] for key in group.shards()} | set(group.database_ids())
+                ensure(database not in stored, "dropped, and still here", number, database)
+        self.check_invariants()
         self.compare()
         for _ in range(20):  # a power cut may interrupt a repair
             if any(replica.group.store.corrupt for replicas in self.replicas.values() for replica in replicas):
-                self.mend()
-        for one, other in self.replicas.values():
-            ensure(not one.group.store.corrupt and not other.group.store.corrupt, "units are absent")
-            digest = one.group.digest()
-            ensure(digest == other.group.digest(), "digests differ", one.number)
-            for replica in (one, other):
+                self.repair()
+        for first, second in self.replicas.values():
+            ensure(not first.group.store.corrupt and not second.group.store.corrupt, "units are absent")
+            digest = first.group.digest()
+            ensure(digest == second.group.digest(), "digests differ", first.number)
+            for replica in (first, second):
                 replica.open()
-                ensure(replica.group.digest() == digest, "another digest after a restart", one.number)
+                ensure(replica.group.digest() == digest, "another digest after a restart", first.number)
         self.compare()
         self.counts["cuts"] += sum(replica.cuts for replicas in self.replicas.values() for replica in replicas)
 

@@ -55,7 +55,7 @@ from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
 
-STORAGE_GROUP, PATH, DEVICE = 5, "root.sg", "root.sg.d"
+DATABASE, PATH, DEVICE = 5, "root.sg", "root.sg.d"
 SERIES = ("s1", "s2")
 INTERVAL = 10
 SCHEMA_SLOT = 100
@@ -64,7 +64,7 @@ TIMES = [0, 10, 20]
 Cell = tuple[str, int]
 
 
-class GaveUp(Exception):
+class RequestAbandoned(Exception):
     """The coordinator stopped waiting, so the outcome of its request is unknown."""
 
 
@@ -88,7 +88,7 @@ class Operation:
 class Read:
     begin: int
     end: int
-    found: dict[Cell, int]
+    cells: dict[Cell, int]
 
 
 @dataclass(slots=True)
@@ -160,8 +160,8 @@ class Schedule:
 
     def step(self) -> None:
         self.now += 1
-        at = self.random.randrange(len(self.pool))
-        self.pool[at], self.pool[-1] = self.pool[-1], self.pool[at]
+        index = self.random.randrange(len(self.pool))
+        self.pool[index], self.pool[-1] = self.pool[-1], self.pool[index]
         self.pool.pop()()
 
     def own(self, slot: int) -> None:
@@ -180,27 +180,27 @@ class Schedule:
 
     def disturb(self) -> None:
         replica = self.replicas[self.random.choice(list(SLOTS.values()))]
-        what = self.random.random()
-        if what < 0.3:
+        draw = self.random.random()
+        if draw < 0.3:
             self.raise_epoch()
-        elif what < 0.6:
+        elif draw < 0.6:
             self.progress = DeleteProgress()
-        elif what < 0.8:
+        elif draw < 0.8:
             replica.group.checkpoint_now()
         else:
             replica.restart()
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
-    def send(self, slot: int, payload: bytes, answer: Callable[[EntryResult], None]) -> None:
+    def send(self, slot: int, payload: bytes, respond: Callable[[EntryResult], None]) -> None:
         replica = self.replicas[slot]
 
         def commit() -> None:
             if replica.waiting:
-                entry, told = replica.waiting.pop(0)
+                entry, on_result = replica.waiting.pop(0)
                 result = replica.append(entry)
                 if not self.chance(0.1):
-                    self.later(lambda: told(result))
+                    self.later(lambda: on_result(result))
 
         def deliver() -> None:
             if self.chance(0.25):
@@ -209,9 +209,9 @@ class Schedule:
                 replica.group.validate(payload)
             except CallerError as error:
                 refusal = EntryResult(error=error)
-                self.later(lambda: answer(refusal))
+                self.later(lambda: respond(refusal))
                 return
-            replica.waiting.append((payload, answer))
+            replica.waiting.append((payload, respond))
             self.later(commit)
 
         self.later(deliver)
@@ -231,7 +231,7 @@ class Schedule:
             return
         done = False
 
-        def answered(result: EntryResult) -> None:
+        def on_response(result: EntryResult) -> None:
             nonlocal done
             if not done:
                 done = True
@@ -239,21 +239,21 @@ class Schedule:
 
         tries = 0
 
-        def impatient() -> None:
+        def retry() -> None:
             nonlocal done, tries
             if done:
                 return
             tries += 1
             if self.chaos and tries > 12:
                 done = True
-                self.resume(task, None, GaveUp())
+                self.resume(task, None, RequestAbandoned())
                 return
             if tries % 3 == 0:
-                self.send(call.slot, call.payload, answered)
-            self.later(impatient)
+                self.send(call.slot, call.payload, on_response)
+            self.later(retry)
 
-        self.send(call.slot, call.payload, answered)
-        self.later(impatient)
+        self.send(call.slot, call.payload, on_response)
+        self.later(retry)
 
     # --- the driver of deletes ----------------------------------------------------------------------------------------
 
@@ -262,14 +262,14 @@ class Schedule:
         for action in due_actions(self.replicas[SCHEMA_SLOT].group, progress):
             if not self.chance(0.4):
                 self.perform(progress, action)
-        if self.running or any(self.replicas[SCHEMA_SLOT].group.intents(STORAGE_GROUP)):
+        if self.running or any(self.replicas[SCHEMA_SLOT].group.intents(DATABASE)):
             self.later(self.drive)
 
     def perform(self, progress: DeleteProgress, action: DeleteAction) -> None:
         progress.started(action)
         over = False
 
-        def told(result: EntryResult) -> None:
+        def on_result(result: EntryResult) -> None:
             nonlocal over
             if not over:
                 over = True
@@ -293,9 +293,9 @@ class Schedule:
 
         slot = action.header.slot
         payload = encode(action.header._replace(slot_epoch=self.epochs[slot]), action.body)
-        self.send(slot, payload, told)
+        self.send(slot, payload, on_result)
         if self.chance(0.5):  # a late duplicate from a previous driver
-            self.after(self.random.randrange(20, 50), lambda: self.send(slot, payload, told))
+            self.after(self.random.randrange(20, 50), lambda: self.send(slot, payload, on_result))
         self.later(time_out)
 
     # --- running a schedule -------------------------------------------------------------------------------------------
@@ -307,7 +307,7 @@ class Schedule:
             self.start(self.random.choice(coordinators).any_operation())
         self.later(self.drive)
         for turn in range(20_000):
-            if not self.running and not self.replicas[SCHEMA_SLOT].group.intents(STORAGE_GROUP) and not self.pool:
+            if not self.running and not self.replicas[SCHEMA_SLOT].group.intents(DATABASE) and not self.pool:
                 break
             if not self.pool:  # a late message began a delete after the driver had gone
                 self.later(self.drive)
@@ -323,10 +323,10 @@ class Schedule:
         self.start(coordinators[0].read())
         while self.pool:
             self.step()
-        for one in self.operations:
-            if one.value is None:
-                one.refused = one.request not in self.replicas[SCHEMA_SLOT].taken
-        return verdict(self.operations, self.reads)
+        for operation in self.operations:
+            if operation.value is None:
+                operation.refused = operation.request not in self.replicas[SCHEMA_SLOT].taken
+        return find_violation(self.operations, self.reads)
 
 
 class Coordinator:
@@ -341,7 +341,7 @@ class Coordinator:
         self.opened: set[int] = set()
         self.epochs = dict.fromkeys(SLOTS.values(), 1)
 
-    def take(self) -> RequestId:
+    def new_request(self) -> RequestId:
         self.next += 1
         return RequestId(self.node, 1, self.next - 1, self.low)
 
@@ -351,18 +351,18 @@ class Coordinator:
             self.low += 1
 
     def header(self, request: RequestId, partition: int, slot: int, schema_epoch: int = 0) -> EntryHeader:
-        return EntryHeader(request, STORAGE_GROUP, slot, self.epochs[slot], schema_epoch, partition)
+        return EntryHeader(request, DATABASE, slot, self.epochs[slot], schema_epoch, partition)
 
-    def learn(self) -> None:
+    def refresh_epochs(self) -> None:
         self.epochs = dict(self.world.epochs)
 
     def any_operation(self) -> Generator[Call | None, Any, None]:
-        what = self.world.random.random()
-        if what < 0.5:
+        draw = self.world.random.random()
+        if draw < 0.5:
             return self.insert()
-        if what < 0.7:
+        if draw < 0.7:
             return self.delete(IntentKind.TIMESERIES)
-        if what < 0.8:
+        if draw < 0.8:
             return self.delete(IntentKind.RANGE)
         return self.read()
 
@@ -370,18 +370,18 @@ class Coordinator:
         for _ in range(self.world.random.randrange(25)):
             yield None
 
-    def patiently(self, make: Callable[[], tuple[int, bytes]]) -> Generator[Call | None, Any, Any]:
+    def propose_with_retries(self, make: Callable[[], tuple[int, bytes]]) -> Generator[Call | None, Any, Any]:
         """Propose an entry until it is accepted. `make` builds each attempt, and the entry must be idempotent."""
         for _ in range(60):
             slot, payload = make()
             try:
                 return (yield Call(slot, payload))
             except Moved:
-                self.learn()
+                self.refresh_epochs()
             except (NotReady, Retiring):
-                self.learn()
+                self.refresh_epochs()
             yield None
-        raise GaveUp
+        raise RequestAbandoned
 
     # --- inserts ------------------------------------------------------------------------------------------------------
 
@@ -391,16 +391,16 @@ class Coordinator:
             return
         kind = self.world.random.choice([DataType.INT64, DataType.INT32])
         body = EnsureSeries(PATH, tuple(SeriesSpec.default(f"{DEVICE}.{name}", kind) for name in wanted))
-        request = self.take()
+        request = self.new_request()
         try:
-            answer = yield from self.patiently(
+            response = yield from self.propose_with_retries(
                 lambda: (SCHEMA_SLOT, encode(self.header(request, 0, SCHEMA_SLOT), body))
             )
         finally:
             self.finish(request)
-        for name, found in zip(wanted, answer["series"], strict=True):
-            if isinstance(found, int):
-                self.types[name] = (DataType(found), answer["epoch"])
+        for name, outcome in zip(wanted, response["series"], strict=True):
+            if isinstance(outcome, int):
+                self.types[name] = (DataType(outcome), response["epoch"])
 
     def open(self, partition: int) -> Generator[Call | None, Any, None]:
         if partition in self.opened:
@@ -408,11 +408,11 @@ class Coordinator:
         slot = SLOTS[partition]
         listing: Any = {"floor": 0, "last_intent": 0}
         if not self.world.unlisted:
-            listing = yield from self.patiently(
+            listing = yield from self.propose_with_retries(
                 lambda: (SCHEMA_SLOT, encode(self.header(NO_REQUEST, partition, SCHEMA_SLOT), ListPartition(slot)))
             )
         opening = OpenShard(listing["floor"], listing["last_intent"])
-        yield from self.patiently(lambda: (slot, encode(self.header(NO_REQUEST, partition, slot), opening)))
+        yield from self.propose_with_retries(lambda: (slot, encode(self.header(NO_REQUEST, partition, slot), opening)))
         self.opened.add(partition)
 
     def insert(self) -> Generator[Call | None, Any, None]:
@@ -434,8 +434,8 @@ class Coordinator:
                     if taken:
                         return
                 self.types.clear()
-                self.learn()
-        except GaveUp:
+                self.refresh_epochs()
+        except RequestAbandoned:
             return
 
     def write(self, operation: Operation, wanted: tuple[str, ...], time: int) -> Generator[Call | None, Any, bool]:
@@ -444,7 +444,7 @@ class Coordinator:
         tablet = Tablet(DEVICE, shape_of(wanted, types), np.array([time], np.int64), columns)
         partition = time // INTERVAL
         epoch = min(self.types[name][1] for name in wanted)
-        request = self.take()
+        request = self.new_request()
         payload = encode_insert(self.header(request, partition, SLOTS[partition], epoch), [tablet])
         operation.refused = False
         try:
@@ -460,7 +460,7 @@ class Coordinator:
                 else:
                     operation.end = self.world.now
                     return True
-            raise GaveUp
+            raise RequestAbandoned
         finally:
             self.finish(request)
 
@@ -479,12 +479,12 @@ class Coordinator:
         world.operations.append(operation)
         patterns = tuple(PathPattern.exact(f"{DEVICE}.{name}") for name in names)
         body = DeleteIntent(kind, patterns, low, high, first, last)
-        request = operation.request = self.take()
+        request = operation.request = self.new_request()
         try:
-            answer = yield from self.patiently(
+            response = yield from self.propose_with_retries(
                 lambda: (SCHEMA_SLOT, encode(self.header(request, 0, SCHEMA_SLOT), body))
             )
-        except (GaveUp, OutcomeUnknown):
+        except (RequestAbandoned, OutcomeUnknown):
             return
         except CallerError as error:
             if error.code != Status.TIMESERIES_NOT_EXIST:
@@ -492,12 +492,12 @@ class Coordinator:
             return
         finally:
             self.finish(request)
-        while answer["intent"] and not self.retired(answer["intent"]):
+        while response["intent"] and not self.retired(response["intent"]):
             yield None
         operation.end = world.now
 
     def retired(self, number: int) -> bool:
-        return self.world.replicas[SCHEMA_SLOT].group.is_retired(STORAGE_GROUP, number)
+        return self.world.replicas[SCHEMA_SLOT].group.is_retired(DATABASE, number)
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
@@ -507,28 +507,30 @@ class Coordinator:
         yield from self.pause()
         begin = world.now
         for _ in range(30):
-            found: dict[Cell, int] = {}
-            self.learn()
+            cells: dict[Cell, int] = {}
+            self.refresh_epochs()
             try:
-                schema = world.replicas[SCHEMA_SLOT].group.schema(STORAGE_GROUP, SCHEMA_SLOT, self.epochs[SCHEMA_SLOT])
+                schema = world.replicas[SCHEMA_SLOT].group.schema(DATABASE, SCHEMA_SLOT, self.epochs[SCHEMA_SLOT])
                 if schema is not None:
-                    series = [(one.measurement, one.type) for one in schema.tree.match(PathPattern.parse(DEVICE))]
+                    series = [(match.measurement, match.type) for match in schema.tree.match(PathPattern.parse(DEVICE))]
                     epoch, partitions = schema.epoch, sorted(schema.directory)
                     for partition in partitions:
                         for _ in range(world.random.randrange(4) if world.chaos else 0):
                             yield None
-                        self.read_unit(partition, epoch, series, found)
+                        self.read_shard(partition, epoch, series, cells)
             except (StaleSchema, Moved, NotReady):
                 yield None
                 continue
-            world.reads.append(Read(begin, world.now, found))
+            world.reads.append(Read(begin, world.now, cells))
             return
 
-    def read_unit(self, partition: int, epoch: int, series: list[tuple[str, DataType]], found: dict[Cell, int]) -> None:
+    def read_shard(
+        self, partition: int, epoch: int, series: list[tuple[str, DataType]], cells: dict[Cell, int]
+    ) -> None:
         slot = SLOTS[partition]
         group = self.world.replicas[slot].group
         try:
-            reader = group.reader(STORAGE_GROUP, partition, slot, self.epochs[slot], epoch)
+            reader = group.reader(DATABASE, partition, slot, self.epochs[slot], epoch)
         except NotReady as refusal:
             if not refusal.shard_closed:
                 raise
@@ -536,39 +538,43 @@ class Coordinator:
         for name, kind in series:
             for times, values in reader.read(DEVICE, name, kind, INT64_MIN, INT64_MAX):
                 for time, value in zip(times.tolist(), values.tolist(), strict=True):
-                    found[name, time] = value
+                    cells[name, time] = value
         reader.close()
 
 
 # --- the checker ------------------------------------------------------------------------------------------------------
 
 
-def verdict(operations: list[Operation], reads: list[Read]) -> str:
+def find_violation(operations: list[Operation], reads: list[Read]) -> str:
     """Describe the first read that a single server could not have returned, or return an empty string."""
     for read in reads:
         for cell in [(name, time) for name in SERIES for time in TIMES]:
-            about = [one for one in operations if cell in one.cells and not one.refused and one.begin <= read.end]
-            value = read.found.get(cell)
-            wrong = _empty(about, read) if value is None else _shown(about, read, value)
-            if wrong:
-                return f"{cell} reads {value} at {read.begin}..{read.end}: {wrong}"
+            relevant = [
+                operation
+                for operation in operations
+                if cell in operation.cells and not operation.refused and operation.begin <= read.end
+            ]
+            value = read.cells.get(cell)
+            violation = _check_absence(relevant, read) if value is None else _check_value(relevant, read, value)
+            if violation:
+                return f"{cell} reads {value} at {read.begin}..{read.end}: {violation}"
     return ""
 
 
-def _shown(about: list[Operation], read: Read, value: int) -> str:
-    writes = [one for one in about if one.value == value]
+def _check_value(relevant: list[Operation], read: Read, value: int) -> str:
+    writes = [operation for operation in relevant if operation.value == value]
     if not writes:
         return "nobody wrote that, or it was refused"
     [write] = writes
-    for other in about:
+    for other in relevant:
         if write.end is not None and other.end is not None and write.end < other.begin and other.end < read.begin:
             return f"{write} was followed by {other}"
     return ""
 
 
-def _empty(about: list[Operation], read: Read) -> str:
-    deletes = [one for one in about if one.value is None]
-    for write in about:
+def _check_absence(relevant: list[Operation], read: Read) -> str:
+    deletes = [operation for operation in relevant if operation.value is None]
+    for write in relevant:
         if write.value is None or write.end is None or write.end >= read.begin:
             continue
         if not any(delete.end is None or delete.end > write.begin for delete in deletes):
@@ -589,16 +595,16 @@ def _always_new(self: RequestWindow, request: RequestId) -> Admission:
 
 
 def _unnumbered(self: DataGroup, index: int, header: EntryHeader, body: Any, repeat: bool) -> Any:
-    unit = self.open_if_closed(index, header, body.opening)
-    unit.last_intent = 0
-    return _delete_unit(self, index, header, body.__class__(body.number, 0, body.delete, body.opening), repeat)
+    shard = self.open_if_closed(index, header, body.opening)
+    shard.last_intent = 0
+    return _delete_shard(self, index, header, body.__class__(body.number, 0, body.delete, body.opening), repeat)
 
 
-_delete_unit = DataGroup.delete_in_shard
+_delete_shard = DataGroup.delete_in_shard
 
 
-def _retire_at_once(self: DeleteProgress, storage_group: int, intent: Any) -> list[int]:
-    del self, storage_group, intent
+def _retire_at_once(self: DeleteProgress, database: int, intent: Any) -> list[int]:
+    del self, database, intent
     return []
 
 
@@ -633,9 +639,9 @@ def run_schedules(first: int, count: int, part: str = "", stop_at: int = 0) -> l
     failures: list[tuple[int, str]] = []
     with without(part) as switches:
         for seed in range(first, first + count):
-            wrong = Schedule(seed, **switches).run()
-            if wrong:
-                failures.append((seed, wrong))
+            violation = Schedule(seed, **switches).run()
+            if violation:
+                failures.append((seed, violation))
                 if stop_at and len(failures) >= stop_at:
                     break
     return failures
@@ -649,8 +655,8 @@ def main() -> int:
     arguments = parser.parse_args()
     began = clock.monotonic()
     failures = run_schedules(arguments.seed, arguments.schedules, arguments.without)
-    for seed, wrong in failures[:10]:
-        print(f"seed {seed}: {wrong}")
+    for seed, violation in failures[:10]:
+        print(f"seed {seed}: {violation}")
     ok = bool(failures) == bool(arguments.without)
     print(
         json.dumps(

@@ -18,7 +18,7 @@ from iotdb_cluster.data.entries import DeleteRetire, EntryHeader, ListPartition,
 from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.data.outcomes import DONE, NotReady, Retiring
 from iotdb_cluster.storage import ShardId
-from tests.data.test_group import SG, SLOT, Log, range_delete
+from tests.data.test_group import DATABASE_ID, SLOT, Log, range_delete
 
 SHARD = ((0, SLOT, 1),)
 SECOND = shard_key(0, 1)
@@ -30,7 +30,7 @@ class CleanupLog(Log):
 
     def header(self, partition: int = 0, schema_epoch: int = 0, slot: int = SLOT) -> EntryHeader:
         epoch = self.group.slot_epoch(slot)
-        return EntryHeader(self.request(), SG, slot, epoch, schema_epoch, partition, self.generation)
+        return EntryHeader(self.request(), DATABASE_ID, slot, epoch, schema_epoch, partition, self.generation)
 
     def run(self, *bodies: EntryBody) -> object:
         """Apply entries, restarting from a checkpoint after each. Return the last result."""
@@ -53,7 +53,7 @@ def log() -> CleanupLog:
     return log
 
 
-def test_an_insert_after_the_mark_keeps_the_shard(log: CleanupLog) -> None:
+def test_cleanup_keeps_a_shard_that_gets_an_insert_after_it_is_marked(log: CleanupLog) -> None:
     log.open()
     begin, mark, close, _ = RETIREMENT
     log.run(begin, mark)
@@ -61,10 +61,10 @@ def test_an_insert_after_the_mark_keeps_the_shard(log: CleanupLog) -> None:
     assert log.run(mark, close) == []
     assert log.run(EndCleanup(1), *RETIREMENT) == 0
     assert log.points() == {1: 2}
-    assert log.group.schemas()[SG].partitions() == [0]
+    assert log.group.schemas()[DATABASE_ID].partitions() == [0]
 
 
-def test_late_entries_neither_revive_a_retired_shard_nor_affect_its_successor(log: CleanupLog) -> None:
+def test_late_entries_neither_reopen_a_retired_shard_nor_affect_its_successor(log: CleanupLog) -> None:
     log.open()
     log.value(range_delete(0, 9))
     (delete,) = due_actions(log.group, DeleteProgress())
@@ -97,7 +97,7 @@ def test_a_shard_that_is_reopened_in_a_surviving_partition_ignores_old_deletes(l
     assert log.points() == {2: 2}
 
 
-def test_replay_leaves_the_files_of_a_successor_in_a_slot_with_a_lower_epoch(log: CleanupLog) -> None:
+def test_replaying_a_cleanup_keeps_the_files_of_a_shard_reopened_with_a_lower_slot_epoch(log: CleanupLog) -> None:
     log.value(OwnSlots(((SLOT + 1, SLOT + 1, 5),), 9))
     log.open_two_buckets(SLOT + 1)
     log.group.checkpoint_now()
@@ -111,27 +111,27 @@ def test_replay_leaves_the_files_of_a_successor_in_a_slot_with_a_lower_epoch(log
     for job in log.group.store.seal():
         job.run()
         job.finish()
-    files = log.group.store.files_of(ShardId(SG, SECOND))
+    files = log.group.store.files_of(ShardId(DATABASE_ID, SECOND))
     log.group = log.replayed()
-    assert log.group.store.files_of(ShardId(SG, SECOND)) == files
+    assert log.group.store.files_of(ShardId(DATABASE_ID, SECOND)) == files
     assert log.points(SECOND) == {2: 2}
 
 
-def test_the_roster_outlives_the_last_layout(log: CleanupLog) -> None:
+def test_device_roster_survives_the_cleanup_of_the_last_partition(log: CleanupLog) -> None:
     roster = log.value(ListPartition(SLOT, 2, 1, (7, 8)))["roster"]
     assert log.run(*RETIREMENT) == 1
-    assert log.group.schemas()[SG].sharding.layouts == {}
+    assert log.group.schemas()[DATABASE_ID].sharding.layouts == {}
     assert log.value(ListPartition(SLOT, 2, 1, (8,)))["roster"] == roster
 
 
-def test_a_locked_device_cannot_be_resolved_or_written(log: CleanupLog) -> None:
+def test_device_locked_by_a_cleanup_cannot_be_resolved_or_written(log: CleanupLog) -> None:
     log.open()
     devices = ("root.sg.d",)
     log.run(BeginCleanup(1, devices=hash_devices(devices).tobytes()), MarkShards(1, SHARD, 1))
     assert isinstance(log.put(log.insert([1], [1])).error, StaleSchema)
     with pytest.raises(Retiring):
-        log.group.look_up_sets(SG, SLOT, 1, [(["s"], devices)])
-    assert log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.other"])]).epoch == 1
+        log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["s"], devices)])
+    assert log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["s"], ["root.sg.other"])]).epoch == 1
     assert log.run(SetAttributes("s", {"1": {devices[0]: "kept"}}), RemoveDevices(1, devices, False)) == 0
     assert log.run(RemoveDevices(1, devices, True)) == 1
     log.run(EndCleanup(1))

@@ -80,9 +80,9 @@ def blocks(draw: st.DrawFn) -> Block:
         table = np.zeros(rows, shape.row_dtype)
         table["time"] = times
         raw = table.view(np.uint8).reshape(rows, -1)
-        for at, kind in enumerate(types):
-            table[f"c{at}"] = draw(st.lists(cells(kind), min_size=rows, max_size=rows))
-            raw[:, shape.row_dtype.fields[f"c{at}"][1] - 1] = int(kind)
+        for index, kind in enumerate(types):
+            table[f"c{index}"] = draw(st.lists(cells(kind), min_size=rows, max_size=rows))
+            raw[:, shape.row_dtype.fields[f"c{index}"][1] - 1] = int(kind)
         return RowBlock(device, shape, table.tobytes())
     columns = []
     for kind in types:
@@ -108,7 +108,7 @@ def rows_of(block: Block) -> list[Any]:
 @pytest.mark.slow(seconds=3)
 @given(st.lists(blocks(), max_size=5))
 @settings(max_examples=150, deadline=None)
-def test_insert_round_trip(written: list[Block]) -> None:
+def test_insert_entry_survives_encoding_and_decoding(written: list[Block]) -> None:
     payload = encode_insert(HEADER, written)
     kind, header, read, body = decode(payload, strict=True)
     assert (kind, header, body) == (EntryKind.INSERT, HEADER, None)
@@ -119,19 +119,23 @@ def test_insert_round_trip(written: list[Block]) -> None:
 
 @given(st.lists(st.lists(blocks(), min_size=1, max_size=3), min_size=1, max_size=4))
 @settings(max_examples=80, deadline=None)
-def test_points_of_several_units_round_trip(written: list[list[Block]]) -> None:
-    headers = [HEADER._replace(slot=at, shard_key=-at, database_id=2**40 + at) for at in range(len(written))]
+def test_multi_shard_insert_survives_encoding_and_decoding(written: list[list[Block]]) -> None:
+    headers = [
+        HEADER._replace(slot=index, shard_key=-index, database_id=2**40 + index) for index in range(len(written))
+    ]
     payload = encode_shards(list(zip(headers, written, strict=True)))
     kind, header = decode_header(payload)
     assert (kind, header) == (EntryKind.INSERT_SHARDS, EntryHeader(HEADER.request))
     assert shard_headers(kind, header, payload) == headers
     read = decode_points(kind, payload, strict=True)
-    assert [[rows_of(block) for block in some] for some in read] == [[rows_of(one) for one in some] for some in written]
-    size = sum(SHARD_HEADER_BYTES + sum(map(encoded_bytes, some)) for some in written)
+    assert [[rows_of(block) for block in shard] for shard in read] == [
+        [rows_of(original) for original in shard] for shard in written
+    ]
+    size = sum(SHARD_HEADER_BYTES + sum(map(encoded_bytes, shard)) for shard in written)
     assert len(payload) - size <= ENTRY_BYTES_MAX - ENTRY_POINTS_BYTES_MAX
 
 
-def test_arrays_are_views_in_the_order_they_came_with() -> None:
+def test_decoded_arrays_share_the_payload_memory_and_keep_their_byte_order() -> None:
     shape = shape_of(("a", "b", "c"), (DataType.DOUBLE, DataType.INT32, DataType.TEXT))
     columns = [
         Column(DataType.DOUBLE, np.arange(3, dtype=">f8")),
@@ -192,31 +196,31 @@ BODIES: list[EntryBody] = [
 
 
 @pytest.mark.parametrize("body", BODIES, ids=lambda body: body.kind.name)
-def test_body_round_trip(body: EntryBody) -> None:
+def test_entry_body_survives_encoding_and_decoding(body: EntryBody) -> None:
     payload = encode(HEADER._replace(request=NO_REQUEST), body)
-    kind, header, found, read = decode(payload)
-    assert (kind, header.request, found) == (body.kind, NO_REQUEST, [])
+    kind, header, decoded_blocks, read = decode(payload)
+    assert (kind, header.request, decoded_blocks) == (body.kind, NO_REQUEST, [])
     assert read == body
 
 
-def test_every_kind_has_a_body() -> None:
+def test_sample_bodies_cover_every_entry_kind() -> None:
     assert {body.kind for body in BODIES} | INSERTS == set(EntryKind)
 
 
 def mutated(payload: bytes, random_: random.Random) -> bytes:
     data = bytearray(payload)
-    what = random_.randrange(4)
-    if what == 0:
+    mutation = random_.randrange(4)
+    if mutation == 0:
         return bytes(data[: random_.randrange(len(data))])
-    if what == 1:
-        at = random_.randrange(len(data))
-        return bytes(data[:at]) + random_.randbytes(random_.randrange(1, 9)) + bytes(data[at:])
+    if mutation == 1:
+        index = random_.randrange(len(data))
+        return bytes(data[:index]) + random_.randbytes(random_.randrange(1, 9)) + bytes(data[index:])
     for _ in range(random_.randrange(1, 4)):
-        data[random_.randrange(2 if what == 2 else 0, len(data))] = random_.choice([0, 1, 127, 128, 255, 34, 91])
+        data[random_.randrange(2 if mutation == 2 else 0, len(data))] = random_.choice([0, 1, 127, 128, 255, 34, 91])
     return bytes(data)
 
 
-def test_bad_bytes_raise_nothing_but_corrupt_data(insert_payloads: list[bytes]) -> None:
+def test_decoding_a_mutated_entry_raises_only_corrupt_data(insert_payloads: list[bytes]) -> None:
     random_ = random.Random(5)
     good = insert_payloads + [encode(HEADER, body) for body in BODIES]
     refused = 0
@@ -232,14 +236,14 @@ def test_bad_bytes_raise_nothing_but_corrupt_data(insert_payloads: list[bytes]) 
 @pytest.mark.parametrize(
     ("at", "value"), [(0, 2), (1, 0), (1, 200)], ids=["newer version", "kind zero", "unknown kind"]
 )
-def test_newer_entries_are_refused(at: int, value: int) -> None:
+def test_entry_with_unknown_version_or_kind_is_rejected(at: int, value: int) -> None:
     payload = bytearray(encode(HEADER, DeleteRetire(1)))
     payload[at] = value
     with pytest.raises(CorruptData):
         decode_header(bytes(payload))
 
 
-def test_strict_decoding_looks_at_cells() -> None:
+def test_strict_decoding_rejects_invalid_cell_values() -> None:
     text = shape_of(("t",), (DataType.TEXT,))
     for cells_ in ([b"\xff"], ["é".encode()[:1], "é".encode()[1:]], [b"\x80", b"a"]):
         column = Column(DataType.TEXT, TextColumn.of(cells_))
@@ -256,7 +260,7 @@ def test_strict_decoding_looks_at_cells() -> None:
         decode(encode_insert(HEADER, [RowBlock("d", flag, packed)]), strict=True)
 
 
-def test_our_own_mistakes_are_invariants() -> None:
+def test_encoding_an_inconsistent_block_raises_invariant_violation() -> None:
     shape = shape_of(("a",), (DataType.INT32,))
     with pytest.raises(InvariantViolation):
         encode_insert(

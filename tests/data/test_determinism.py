@@ -34,7 +34,7 @@ from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 
-GROUPS = {5: "root.sg", 6: "root.other"}
+DATABASES = {5: "root.sg", 6: "root.other"}
 KINDS = {"a": DataType.INT64, "b": DataType.DOUBLE, "c": DataType.TEXT, "d": DataType.BOOLEAN}
 DIRECTORY = "/data/group1"
 
@@ -49,9 +49,9 @@ def random_block(random_: random.Random, path: str) -> Block:
         table = np.zeros(rows, shape.row_dtype)
         table["time"] = times
         raw = table.view(np.uint8).reshape(rows, -1)
-        for at, kind in enumerate(shape.types):
-            table[f"c{at}"] = [random_.randrange(2) for _ in range(rows)]
-            raw[:, shape.row_dtype.fields[f"c{at}"][1] - 1] = int(kind)
+        for position, kind in enumerate(shape.types):
+            table[f"c{position}"] = [random_.randrange(2) for _ in range(rows)]
+            raw[:, shape.row_dtype.fields[f"c{position}"][1] - 1] = int(kind)
         return RowBlock(device, shape, table.tobytes())
     cells = {DataType.TEXT: lambda: f"x{random_.randrange(9)}", DataType.BOOLEAN: lambda: random_.random() < 0.5}
     columns = []
@@ -74,53 +74,53 @@ def random_log(seed: int, length: int, taken: Counter[EntryKind] | None = None) 
     def header(group: int, partition: int) -> EntryHeader:
         slot = (100 if group == 5 else 200) + partition
         request = RequestId(random_.randrange(1, 3), 1, len(log) + 1 - random_.randrange(2), max(1, len(log) - 50))
-        known = guide.intents(group)
-        return EntryHeader(request, group, slot, epochs[slot], (len(known) and known[-1].number) or 9, partition)
+        intents = guide.intents(group)
+        return EntryHeader(request, group, slot, epochs[slot], (len(intents) and intents[-1].number) or 9, partition)
 
     while len(log) < length:
         group = random_.choice([5, 5, 6])
-        path, partition = GROUPS[group], random_.randrange(3)
-        what = random_.random()
-        if what < 0.45:
+        path, partition = DATABASES[group], random_.randrange(3)
+        draw = random_.random()
+        if draw < 0.45:
             blocks = [random_block(random_, path) for _ in range(random_.randrange(1, 4))]
             payload = encode_insert(header(group, partition), blocks)
-        elif what < 0.55:
+        elif draw < 0.55:
             specs = tuple(
                 SeriesSpec.default(f"{path}.d{i}.{name}", kind) for i in (0, 1) for name, kind in KINDS.items()
             )
             payload = encode(header(group, 0), EnsureSeries(path, specs))
-        elif what < 0.65:
+        elif draw < 0.65:
             payload = encode(
                 header(group, 0)._replace(shard_key=partition), ListPartition((group - 4) * 100 + partition)
             )
             if (group, partition) in listed and not guide.is_dropped(group) and random_.random() < 0.7:
                 opening = guide.listed(group, partition)[1]
                 payload = encode(header(group, partition), opening)
-        elif what < 0.7:
+        elif draw < 0.7:
             pattern = PathPattern.parse(f"{path}.d{random_.randrange(2)}.{random_.choice('abcd*')}")
             kind = random_.choice(list(IntentKind))
             low = random_.randrange(20) if kind is IntentKind.RANGE else -(2**63)
             payload = encode(header(group, 0), DeleteIntent(kind, (pattern,), low))
-        elif what < 0.88:
+        elif draw < 0.88:
             progress = DeleteProgress()
             if random_.random() < 0.5:
-                progress.done = {(one, n): {0, 1, 2} for one in GROUPS for n in range(length)}
+                progress.done = {(database, n): {0, 1, 2} for database in DATABASES for n in range(length)}
             actions = list(due_actions(guide, progress))
             if not actions:
                 continue
             action = random_.choice(actions)
             payload = encode(action.header._replace(slot_epoch=epochs[action.header.slot]), action.body)
-        elif what < 0.93:
+        elif draw < 0.93:
             payload = encode(header(group, 0), Expire(random_.randrange(8)))
-        elif what < 0.96:
+        elif draw < 0.96:
             change = SeriesChange.upsert(tags={"k": str(random_.randrange(5))})
             payload = encode(header(group, 0), AlterSeries(f"{path}.d0.a", change))
-        elif what < 0.98:
+        elif draw < 0.98:
             meta_index += 1
             slot = random_.choice(list(epochs))
             epochs[slot] += 1
             payload = encode(EntryHeader(NO_REQUEST), OwnSlots(((slot, slot, epochs[slot]),), meta_index))
-        elif what < 0.985 and not dropped and len(log) > length // 2:
+        elif draw < 0.985 and not dropped and len(log) > length // 2:
             dropped = True
             payload = encode(EntryHeader(NO_REQUEST, 6), DropDatabaseEntry(meta_index))
         else:
@@ -136,14 +136,14 @@ def random_log(seed: int, length: int, taken: Counter[EntryKind] | None = None) 
 
 
 def flush_one(group: DataGroup, random_: random.Random) -> None:
-    units = group.store.shards()
-    for job in group.store.seal(random_.sample(units, 1) if units else []):
+    shards = group.store.shards()
+    for job in group.store.seal(random_.sample(shards, 1) if shards else []):
         job.run()
         job.finish()
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_digest_is_of_the_moment_at_which_it_was_asked_for(seed: int) -> None:
+def test_digest_ignores_entries_applied_after_it_was_requested(seed: int) -> None:
     """The digest is computed while the group applies entries and makes a checkpoint."""
     log = random_log(seed, 160, Counter())
     group = DataGroup.open(1, SimulatedDisk(), DIRECTORY)
@@ -161,7 +161,7 @@ def test_a_digest_is_of_the_moment_at_which_it_was_asked_for(seed: int) -> None:
 
 
 @pytest.mark.slow(seconds=5)
-def test_equal_logs_give_equal_contents() -> None:
+def test_replicas_with_equal_logs_have_equal_content_despite_flushes_and_restarts() -> None:
     taken: Counter[EntryKind] = Counter()
     for seed in range(12):
         log = random_log(seed, 200, taken)
@@ -175,12 +175,12 @@ def test_equal_logs_give_equal_contents() -> None:
             step = random_.randrange(1, 20)
             results = group.apply_many(index + 1, [1] * len(log[index : index + step]), log[index : index + step])
             index += len(results)
-            what = random_.random()
-            if what < 0.3:
+            draw = random_.random()
+            if draw < 0.3:
                 group.checkpoint_now()
-            elif what < 0.6:
+            elif draw < 0.6:
                 flush_one(group, random_)
-            elif what < 0.8:
+            elif draw < 0.8:
                 group = DataGroup.open(1, disk, DIRECTORY)
                 index = group.applied
         assert group.digest() == plain.digest()
@@ -188,22 +188,22 @@ def test_equal_logs_give_equal_contents() -> None:
         reopened = DataGroup.open(1, disk, DIRECTORY)
         reopened.apply_many(reopened.applied + 1, [1] * (len(log) - reopened.applied), log[reopened.applied :])
         assert reopened.digest() == plain.digest()
-    elsewhere = (
+    tested_elsewhere = (
         EntryKind.CREATE_SERIES,
         EntryKind.DROP_DATABASE,
         *(kind for kind in EntryKind if kind >= EntryKind.FENCE),
     )
-    assert min(taken[kind] for kind in EntryKind if kind not in elsewhere) > 10
+    assert min(taken[kind] for kind in EntryKind if kind not in tested_elsewhere) > 10
 
 
-def live(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
+def run_replica(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
     """Apply a log with random flushes and checkpoints, as a node would."""
     random_ = random.Random(seed)
     group = DataGroup.open(1, disk.mount(), DIRECTORY)
     while group.applied < len(log):
-        at = group.applied
-        part = log[at : at + 12]
-        group.apply_many(at + 1, [1] * len(part), part)
+        position = group.applied
+        part = log[position : position + 12]
+        group.apply_many(position + 1, [1] * len(part), part)
         if random_.random() < 0.4:
             flush_one(group, random_)
         if random_.random() < 0.4:
@@ -211,19 +211,19 @@ def live(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
     group.checkpoint_now()
 
 
-def test_power_may_go_at_any_call() -> None:
+def test_group_recovers_from_a_power_cut_at_any_disk_call() -> None:
     log = random_log(8, 90)
     plain = DataGroup.open(1, SimulatedDisk(), DIRECTORY)
     plain.apply_many(1, [1] * len(log), log)
     expected = plain.digest()
     whole = SimulatedDisk(random.Random(0))
-    live(whole, log, 1)
+    run_replica(whole, log, 1)
     cuts = 0
     for call in range(1, whole.calls, 3):
         disk = SimulatedDisk(random.Random(call))
         disk.cut_at = call
         try:
-            live(disk, log, 1)
+            run_replica(disk, log, 1)
         except PowerCut:
             cuts += 1
         disk.cut_at = None
@@ -235,7 +235,7 @@ def test_power_may_go_at_any_call() -> None:
     assert cuts > 20
 
 
-def test_a_damaged_checkpoint_is_named() -> None:
+def test_corrupt_checkpoint_error_names_the_file() -> None:
     disk = SimulatedDisk()
     group = DataGroup.open(1, disk, DIRECTORY)
     group.apply_many(1, [1] * 60, random_log(1, 60))
@@ -248,7 +248,7 @@ def test_a_damaged_checkpoint_is_named() -> None:
     assert DataGroup.open(1, disk, DIRECTORY).applied == 60
 
 
-def test_schema_is_written_only_where_it_changed() -> None:
+def test_checkpoint_does_not_rewrite_an_unchanged_schema() -> None:
     disk = SimulatedDisk()
     log = random_log(2, 120)
     group = DataGroup.open(1, disk, DIRECTORY)

@@ -31,8 +31,8 @@ def blocks(draw: st.DrawFn) -> Block:
     if not shape.has_text and draw(st.booleans()):
         table = np.zeros(len(times), shape.row_dtype)
         table["time"] = times
-        for at in range(len(types)):
-            table[f"c{at}"] = draw(st.lists(st.integers(0, 99), min_size=len(times), max_size=len(times)))
+        for index in range(len(types)):
+            table[f"c{index}"] = draw(st.lists(st.integers(0, 99), min_size=len(times), max_size=len(times)))
         return RowBlock(device, shape, table.tobytes())
     columns = []
     for kind in types:
@@ -44,7 +44,7 @@ def blocks(draw: st.DrawFn) -> Block:
 Cells = dict[tuple[str, str, int], Any]
 
 
-def play(pieces: list[BlockPiece], into: Cells) -> int:
+def write_cells(pieces: list[BlockPiece], into: Cells) -> int:
     """Write the cells of `pieces` to a dictionary in order, and return their number."""
     count = 0
     for piece in pieces:
@@ -60,14 +60,14 @@ def play(pieces: list[BlockPiece], into: Cells) -> int:
 @pytest.mark.slow(seconds=4)
 @given(st.lists(blocks(), max_size=5), st.integers(1, 40))
 @settings(max_examples=120, deadline=None)
-def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -> None:
-    found = split_by_partition(batch_of(call), interval)
+def test_split_by_partition_keeps_every_cell_and_its_source_row(call: list[Block], interval: int) -> None:
+    actual = split_by_partition(batch_of(call), interval)
     expected: Cells = {}
     together: Cells = {}
-    total = play([BlockPiece(block, 0) for block in call], expected)
+    total = write_cells([BlockPiece(block, 0) for block in call], expected)
     seen = 0
-    for partition, pieces in found.items():
-        seen += play(pieces, together)
+    for partition, pieces in actual.items():
+        seen += write_cells(pieces, together)
         for piece in pieces:
             block = piece.block.to_tablet() if isinstance(piece.block, RowBlock) else piece.block
             assert set((block.times // interval).tolist()) == {partition}
@@ -82,37 +82,37 @@ def test_partitions_are_exact_and_point_back(call: list[Block], interval: int) -
 @pytest.mark.slow(seconds=5)
 @given(st.lists(blocks(), max_size=6))
 @settings(max_examples=120, deadline=None)
-def test_last_cell_wins_and_is_alone(call: list[Block]) -> None:
-    pieces = [BlockPiece(block, at) for at, block in enumerate(call)]
+def test_deduplicate_keeps_only_the_last_value_of_each_cell(call: list[Block]) -> None:
+    pieces = [BlockPiece(block, index) for index, block in enumerate(call)]
     expected: Cells = {}
-    play(pieces, expected)
-    thinner = deduplicate(pieces)
-    for order in (thinner, thinner[::-1]):
-        found: Cells = {}
-        assert play(order, found) == len(expected)
-        assert found == expected
-    for piece in thinner:
+    write_cells(pieces, expected)
+    deduplicated = deduplicate(pieces)
+    for order in (deduplicated, deduplicated[::-1]):
+        actual: Cells = {}
+        assert write_cells(order, actual) == len(expected)
+        assert actual == expected
+    for piece in deduplicated:
         if not isinstance(piece.block, RowBlock):
             assert np.stack([column.mask() for column in piece.block.columns]).any(axis=0).all() or any(
-                piece is one for one in pieces
+                piece is original for original in pieces
             )
 
 
 @given(st.lists(blocks(), min_size=1, max_size=6), st.integers(260, 900))
 @settings(max_examples=120, deadline=None)
-def test_entries_are_small_and_in_any_order_the_same(call: list[Block], bytes_max: int) -> None:
+def test_split_entries_fit_the_size_limit_and_apply_in_any_order(call: list[Block], bytes_max: int) -> None:
     expected: Cells = {}
-    play([BlockPiece(block, 0) for block in call], expected)
-    entries = split_into_entries([BlockPiece(block, at) for at, block in enumerate(call)], bytes_max)
+    write_cells([BlockPiece(block, 0) for block in call], expected)
+    entries = split_into_entries([BlockPiece(block, index) for index, block in enumerate(call)], bytes_max)
     for order in (entries, entries[::-1]):
-        found: Cells = {}
+        actual: Cells = {}
         for entry in order:
             assert len(encode_insert(HEADER, [piece.block for piece in entry])) <= bytes_max
-            play(entry, found)
-        assert found == expected
+            write_cells(entry, actual)
+        assert actual == expected
 
 
-def test_the_common_tablet_passes_untouched() -> None:
+def test_sorted_tablet_within_one_partition_is_not_copied() -> None:
     shape = shape_of(("a", "b"), NUMBERS)
     tablet = Tablet("d", shape, np.arange(1000), [Column(kind, np.zeros(1000, kind.dtype)) for kind in NUMBERS])
     [(partition, [piece])] = split_by_partition(batch_of([tablet]), 604_800_000).items()
@@ -122,22 +122,22 @@ def test_the_common_tablet_passes_untouched() -> None:
     assert split_into_entries([piece]) == [[piece]]
 
 
-def test_negative_times_are_floored() -> None:
+def test_negative_timestamps_round_down_to_their_partition() -> None:
     shape = shape_of(("a",), (DataType.INT32,))
     tablet = Tablet("d", shape, np.array([-1, 0, 99, 100, -100, -101]), [Column.of(DataType.INT32, [1, 2, 3, 4, 5, 6])])
-    found = split_by_partition(batch_of([tablet]), 100)
+    actual = split_by_partition(batch_of([tablet]), 100)
     assert {
-        partition: pieces[0].rows.tolist() for partition, pieces in found.items() if pieces[0].rows is not None
+        partition: pieces[0].rows.tolist() for partition, pieces in actual.items() if pieces[0].rows is not None
     } == {
         -1: [0, 4],
         0: [1, 2],
         1: [3],
         -2: [5],
     }
-    assert list(found) == [-1, 0, 1, -2]
+    assert list(actual) == [-1, 0, 1, -2]
 
 
-def test_a_row_that_no_entry_can_carry() -> None:
+def test_row_larger_than_the_entry_limit_is_rejected() -> None:
     shape = shape_of(("t",), (DataType.TEXT,))
     tablet = Tablet("d", shape, np.arange(2), [Column(DataType.TEXT, TextColumn.of([b"x", b"y" * 2000]))])
     with pytest.raises(CallerError, match="has 2"):

@@ -45,7 +45,7 @@ from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec, template
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId
 
-SG = 5
+DATABASE_ID = 5
 SLOT = 40
 
 
@@ -65,7 +65,7 @@ class Log:
         return RequestId(1, 1, self.sequence, 1)
 
     def header(self, partition: int = 0, schema_epoch: int = 0, slot: int = SLOT) -> EntryHeader:
-        return EntryHeader(self.request(), SG, slot, self.epoch, schema_epoch, partition)
+        return EntryHeader(self.request(), DATABASE_ID, slot, self.epoch, schema_epoch, partition)
 
     def put(self, payload: bytes) -> EntryResult:
         self.payloads.append(payload)
@@ -94,8 +94,8 @@ class Log:
         )
 
     def open(self, partition: int = 0) -> None:
-        answer = self.value(ListPartition(SLOT), partition=partition)
-        assert self.add(OpenShard(**answer), partition=partition) == DONE
+        response = self.value(ListPartition(SLOT), partition=partition)
+        assert self.add(OpenShard(**response), partition=partition) == DONE
 
     def insert(self, times: Sequence[int], values: Sequence[int], **header: Any) -> bytes:
         shape = shape_of(("s",), (DataType.INT64,))
@@ -103,11 +103,11 @@ class Log:
         return encode_insert(self.header(**header), [Tablet("root.sg.d", shape, np.array(times, np.int64), [column])])
 
     def points(self, partition: int = 0, schema_epoch: int = 1_000) -> dict[int, int]:
-        found: dict[int, int] = {}
-        with self.group.reader(SG, partition, SLOT, self.epoch, schema_epoch) as reader:
+        points: dict[int, int] = {}
+        with self.group.reader(DATABASE_ID, partition, SLOT, self.epoch, schema_epoch) as reader:
             for times, values in reader.read("root.sg.d", "s", DataType.INT64, INT64_MIN, INT64_MAX):
-                found.update(zip(times.tolist(), values.tolist(), strict=True))
-        return found
+                points.update(zip(times.tolist(), values.tolist(), strict=True))
+        return points
 
     def replayed(self) -> DataGroup:
         """Reopen the group from disk and replay the rest of the log, as a restart does."""
@@ -129,17 +129,17 @@ def range_delete(low: int, high: int) -> DeleteIntent:
 SERIES = DeleteIntent(IntentKind.TIMESERIES, (PathPattern.exact("root.sg.d.s"),))
 
 
-def test_ensured_series_and_their_points(log: Log) -> None:
+def test_auto_created_series_store_points_and_keep_their_first_type(log: Log) -> None:
     assert log.create("s", "t") == {"epoch": 0, "series": [2, 2], "measurements": {}}
     log.open()
     assert log.put(log.insert([3, 1, 2], [30, 10, 20])) == DONE
     assert log.put(log.insert([1], [11])) == DONE
     assert log.points() == {1: 11, 2: 20, 3: 30}
     assert log.create("s", kind=DataType.TEXT)["series"] == [2]  # the existing type is returned
-    assert sorted(log.group.schema(SG, SLOT, 1).directory) == [0]
+    assert sorted(log.group.schema(DATABASE_ID, SLOT, 1).directory) == [0]
 
 
-def test_each_created_series_has_an_outcome(log: Log) -> None:
+def test_create_series_entry_reports_a_status_for_each_series(log: Log) -> None:
     specs = (
         SeriesSpec("root.sg.d.s", DataType.FLOAT, Encoding.RLE, alias="a"),
         SeriesSpec("root.sg.d.s", DataType.FLOAT, Encoding.RLE),
@@ -147,36 +147,36 @@ def test_each_created_series_has_an_outcome(log: Log) -> None:
         SeriesSpec("root.sg..x", DataType.TEXT, Encoding.PLAIN),
         SeriesSpec("root.other.d.x", DataType.TEXT, Encoding.PLAIN),
     )
-    answer = log.value(CreateSeriesEntry("root.sg", specs))
-    assert [one and one[0] for one in answer["series"]] == [None, 300, 303, 400, 315]
+    response = log.value(CreateSeriesEntry("root.sg", specs))
+    assert [item and item[0] for item in response["series"]] == [None, 300, 303, 400, 315]
     assert log.create("a") == {"epoch": 0, "series": [3], "measurements": {"0": "s"}}
     assert log.add(AlterSeries("root.sg.d.s", SeriesChange.add_tags({"k": "v"}))) == DONE
     assert log.error(AlterSeries("root.sg.d.none", SeriesChange.add_tags({"k": "v"})), slot=SLOT + 1).code == 500
     assert log.add(AlterSeries("root.sg.d.none", SeriesChange.drop("k"))).error is not None
 
 
-def test_a_request_takes_effect_once(log: Log) -> None:
+def test_retried_request_takes_effect_once(log: Log) -> None:
     log.create("s")
     log.open()
     first, second = log.insert([1], [1]), log.insert([1], [2])
     assert log.put(first) == log.put(second) == DONE
     assert log.put(first) == DONE
     assert log.points() == {1: 2}
-    later = EntryHeader(RequestId(1, 2, 9, 9), SG, SLOT, 1)
+    later = EntryHeader(RequestId(1, 2, 9, 9), DATABASE_ID, SLOT, 1)
     assert log.put(encode(later, Expire(INT64_MIN))) == DONE
     assert isinstance(log.put(log.insert([1], [3])).error, StaleRequest)
     assert isinstance(log.put(encode(later._replace(request=RequestId(1, 2, 5, 5)), Expire(9))).error, StaleRequest)
     assert log.points() == {1: 2}
 
 
-def test_refused_whole(log: Log) -> None:
+def test_malformed_or_misrouted_insert_is_rejected_without_effect(log: Log) -> None:
     log.create("s")
     closed = log.put(log.insert([1], [1])).error
     assert isinstance(closed, NotReady)
     assert closed.shard_closed
     log.open()
     bad = log.insert([1], [1])
-    for payload in (bad[:-3], bad + b"x", encode_insert(EntryHeader(NO_REQUEST, SG, SLOT, 1), [])):
+    for payload in (bad[:-3], bad + b"x", encode_insert(EntryHeader(NO_REQUEST, DATABASE_ID, SLOT, 1), [])):
         with pytest.raises(CallerError):
             log.group.validate(payload)
         assert log.put(payload).error is not None
@@ -196,7 +196,7 @@ def test_refused_whole(log: Log) -> None:
         log.group.apply(10_000, 1, b"\x02" + bad[1:])
 
 
-def test_points_of_several_units_are_taken_all_or_none(log: Log) -> None:
+def test_multi_shard_insert_is_atomic(log: Log) -> None:
     log.create("s")
     log.open(0)
     column = Column.of(DataType.INT64, [7])
@@ -218,7 +218,7 @@ def test_points_of_several_units_are_taken_all_or_none(log: Log) -> None:
     assert log.put(log.insert([1], [8], partition=1)) == DONE
     assert log.put(entry) == DONE  # a retry with the same request id
     assert (log.points(0), log.points(1)) == ({1: 7}, {1: 8})
-    for job in log.group.store.seal([ShardId(SG, 0)]):  # at the restart, one of the shards is in a file
+    for job in log.group.store.seal([ShardId(DATABASE_ID, 0)]):  # at the restart, one of the shards is in a file
         job.run()
         job.finish()
     assert log.replayed().digest() == log.group.digest()
@@ -234,7 +234,7 @@ def _raise(result: EntryResult) -> None:
     raise result.error
 
 
-def test_why_a_closed_unit_keeps_the_request_id(log: Log) -> None:
+def test_insert_retried_after_its_shard_opens_is_applied_only_once(log: Log) -> None:
     """A duplicate may arrive after newer writes, so the retry must keep the original request id."""
     log.create("s")
     waiting = log.insert([1], [1])
@@ -246,12 +246,12 @@ def test_why_a_closed_unit_keeps_the_request_id(log: Log) -> None:
     assert log.points() == {1: 2}
 
 
-def test_deletes_of_points(log: Log) -> None:
+def test_range_delete_removes_points_once_and_then_retires(log: Log) -> None:
     log.create("s")
     log.open()
     log.put(log.insert([1, 2, 3], [1, 2, 3]))
-    answer = log.value(range_delete(2, 3))
-    assert answer == {"intent": 1}
+    response = log.value(range_delete(2, 3))
+    assert response == {"intent": 1}
     progress = DeleteProgress()
     [action] = due_actions(log.group, progress)
     assert action.body == DeleteInShard(1, 0, range_delete(2, 3), OpenShard(0, 0))
@@ -262,26 +262,28 @@ def test_deletes_of_points(log: Log) -> None:
     assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE  # a late duplicate
     assert log.points() == {1: 1, 2: 20}
     [retire] = due_actions(log.group, progress)
-    assert not log.group.is_retired(SG, 1)
+    assert not log.group.is_retired(DATABASE_ID, 1)
     assert log.put(encode(retire.header, retire.body)).value == {"series": 0}
-    assert log.group.is_retired(SG, 1)
+    assert log.group.is_retired(DATABASE_ID, 1)
     assert list(due_actions(log.group, progress)) == []
 
 
-def test_deletes_of_series(log: Log) -> None:
+def test_series_delete_blocks_recreation_until_retired_and_rejects_stale_inserts(log: Log) -> None:
     log.create("s")
     log.open()
     log.open(7)
     log.put(log.insert([1], [1]))
     assert log.value(SERIES) == {"intent": 1}
     with pytest.raises(Retiring):
-        log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.d"])])
-    lookup = log.group.look_up_sets(SG, SLOT, 1, [(["t"], ["root.sg.d"]), (["t", "u"], ["root.sg.x"])])
+        log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["s"], ["root.sg.d"])])
+    lookup = log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["t"], ["root.sg.d"]), (["t", "u"], ["root.sg.x"])])
     assert (lookup.epoch, [lookup.sets[index].types for (index,) in lookup.indexes]) == (1, [(), ()])
-    assert [one.path for one in log.group.schema(SG, SLOT, 1).tree.match(PathPattern.parse("root"))] == ["root.sg.d.s"]
-    with pytest.raises(Retiring, match="being deleted") as waits:
+    assert [item.path for item in log.group.schema(DATABASE_ID, SLOT, 1).tree.match(PathPattern.parse("root"))] == [
+        "root.sg.d.s"
+    ]
+    with pytest.raises(Retiring, match="being deleted") as blocked:
         raise log.error(EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)))
-    assert (waits.value.number, waits.value.partitions) == (1, (0, 7))
+    assert (blocked.value.number, blocked.value.partitions) == (1, (0, 7))
     assert log.create("other")["epoch"] == 1
     assert log.points(schema_epoch=0) == {1: 1}
     progress = DeleteProgress()
@@ -304,10 +306,10 @@ def test_deletes_of_series(log: Log) -> None:
     assert log.put(log.insert([9], [9], schema_epoch=1)) == DONE
     assert log.points() == {9: 9}
     log.open(8)
-    assert log.group.shards()[SG, 8].floor == 1
+    assert log.group.shards()[DATABASE_ID, 8].floor == 1
 
 
-def test_a_delete_by_alias_takes_the_points(log: Log) -> None:
+def test_deleting_a_series_by_alias_removes_its_points(log: Log) -> None:
     log.value(CreateSeriesEntry("root.sg", (SeriesSpec("root.sg.d.s", DataType.INT64, Encoding.RLE, alias="a"),)))
     log.open()
     log.put(log.insert([1], [1]))
@@ -320,22 +322,22 @@ def test_a_delete_by_alias_takes_the_points(log: Log) -> None:
     assert log.value(DeleteRetire(1)) == {"series": 1}
 
 
-def test_intents_come_in_order_and_only_where_they_concern(log: Log) -> None:
+def test_delete_intents_apply_in_order_and_only_to_affected_partitions(log: Log) -> None:
     log.create("s")
     log.open(0)
     log.open(3)
     log.value(DeleteIntent(IntentKind.RANGE, SERIES.patterns, 0, 9, 0, 0))
     log.value(DeleteIntent(IntentKind.RANGE, SERIES.patterns, 0, 9, 3, 3))
     log.value(DeleteIntent(IntentKind.RANGE, SERIES.patterns, 0, 9, -5, 5))
-    first, second, third = log.group.intents(SG)
-    assert [one.partitions for one in (first, second, third)] == [{0: 0}, {3: 0}, {0: 1, 3: 2}]
+    first, second, third = log.group.intents(DATABASE_ID)
+    assert [item.partitions for item in (first, second, third)] == [{0: 0}, {3: 0}, {0: 1, 3: 2}]
     progress = DeleteProgress()
-    assert [action.key for action in due_actions(log.group, progress)] == [(SG, 1, 0), (SG, 2, 3)]
+    assert [action.key for action in due_actions(log.group, progress)] == [(DATABASE_ID, 1, 0), (DATABASE_ID, 2, 3)]
     early = log.add(DeleteInShard(3, 1, third.delete, OpenShard(0, 0))).error
     assert isinstance(early, NotReady)
 
 
-def test_a_unit_of_which_all_copies_were_lost_is_opened_again_and_takes_deletes(log: Log) -> None:
+def test_shard_reopened_after_losing_all_replicas_accepts_deletes(log: Log) -> None:
     log.create("s", "t")
     log.open(2)
     progress = DeleteProgress()
@@ -347,7 +349,7 @@ def test_a_unit_of_which_all_copies_were_lost_is_opened_again_and_takes_deletes(
         [retire] = due_actions(log.group, progress)
         log.put(encode(retire.header, retire.body))
         log.create("s")
-    del log.group.shards()[SG, 2]  # as if the slot had been recreated empty
+    del log.group.shards()[DATABASE_ID, 2]  # as if the slot had been recreated empty
     opening = log.value(ListPartition(SLOT), partition=2)
     assert opening["floor"] == 2  # rejects series that were resolved before the deletes
     log.value(range_delete(0, 9))
@@ -355,22 +357,22 @@ def test_a_unit_of_which_all_copies_were_lost_is_opened_again_and_takes_deletes(
     assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE
 
 
-def test_what_meta_has_decided_since_is_moved_for_reads_and_not_for_the_log(log: Log) -> None:
+def test_newer_slot_epoch_in_meta_rejects_reads_but_not_logged_inserts(log: Log) -> None:
     log.create("s")
     log.open()
     insert = log.insert([1], [2])
     log.group.validate(insert)
     log.group.meta_epoch_of = {SLOT: 2}.__getitem__
     for read in (
-        lambda: log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.d"])]),
-        lambda: log.group.reader(SG, 0, SLOT, 1, 0),
+        lambda: log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["s"], ["root.sg.d"])]),
+        lambda: log.group.reader(DATABASE_ID, 0, SLOT, 1, 0),
     ):
         with pytest.raises(Moved):
             read()
     assert log.put(insert) == DONE
 
 
-def test_a_write_is_moved_for_good_only_where_the_log_says_so(log: Log) -> None:
+def test_write_is_rejected_as_moved_only_after_the_log_records_the_move(log: Log) -> None:
     """After `Moved`, a coordinator retries under a new request id, so a pending earlier attempt must not be applied
     too.
     """
@@ -391,20 +393,20 @@ def test_a_write_is_moved_for_good_only_where_the_log_says_so(log: Log) -> None:
             log.group.validate(entry)
 
 
-def test_a_delete_opens_a_listed_unit(log: Log) -> None:
+def test_delete_opens_a_shard_that_is_listed_but_not_yet_open(log: Log) -> None:
     log.create("s")
     opening = log.value(ListPartition(SLOT), partition=2)
     log.value(SERIES)
     [action] = due_actions(log.group, DeleteProgress())
     assert log.put(encode(action.header._replace(slot_epoch=1), action.body)) == DONE
-    unit = log.group.shards()[SG, 2]
-    assert (unit.floor, unit.last_intent) == (1, 1)
+    shard = log.group.shards()[DATABASE_ID, 2]
+    assert (shard.floor, shard.last_intent) == (1, 1)
     assert log.value(ListPartition(SLOT), partition=2) == {**opening, "floor": 1}
     assert log.add(OpenShard(**opening), partition=2) == DONE
-    assert (unit.floor, unit.last_intent) == (1, 1)
+    assert (shard.floor, shard.last_intent) == (1, 1)
 
 
-def test_repeated_schema_entries(log: Log) -> None:
+def test_retried_schema_entries_are_idempotent_and_do_not_recreate_deleted_series(log: Log) -> None:
     body = EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.INT64),))
     first = encode(log.header(), body)
     assert log.put(first).value == log.put(first).value
@@ -413,15 +415,15 @@ def test_repeated_schema_entries(log: Log) -> None:
     log.open()
     intent = encode(log.header(), SERIES)
     assert log.put(intent).value == log.put(intent).value == {"intent": 1}
-    waits = log.put(first)  # it would name the old series under the new epoch
-    assert isinstance(waits.error, Retiring)
+    blocked = log.put(first)  # it would name the old series under the new epoch
+    assert isinstance(blocked.error, Retiring)
     log.value(DeleteRetire(1))
     assert log.put(intent).value == {"intent": 0}
-    assert [one[0] for one in log.put(first).value["series"]] == [Status.TIMESERIES_NOT_EXIST]
-    assert log.group.schema(SG, SLOT, 1).tree.get("root.sg.d.s") is None  # type: ignore[union-attr]
+    assert [item[0] for item in log.put(first).value["series"]] == [Status.TIMESERIES_NOT_EXIST]
+    assert log.group.schema(DATABASE_ID, SLOT, 1).tree.get("root.sg.d.s") is None  # type: ignore[union-attr]
 
 
-def test_a_dropped_storage_group_is_gone_for_good(log: Log) -> None:
+def test_dropped_database_rejects_all_later_entries(log: Log) -> None:
     log.create("s")
     log.open()
     log.put(log.insert([1], [1]))
@@ -443,7 +445,7 @@ def test_a_dropped_storage_group_is_gone_for_good(log: Log) -> None:
     assert log.replayed().digest() == log.group.digest()
 
 
-def test_expiry_hides_what_stands_before_it(log: Log) -> None:
+def test_expiry_removes_only_old_points_written_before_the_expire_entry(log: Log) -> None:
     log.create("s")
     log.open()
     log.put(log.insert([1, 5, 9], [1, 5, 9]))
@@ -452,7 +454,9 @@ def test_expiry_hides_what_stands_before_it(log: Log) -> None:
     assert log.points() == {2: 2, 9: 9}
 
 
-def test_partitions_and_intents_are_bounded(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_rejects_partitions_and_delete_intents_beyond_their_limits(
+    log: Log, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_DATABASE_MAX", 2)
     monkeypatch.setattr("iotdb_cluster.data.schema_slot.OPEN_INTENTS_MAX", 1)
     log.create("s")
@@ -465,7 +469,7 @@ def test_partitions_and_intents_are_bounded(log: Log, monkeypatch: pytest.Monkey
     assert log.error(SERIES).code == Status.WRITE_PROCESS_REJECT
 
 
-def test_packed_rows_and_configuration_entries(log: Log) -> None:
+def test_apply_many_handles_packed_rows_between_empty_entries(log: Log) -> None:
     log.create("s")
     log.open()
     shape = shape_of(("s",), (DataType.INT64,))
@@ -480,7 +484,7 @@ def test_packed_rows_and_configuration_entries(log: Log) -> None:
     assert log.points() == {4: 40, 5: 50}
 
 
-def test_a_checkpoint_waits_for_the_points_up_to_it(log: Log) -> None:
+def test_checkpoint_cannot_be_published_before_its_points_are_flushed(log: Log) -> None:
     log.create("s")
     log.open()
     log.put(log.insert([1], [1]))
@@ -494,7 +498,7 @@ def test_a_checkpoint_waits_for_the_points_up_to_it(log: Log) -> None:
     assert log.replayed().applied == log.group.published == 5
 
 
-def test_power_may_go_at_any_call_of_a_checkpoint() -> None:
+def test_power_cut_during_a_checkpoint_loses_no_points() -> None:
     calls, finished = 0, False
     while not finished:
         calls += 1
@@ -516,7 +520,7 @@ def test_power_may_go_at_any_call_of_a_checkpoint() -> None:
     assert calls > 5
 
 
-def test_bad_bytes_never_break_a_group(log: Log, insert_payloads: list[bytes]) -> None:
+def test_mutated_entries_never_crash_a_data_group(log: Log, insert_payloads: list[bytes]) -> None:
     """Any entry gives a result or a CallerError, or raises CorruptData if its version or kind is unknown."""
     log.create("s")
     log.open()
@@ -553,35 +557,35 @@ def test_bad_bytes_never_break_a_group(log: Log, insert_payloads: list[bytes]) -
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_slots_come_back_from_their_runs(seed: int) -> None:
+def test_slot_states_survive_a_json_round_trip(seed: int) -> None:
     rng = random.Random(seed)
     state = DataGroupState()
     for slot in rng.sample(range(60), rng.randint(0, 60)):
         state.slots[slot] = SlotState(rng.choice((1, 1, 1, 2)), rng.choice((7, 7, 9)))
-    found = DataGroupState.from_json(json.loads(json.dumps(state.to_json())), [], [])
-    assert found.slots == state.slots
+    restored = DataGroupState.from_json(json.loads(json.dumps(state.to_json())), [], [])
+    assert restored.slots == state.slots
     assert len(state.to_json()["slots"]) <= len(state.slots)
 
 
-def test_a_whole_range_of_slots_is_one_run() -> None:
+def test_consecutive_equal_slots_are_serialized_as_one_range() -> None:
     state = DataGroupState()
     state.slots.update(dict.fromkeys(range(10, 5_000), SlotState(1, 7)))
     assert state.to_json()["slots"] == [[10, 4_999, 1, 7]]
 
 
-def test_a_delete_is_refused_if_it_would_remove_a_series_that_it_must_spare(log: Log) -> None:
+def test_series_delete_is_rejected_if_it_matches_a_template_series(log: Log) -> None:
     log.create("s")
     intent = DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s", below=False),), template="")
     templated = template_declarations("t", False, [("s", "INT64", "PLAIN", "SNAPPY")])
     log.value(EnsureSets.of("root.sg", [(templated, ["root.sg.late"])]))
     refusal = log.add(intent).error
     assert refusal is not None
-    assert (refusal.code, list(log.group.intents(SG))) == (Status.METADATA_ERROR, [])
+    assert (refusal.code, list(log.group.intents(DATABASE_ID))) == (Status.METADATA_ERROR, [])
     narrower = DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.d.s", below=False),), template="")
     assert log.value(narrower) == {"intent": 1}
 
 
-def test_the_series_of_many_devices_are_removed_in_steps(log: Log) -> None:
+def test_series_of_many_devices_are_deleted_in_several_entries(log: Log) -> None:
     facts = template_declarations("t", False, [(name, "INT64", "PLAIN", "SNAPPY") for name in ("s", "kept")])
     log.value(EnsureSets.of("root.sg", [(facts, [f"root.sg.d{number}" for number in range(9_000)])]))
     log.value(DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.s"),)))
@@ -591,6 +595,8 @@ def test_the_series_of_many_devices_are_removed_in_steps(log: Log) -> None:
         progress.finished(actions[0])
         if len(removed) == 2:  # a new leader starts from the first device
             progress = DeleteProgress()
-    assert (sum(removed), max(removed) < 9_000, list(log.group.intents(SG))) == (9_000, True, [])
-    assert {series.measurement for series in log.group.trees()[SG].match(PathPattern.parse("root"))} == {"kept"}
+    assert (sum(removed), max(removed) < 9_000, list(log.group.intents(DATABASE_ID))) == (9_000, True, [])
+    assert {series.measurement for series in log.group.trees()[DATABASE_ID].match(PathPattern.parse("root"))} == {
+        "kept"
+    }
     assert log.replayed().dump_state() == log.group.dump_state()

@@ -18,43 +18,45 @@ from tests.data import handoff_model as model
 pytestmark = pytest.mark.slow(seconds=9)
 
 
-def test_nothing_is_lost_and_nothing_doubled() -> None:
+def test_nothing_is_lost_or_duplicated_in_random_slot_moves() -> None:
     counts: Counter[str] = Counter()
     for seed in range(30):
         counts += model.run(seed)
-    assert min(counts[what] for what in ("moved", "cancelled", "repeated", "deletes", "cuts")) > 10, counts
-    assert min(counts[what] for what in ("fetched", "installed", "swept")) > 5, counts
+    assert min(counts[event] for event in ("moved", "cancelled", "repeated", "deletes", "cuts")) > 10, counts
+    assert min(counts[event] for event in ("fetched", "installed", "swept")) > 5, counts
 
 
-def _nothing(*_: Any, **__: Any) -> None:
+def _do_nothing(*_: Any, **__: Any) -> None:
     return None
 
 
-def _unfenced(self: state_module.DataGroupState, slot: int, epoch: int) -> None:
-    known = self.slots.get(slot)
-    if known is None or not known.owned or known.epoch != epoch:
+def _check_slot_ignoring_fence(self: state_module.DataGroupState, slot: int, epoch: int) -> None:
+    state = self.slots.get(slot)
+    if state is None or not state.owned or state.epoch != epoch:
         _check_slot(self, slot, epoch)
 
 
-def _forgetful(self: Handoff, state: state_module.DataGroupState, index: int, number: int, meta_index: int) -> None:
-    _drop_storage_group(self, state, index, number, meta_index)
+def _drop_without_record(
+    self: Handoff, state: state_module.DataGroupState, index: int, number: int, meta_index: int
+) -> None:
+    _drop_database(self, state, index, number, meta_index)
     state.dropped.clear()
 
 
-_drop_storage_group = Handoff.drop_database
+_drop_database = Handoff.drop_database
 _check_slot = state_module.DataGroupState.check_slot
 
 PARTS: dict[str, Callable[[], AbstractContextManager[Any]]] = {
-    "fence": lambda: mock.patch.object(state_module.DataGroupState, "check_slot", _unfenced),
-    "applied ids": lambda: mock.patch.object(RequestWindow, "merge", _nothing),
-    "schema and units": lambda: mock.patch.object(Handoff, "take_over", _nothing),
-    "what was dropped meanwhile": lambda: mock.patch.object(Handoff, "drop_database", _forgetful),
-    "empty before it is dissolved": lambda: mock.patch.object(Handoff, "check_dissolve", _nothing),
+    "fence": lambda: mock.patch.object(state_module.DataGroupState, "check_slot", _check_slot_ignoring_fence),
+    "applied ids": lambda: mock.patch.object(RequestWindow, "merge", _do_nothing),
+    "schema and units": lambda: mock.patch.object(Handoff, "take_over", _do_nothing),
+    "what was dropped meanwhile": lambda: mock.patch.object(Handoff, "drop_database", _drop_without_record),
+    "empty before it is dissolved": lambda: mock.patch.object(Handoff, "check_dissolve", _do_nothing),
 }
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_each_part_is_needed(part: str) -> None:
+def test_slot_move_model_fails_if_a_safeguard_is_disabled(part: str) -> None:
     with PARTS[part]():
         for seed in range(100):
             try:

@@ -6,14 +6,14 @@ from iotdb_cluster.meta import commands
 from tests.data.decoding import decode
 
 
-def test_expire_paths() -> None:
+def test_expire_paths_entry_keeps_its_level_4_encoding() -> None:
     body = ExpirePaths("a.+", -7, (-1, 3))
     entry = encode(EntryHeader(NO_REQUEST), body)
     assert entry == b"\x01\x14" + bytes(54) + b'\x01\0\0\0\x31{"before":-7,"partitions":[-1,3],"pattern":"a.+"}'
     assert decode(entry).body == body
 
 
-def test_restore_commands() -> None:
+def test_restore_commands_keep_their_level_4_encoding() -> None:
     assert [
         command[5:]
         for command in (

@@ -12,14 +12,14 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import Retiring
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.schema import PathPattern, SeriesSpec, declaration_of
-from tests.data.test_group import SG, SLOT, Log
+from tests.data.test_group import DATABASE_ID, SLOT, Log
 
 INT64 = declaration_of(SeriesSpec.default("", DataType.INT64))
 DEVICES = ["root.sg.a", "root.sg.b", "root.sg.c"]
 BODY = EnsureSets.of("root.sg", [({"s": INT64, "t": INT64}, DEVICES)])
 
 
-def test_the_entry_format() -> None:
+def test_ensure_sets_entry_has_a_stable_encoding() -> None:
     assert encode(Log().header(), BODY)[61:] == (
         b'{"measurements":[["s",2,2,1,[]],["t",2,2,1,[]]],'
         b'"sets":[[[0,1],["root.sg.a","root.sg.b","root.sg.c"]]],"storage_group":"root.sg"}'
@@ -35,7 +35,7 @@ def test_existing_series_are_kept_and_a_repeated_entry_reports_what_exists() -> 
     after = [SetSchema((("s", 2), ("t", 2)), (), False), SetSchema((("s", 5), ("t", 2)), (("s", "x"),), False)]
     assert convert_json(log.put(payload).value, SetLookup) == SetLookup(0, after, [[0, 1, 0]])
     assert log.group.series_count() == 6
-    assert log.group.look_up_sets(SG, SLOT, 1, [(["s"], ["root.sg.a.t", "root.sg.a.u"])]).series_paths == [
+    assert log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["s"], ["root.sg.a.t", "root.sg.a.u"])]).series_paths == [
         "root.sg.a.t"
     ]
 
@@ -44,7 +44,7 @@ def test_existing_series_are_kept_and_a_repeated_entry_reports_what_exists() -> 
     ("name", "device"),
     [("time", "root.sg.d"), ("a.b", "root.sg.d"), ("s", "root.other.d"), ("s", "root.sg.d*"), ("s", "root.sg..d")],
 )
-def test_an_invalid_entry_creates_nothing(name: str, device: str) -> None:
+def test_entry_with_an_invalid_path_creates_no_series(name: str, device: str) -> None:
     log = Log()
     error = log.error(EnsureSets.of("root.sg", [({"s": INT64}, DEVICES), ({name: INT64}, [device])]))
     assert (error.code, log.group.series_count()) == (400, 0)
@@ -56,8 +56,8 @@ def test_series_that_are_being_deleted_are_neither_reported_nor_created() -> Non
     log.value(DeleteIntent(IntentKind.TIMESERIES, (PathPattern.parse("root.sg.*.t"),)))
     assert isinstance(log.error(EnsureSets.of("root.sg", [({"t": INT64}, ["root.sg.new"])])), Retiring)
     with pytest.raises(Retiring):
-        log.group.look_up_sets(SG, SLOT, 1, [(["t"], DEVICES)])
-    assert log.group.look_up_sets(SG, SLOT, 1, [(["s"], DEVICES)]).epoch == 1
+        log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["t"], DEVICES)])
+    assert log.group.look_up_sets(DATABASE_ID, SLOT, 1, [(["s"], DEVICES)]).epoch == 1
 
 
 def test_a_checkpoint_has_the_compact_format_and_keeps_the_digest() -> None:

@@ -8,7 +8,7 @@ from tests.data import protocol_model
 
 
 @pytest.mark.slow(seconds=13)
-def test_no_schedule_breaks_the_protocol() -> None:
+def test_inserts_and_deletes_stay_consistent_under_random_message_schedules() -> None:
     assert protocol_model.run_schedules(1, 300) == []
 
 
@@ -23,6 +23,6 @@ def test_no_schedule_breaks_the_protocol() -> None:
         ("listing", 1),
     ],
 )
-def test_each_part_is_needed(part: str, seed: int) -> None:
+def test_protocol_model_fails_if_a_safeguard_is_disabled(part: str, seed: int) -> None:
     """`seed` is close to a failing seed, only to keep the test short."""
     assert protocol_model.run_schedules(seed, 1_000, part, stop_at=1)

@@ -40,7 +40,7 @@ from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedShard
 from iotdb_cluster.storage.disk.move_stage import checksum_of
 
-SG, SLOT = 5, 40
+DATABASE_ID, SLOT = 5, 40
 SHAPE = shape_of(("s",), (DataType.INT64,))
 
 
@@ -71,7 +71,7 @@ class Member:
 
     def header(self, epoch: int, partition: int = 0, slot: int = SLOT) -> EntryHeader:
         Member.sequence += 1
-        return EntryHeader(RequestId(1, 1, Member.sequence, 1), SG, slot, epoch, 0, partition)
+        return EntryHeader(RequestId(1, 1, Member.sequence, 1), DATABASE_ID, slot, epoch, 0, partition)
 
     def add(self, body: EntryBody, header: EntryHeader | None = None) -> EntryResult:
         return self.put(encode(header or EntryHeader(NO_REQUEST), body))
@@ -95,15 +95,15 @@ class Member:
         """Create the test series and open its shards."""
         self.value(EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.INT64),)), self.header(epoch))
         for partition in partitions:
-            answer = self.value(ListPartition(SLOT), self.header(epoch, partition))
-            assert self.add(OpenShard(**answer), self.header(epoch, partition)) == DONE
+            opening = self.value(ListPartition(SLOT), self.header(epoch, partition))
+            assert self.add(OpenShard(**opening), self.header(epoch, partition)) == DONE
 
     def points(self, epoch: int, partition: int = 0) -> dict[int, int]:
-        found: dict[int, int] = {}
-        with self.group.reader(SG, partition, SLOT, epoch, 1_000) as reader:
+        points: dict[int, int] = {}
+        with self.group.reader(DATABASE_ID, partition, SLOT, epoch, 1_000) as reader:
             for times, values in reader.read("root.sg.d", "s", DataType.INT64, INT64_MIN, INT64_MAX):
-                found.update(zip(times.tolist(), values.tolist(), strict=True))
-        return found
+                points.update(zip(times.tolist(), values.tolist(), strict=True))
+        return points
 
     def flush(self) -> None:
         for job in self.group.store.seal():
@@ -119,11 +119,11 @@ class Member:
         assert self.group.dump_state() == before
 
 
-def copy_units(source: Member, source_disk: SimulatedDisk, group: DataGroup, target: SimulatedDisk, move: int) -> int:
+def copy_shards(source: Member, source_disk: SimulatedDisk, group: DataGroup, target: SimulatedDisk, move: int) -> int:
     """Copy the fenced shards of a move to the target's staging directory, and return their checksum."""
     stage = group.stage(move)
     stage.begin([list(run) for run in source.group.fenced(move)])
-    units = []
+    shards = []
     for pinned, epoch in source.group.pin_fenced(move):
         directory = stage.make_shard_directory(pinned.name)
         for info in pinned.files:
@@ -132,16 +132,16 @@ def copy_units(source: Member, source_disk: SimulatedDisk, group: DataGroup, tar
                 file.truncate(0)
                 file.write(0, source_disk.open(info.path).read(0, info.bytes))
                 assert stage.has_file(pinned.name, info)
-        units.append(StagedShard(pinned.name, pinned.manifest, epoch))
+        shards.append(StagedShard(pinned.name, pinned.manifest, epoch))
         pinned.release()
-    checksum = stage.finish(units)
-    assert checksum == checksum_of(units)
+    checksum = stage.finish(shards)
+    assert checksum == checksum_of(shards)
     return checksum
 
 
 def stage(source: Member, target: Member, move: int) -> int:
     source.flush()
-    return copy_units(source, source.disk, target.group, target.disk, move)
+    return copy_shards(source, source.disk, target.group, target.disk, move)
 
 
 def hand_over(source: Member, target: Member, move: int, epoch: int, slots: Sequence[int] = (SLOT,)) -> None:
@@ -169,7 +169,7 @@ def target() -> Member:
     return Member(2, *((slot, 1) for slot in range(100, 105)))
 
 
-def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> None:
+def test_a_slot_moves_with_its_points_schema_and_applied_request_ids(source: Member, target: Member) -> None:
     source.begin(1, (0, 1))
     written = source.insert(1, [1, 2], 10)
     assert source.put(written) == DONE
@@ -179,7 +179,7 @@ def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> 
     with pytest.raises(Moved):
         source.points(1)
     with pytest.raises(Moved):
-        source.group.schema(SG, SLOT, 1)
+        source.group.schema(DATABASE_ID, SLOT, 1)
     assert type(target.put(source.insert(2, [3], 30)).error) is NotReady
     decide(source, target, 50, 2)
     assert target.points(2) == {1: 10, 2: 10}
@@ -193,7 +193,7 @@ def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> 
     assert source.group.database_ids() == []
     assert source.group.store.shards() == []
     assert source.group.slots() == dict.fromkeys(range(SLOT + 1, SLOT + 5), 1)
-    assert sorted(target.group.schema(SG, SLOT, 2).directory) == [0, 1]
+    assert sorted(target.group.schema(DATABASE_ID, SLOT, 2).directory) == [0, 1]
     for member in (source, target):
         digest = member.group.digest()
         member.restart()
@@ -206,7 +206,7 @@ def test_a_slot_moves_with_all_that_is_in_it(source: Member, target: Member) -> 
     assert target.group.stages() == {}
 
 
-def test_there_and_back(source: Member, target: Member) -> None:
+def test_slot_moved_away_and_back_keeps_all_points(source: Member, target: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1, 2, 3], 1))
     hand_over(source, target, 50, 2)
@@ -225,7 +225,7 @@ def test_there_and_back(source: Member, target: Member) -> None:
     assert target.group.shards() == {}
 
 
-def test_a_move_that_comes_to_nothing(source: Member, target: Member) -> None:
+def test_cancelled_slot_move_leaves_the_slot_with_its_source(source: Member, target: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
@@ -242,7 +242,7 @@ def test_a_move_that_comes_to_nothing(source: Member, target: Member) -> None:
     target.group.remove_stage(50)
 
 
-def test_what_is_not_in_its_order_is_refused(source: Member, target: Member) -> None:
+def test_out_of_order_slot_move_entries_are_rejected(source: Member, target: Member) -> None:
     source.begin(1)
     runs = runs_of([(SLOT, 2)])
     assert source.refused(DropSlots(runs, 51)) is NotReady
@@ -272,7 +272,7 @@ def test_what_is_not_in_its_order_is_refused(source: Member, target: Member) -> 
     assert target.refused(part) is Moved
 
 
-def test_only_an_empty_group_is_dissolved(source: Member, target: Member) -> None:
+def test_only_a_data_group_without_slots_can_be_dissolved(source: Member, target: Member) -> None:
     slots = range(SLOT, SLOT + 5)
     assert source.refused(Dissolve(49)) is NotReady
     hand_over(source, target, 50, 2, slots)
@@ -290,29 +290,29 @@ def test_only_an_empty_group_is_dissolved(source: Member, target: Member) -> Non
     assert source.group.dissolved == 60
 
 
-def test_a_storage_group_that_was_dropped_meanwhile_does_not_come_back(source: Member, target: Member) -> None:
+def test_database_dropped_during_a_slot_move_stays_dropped(source: Member, target: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
-    assert target.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, SG)) == DONE
+    assert target.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, DATABASE_ID)) == DONE
     decide(source, target, 50, 2)
     assert target.group.shards() == {}
     assert target.group.store.shards() == []
     assert target.group.database_ids() == []
-    assert source.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, SG)) == DONE
+    assert source.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, DATABASE_ID)) == DONE
     target.restart()
 
 
-def test_a_drop_before_the_export_reaches_the_receiver(source: Member, target: Member) -> None:
+def test_slot_export_carries_an_earlier_database_drop_to_the_target(source: Member, target: Member) -> None:
     source.begin(1)
     source.add(Fence(50, runs_of([(SLOT, 2)]), 50))
-    assert source.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, SG)) == DONE
+    assert source.add(DropDatabaseEntry(55), EntryHeader(NO_REQUEST, DATABASE_ID)) == DONE
     hand_over(source, target, 50, 2)
     decide(source, target, 50, 2)
-    assert target.group.is_dropped(SG)
+    assert target.group.is_dropped(DATABASE_ID)
 
 
-def test_expiry_passes_fenced_slots_by(source: Member) -> None:
+def test_expiry_skips_fenced_slots(source: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1, 5], 1))
     source.add(Fence(50, runs_of([(SLOT, 2)]), 50))
@@ -323,7 +323,7 @@ def test_expiry_passes_fenced_slots_by(source: Member) -> None:
     assert source.points(3) == {5: 1}
 
 
-def test_open_deletes_move_with_their_schema(source: Member, target: Member) -> None:
+def test_pending_deletes_move_with_the_schema_slot(source: Member, target: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1, 5], 1))
     delete = DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d"),), 0, 3)
@@ -332,12 +332,12 @@ def test_open_deletes_move_with_their_schema(source: Member, target: Member) -> 
     hand_over(source, target, 50, 2)
     assert not list(due_actions(source.group, DeleteProgress()))
     decide(source, target, 50, 2)
-    assert source.group.intents(SG) == []
-    assert [intent.number for intent in target.group.intents(SG)] == [1]
+    assert source.group.intents(DATABASE_ID) == []
+    assert [intent.number for intent in target.group.intents(DATABASE_ID)] == [1]
 
 
 @pytest.mark.parametrize("what", ["no stage", "not whole", "another checksum", "a unit is gone"])
-def test_a_unit_whose_files_are_not_here_is_absent(source: Member, target: Member, what: str) -> None:
+def test_moved_shard_without_valid_staged_files_is_marked_corrupt(source: Member, target: Member, what: str) -> None:
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)
@@ -349,21 +349,21 @@ def test_a_unit_whose_files_are_not_here_is_absent(source: Member, target: Membe
     elif what == "another checksum":
         target.add(MoveReady(50, 5))
     else:
-        target.disk.remove_tree(f"{stage_.directory}/{SG}.0.1")
+        target.disk.remove_tree(f"{stage_.directory}/{DATABASE_ID}.0.1")
     decide(source, target, 50, 2)
-    (unit,) = target.group.store.shards()
-    assert unit in target.group.store.corrupt
+    (shard,) = target.group.store.shards()
+    assert shard in target.group.store.corrupt
     assert target.put(target.insert(2, [2], 2)) == DONE
     target.restart()
-    assert unit in target.group.store.corrupt
+    assert shard in target.group.store.corrupt
     target.group.store.persist_corruption()
     target.group.checkpoint_now()  # missing shards do not block a checkpoint
     target.restart()
-    assert unit in target.group.store.corrupt
-    assert target.group.store.is_durably_corrupt(unit) or not target.group.store.persist_corruption()
+    assert shard in target.group.store.corrupt
+    assert target.group.store.is_durably_corrupt(shard) or not target.group.store.persist_corruption()
 
 
-def test_an_import_lies_in_checkpoints(source: Member, target: Member) -> None:
+def test_partial_slot_import_survives_checkpoints_and_restarts(source: Member, target: Member) -> None:
     source.begin(1)
     runs = runs_of([(SLOT, 2)])
     assert target.add(ImportPart(50, runs, 77, 1, 2, b"second")) == DONE
@@ -386,7 +386,7 @@ def test_an_import_lies_in_checkpoints(source: Member, target: Member) -> None:
     assert not [name for name in target.disk.list(target.directory) if name.startswith("import-")]
 
 
-def test_a_large_export_is_cut(source: Member, target: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_slot_export_is_split_into_parts(source: Member, target: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.data.handoff.PART_BYTES", 50)
     source.begin(1)
     source.put(source.insert(1, [1], 1))
@@ -402,7 +402,7 @@ def test_a_large_export_is_cut(source: Member, target: Member, monkeypatch: pyte
     assert target.group.dump_state() == dumped
 
 
-def test_what_was_read_ahead_goes_with_its_move(source: Member, target: Member) -> None:
+def test_decoded_exports_are_freed_when_their_move_is_discarded(source: Member, target: Member) -> None:
     """This includes a worker that finishes after the move, and an export that another one has replaced."""
     source.begin(1)
     source.put(source.insert(1, [1], 1))
@@ -420,18 +420,18 @@ def test_what_was_read_ahead_goes_with_its_move(source: Member, target: Member) 
     assert not handoff.decoded_exports
 
 
-def test_what_a_slot_holds(source: Member) -> None:
+def test_slot_usage_reports_shards_series_and_bytes(source: Member) -> None:
     source.begin(1, (0, 1))
     source.put(source.insert(1, [1], 1))
-    held = source.group.slot_usage()
-    assert list(held) == [SLOT]
-    assert (held[SLOT].shards, held[SLOT].series) == (2, 1)
-    assert held[SLOT].bytes > 0
+    usage = source.group.slot_usage()
+    assert list(usage) == [SLOT]
+    assert (usage[SLOT].shards, usage[SLOT].series) == (2, 1)
+    assert usage[SLOT].bytes > 0
     assert len(source.group.shards_in([SLOT])) == 2
     assert source.group.shards_in([SLOT + 1]) == []
 
 
-def test_a_state_of_the_version_before_is_read(source: Member) -> None:
+def test_group_state_loads_the_previous_format_and_rejects_a_newer_one(source: Member) -> None:
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     head, blobs = unpack(source.group.dump_state())
@@ -444,13 +444,13 @@ def test_a_state_of_the_version_before_is_read(source: Member) -> None:
         DataGroupState.from_json({**head, "version": 4}, trees, [])
 
 
-def live(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGroup:
+def run_target(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGroup:
     """Open the target group and apply the rest of its log, staging files and making checkpoints as a node would."""
     group = DataGroup.open(2, disk.mount(), "/data/group-2-1-1")
     while group.applied < len(log):
         payload = log[group.applied]
         if payload[1] == EntryKind.READY and group.stage(50).completed() is None:
-            copy_units(source, source.disk, group, disk, 50)
+            copy_shards(source, source.disk, group, disk, 50)
         group.apply(group.applied + 1, 1, payload)
         if group.applied in (4, len(log) - 1):
             group.checkpoint_now()
@@ -459,7 +459,7 @@ def live(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGroup:
     return group
 
 
-def test_power_may_go_at_any_call_of_a_receiver(source: Member, target: Member) -> None:
+def test_slot_move_target_recovers_from_a_power_cut_at_any_disk_call(source: Member, target: Member) -> None:
     source.begin(1, (0, 1))
     source.put(source.insert(1, [1, 2], 1))
     source.flush()
@@ -474,14 +474,14 @@ def test_power_may_go_at_any_call_of_a_receiver(source: Member, target: Member) 
     assert len(log) == 3
     log = target.payloads
     whole = SimulatedDisk(random.Random(0), directories=("/data",))
-    assert live(whole, source, log).digest() == expected
+    assert run_target(whole, source, log).digest() == expected
     for call in range(1, whole.calls + 1):
         disk = SimulatedDisk(random.Random(call), directories=("/data",))
         disk.cut_at = call
         with contextlib.suppress(PowerCut):
-            live(disk, source, log)
+            run_target(disk, source, log)
         disk.cut_at = None
         disk.power_on()
-        group = live(disk, source, log)
+        group = run_target(disk, source, log)
         assert group.store.corrupt == {}, f"power cut at call {call}"
         assert group.digest() == expected, f"power cut at call {call}"

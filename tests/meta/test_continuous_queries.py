@@ -24,7 +24,7 @@ def meta() -> Meta:
     return Meta.founded()
 
 
-def test_windows_follow_each_other(meta: Meta) -> None:
+def test_next_continuous_query_window_is_due_after_the_previous_one_ends(meta: Meta) -> None:
     create(meta)
     query = meta.state.continuous.get("c")
     assert query is not None
@@ -35,13 +35,13 @@ def test_windows_follow_each_other(meta: Meta) -> None:
     assert (query.done, query.due(140)) == (110, 120)
 
 
-def test_late_windows_are_skipped_where_the_query_says_so(meta: Meta) -> None:
+def test_continuous_query_with_discard_policy_skips_overdue_windows(meta: Meta) -> None:
     create(meta, skips=1)
     (query,) = meta.state.continuous.all()
     assert [query.due(now) for now in (109, 110, 145)] == [None, 110, 140]
 
 
-def test_late_reports_change_nothing(meta: Meta) -> None:
+def test_stale_window_completion_reports_are_ignored(meta: Meta) -> None:
     """The reports come from a former leader, or belong to a dropped query with the same name."""
     create(meta)
     (first,) = meta.state.continuous.all()
@@ -55,14 +55,14 @@ def test_late_reports_change_nothing(meta: Meta) -> None:
     assert meta.state.continuous.all()[0].done == 100
 
 
-def test_names(meta: Meta) -> None:
+def test_duplicate_create_and_unknown_drop_of_a_continuous_query_fail(meta: Meta) -> None:
     create(meta)
     with pytest.raises(Exception, match="already"):
         create(meta)
     meta.refused(323, "CQ d doesn't exist.", commands.drop_continuous_query, "d")
 
 
-def test_snapshots(meta: Meta) -> None:
+def test_continuous_queries_survive_a_meta_snapshot(meta: Meta) -> None:
     """A snapshot without continuous queries keeps the format of older releases."""
     before = meta.state.dump()
     assert b"continuous" not in before
@@ -73,7 +73,7 @@ def test_snapshots(meta: Meta) -> None:
 
 
 @given(st.integers(1, 50), st.integers(-100, 100), st.lists(st.integers(0, 60), max_size=20), st.booleans())
-def test_each_window_once(every: int, done: int, steps: list[int], skips: bool) -> None:
+def test_each_continuous_query_window_is_due_at_most_once(every: int, done: int, steps: list[int], skips: bool) -> None:
     """The oldest pending window is due, or the newest one if the query skips overdue windows."""
     meta, now = Meta.founded(), done
     create(meta, every=every, done=done, skips=int(skips))
@@ -81,8 +81,8 @@ def test_each_window_once(every: int, done: int, steps: list[int], skips: bool) 
     for step in steps:
         now += step
         (query,) = meta.state.continuous.all()
-        moments = [one for one in range(done, now + 1, every) if one > last]
-        assert query.due(now) == (moments[-1 if skips else 0] if moments else None)
-        if moments:
-            last = moments[-1 if skips else 0]
+        due_times = [time for time in range(done, now + 1, every) if time > last]
+        assert query.due(now) == (due_times[-1 if skips else 0] if due_times else None)
+        if due_times:
+            last = due_times[-1 if skips else 0]
             meta.do(commands.end_window, "c", query.id, last)

@@ -27,7 +27,7 @@ def join_fields(node: int) -> tuple[Any, ...]:
     return address(node), 70 + node, 1, LEVEL, AGREED, 0, False, Domain("new", "z")
 
 
-def test_labels_survive_a_snapshot_and_start_no_change() -> None:
+def test_zone_labels_survive_a_snapshot_and_start_no_rebalance() -> None:
     meta = formed(3)
     assert b"labels" not in meta.state.dump()
     register(meta, 2, Domain("", "z"))
@@ -45,7 +45,7 @@ def test_late_initial_members_with_labels_start_one_rebalance() -> None:
     assert (meta.state.change.kind, meta.state.change.spread) == (ChangeKind.REBALANCE, True)
 
 
-def test_a_change_from_before_the_upgrade_keeps_to_the_ring() -> None:
+def test_rebalance_begun_before_the_upgrade_keeps_ring_placement() -> None:
     meta = Meta.founded(6)
     slot = meta.state.table.slots_of(1)[0]
     change = meta.do(commands.rebalance, [(1, 2, [slot])])["change"]
@@ -57,7 +57,7 @@ def test_a_change_from_before_the_upgrade_keeps_to_the_ring() -> None:
     assert next_steps(cluster_view(MetaState.load(meta.state.dump()))) == [Finish(change)]
 
 
-def test_joins_share_a_running_join_but_no_other_change() -> None:
+def test_node_can_join_during_another_join_but_not_during_other_changes() -> None:
     meta = formed(3)
     meta.do(commands.join_node, *join_fields(4))
     change = meta.state.change

@@ -27,7 +27,7 @@ def roles(meta: Meta, number: int) -> dict[int, str]:
     return {replica.node: str(replica.role) for replica in group.replicas}
 
 
-def shape(meta: Meta, number: int) -> None:
+def record_target_configuration(meta: Meta, number: int) -> None:
     group = meta.state.group(number)
     assert group is not None
     meta.do(commands.record_configuration, number, group.generation, [replica.id for replica in group.target])
@@ -41,7 +41,7 @@ def replica_of(meta: Meta, number: int, node: int) -> int:
     return replica.id
 
 
-def test_members_do_not_change_while_older_programs_run_beside_newer_ones(meta: Meta) -> None:
+def test_membership_changes_are_rejected_while_nodes_run_different_releases(meta: Meta) -> None:
     """An older release may not understand the log entries of a change."""
     for node in (1, 2, 3):
         meta.do(commands.register_node, node, 70 + node, 1, address(node), 1)
@@ -69,12 +69,12 @@ def test_members_do_not_change_while_older_programs_run_beside_newer_ones(meta: 
 # --- joining ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_node_joins(meta: Meta) -> None:
+def test_joining_node_becomes_a_normal_member_after_all_join_steps(meta: Meta) -> None:
     state = meta.state
-    answer = meta.join(4)
-    assert answer["node"] == 4
-    assert answer["founders"] == [1, 2, 3]
-    assert answer["nodes"] == [[node, *address(node)] for node in (1, 2, 3, 4)]
+    result = meta.join(4)
+    assert result["node"] == 4
+    assert result["founders"] == [1, 2, 3]
+    assert result["nodes"] == [[node, *address(node)] for node in (1, 2, 3, 4)]
     node = state.node(4)
     assert node is not None
     assert (node.state, node.incarnation, node.start) == (NodeState.JOINING, 174, 1)
@@ -82,7 +82,7 @@ def test_a_node_joins(meta: Meta) -> None:
     assert (state.change.kind, state.change.node, state.change.id) == (ChangeKind.JOIN, 4, state.applied)
     assert state.members_changed == state.applied
     assert roles(meta, META_GROUP) == {1: "voter", 2: "voter", 3: "voter", 4: "joining"}
-    assert meta.join(4) == answer
+    assert meta.join(4) == result
     assert meta.do(commands.register_node, 4, 174, 2, address(4), 1) == {"level": 1}
     change = state.change.id
     meta.refuses("[4] head no group", commands.finish_change, change)
@@ -105,8 +105,8 @@ def test_a_node_joins(meta: Meta) -> None:
     meta.reload()
     state = meta.state
     assert not state.is_removed_replica(gone)
-    shape(meta, 3)
-    shape(meta, 3)
+    record_target_configuration(meta, 3)
+    record_target_configuration(meta, 3)
     assert roles(meta, 3) == {3: "voter", 1: "voter", 4: "voter"}
     assert state.is_removed_replica(gone)
     assert not state.is_removed_replica(gone + 1_000)
@@ -116,7 +116,7 @@ def test_a_node_joins(meta: Meta) -> None:
 
     move = meta.do(commands.begin_move, 3, 4, [9_999, 9_998])["move"]
     assert move == state.applied
-    assert [(one.id, one.source, one.target, one.slots) for one in state.moves] == [
+    assert [(record.id, record.source, record.target, record.slots) for record in state.moves] == [
         (move, 3, 4, ((9_998, 2), (9_999, 2)))
     ]
     meta.refuses("1 moves are in progress", commands.finish_change, change)
@@ -136,7 +136,7 @@ def test_a_node_joins(meta: Meta) -> None:
     assert node.state is NodeState.NORMAL
 
 
-def test_a_move_that_ends_at_its_giver(meta: Meta) -> None:
+def test_cancelled_move_keeps_the_slot_owner_and_raises_its_epoch(meta: Meta) -> None:
     meta.join(4)
     meta.do(commands.create_group, 4)
     move = meta.do(commands.begin_move, 1, 4, [7])["move"]
@@ -148,10 +148,10 @@ def test_a_move_that_ends_at_its_giver(meta: Meta) -> None:
     assert meta.state.moves[0].slots == ((7, 4),)
 
 
-def test_refused_joins(meta: Meta) -> None:
-    def refused(part: str, at: int, incarnation: int, replaces: int = 0, **agreed: Any) -> None:
+def test_join_with_conflicting_settings_identity_or_address_is_rejected(meta: Meta) -> None:
+    def refused(part: str, number: int, incarnation: int, replaces: int = 0, **agreed: Any) -> None:
         settings = {**AGREED, **agreed}
-        meta.refuses(part, commands.join_node, address(at), incarnation, 1, 1, settings, replaces)
+        meta.refuses(part, commands.join_node, address(number), incarnation, 1, 1, settings, replaces)
 
     refused("cluster_name is 'other' at 127.0.0.1:9009 and 'c' in the cluster", 4, 9, cluster_name="other")
     text = "default_replica_num is 2 at 127.0.0.1:9009 and 3 in the cluster; hash_salt is 1"
@@ -167,16 +167,16 @@ def test_refused_joins(meta: Meta) -> None:
     Meta().refuses(text, commands.join_node, address(1), 1, 1, 1, {}, 0)
 
 
-def test_a_machine_is_replaced(meta: Meta) -> None:
-    answer = meta.join(2, incarnation=99, replaces=2)
-    assert answer["node"] == 4
+def test_replacing_a_node_marks_it_dead_and_adds_a_new_member(meta: Meta) -> None:
+    result = meta.join(2, incarnation=99, replaces=2)
+    assert result["node"] == 4
     state = meta.state
     assert state.change is not None
     assert (state.change.kind, state.change.node) == (ChangeKind.REPLACE, 4)
     assert [(node.id, str(node.state), node.dead) for node in state.nodes] == [
         (1, "normal", False), (2, "leaving", True), (3, "normal", False), (4, "joining", False),
     ]  # fmt: skip
-    assert meta.join(2, incarnation=99, replaces=2) == answer
+    assert meta.join(2, incarnation=99, replaces=2) == result
     meta.do(commands.register_node, 4, 99, 2, address(2), 1)
     assert state.cluster.ring.nodes == (1, 3, 4)
 
@@ -184,7 +184,7 @@ def test_a_machine_is_replaced(meta: Meta) -> None:
 # --- leaving ----------------------------------------------------------------------------------------------------------
 
 
-def test_refused_leaves(meta: Meta) -> None:
+def test_removing_an_unknown_or_indispensable_node_is_rejected(meta: Meta) -> None:
     text = "the cluster size is too small, no node can be removed: 3 nodes for 3 replicas"
     meta.refuses(text, commands.leave_node, 1, False)
     meta.refuses(text, commands.leave_node, 1, True)
@@ -192,30 +192,30 @@ def test_refused_leaves(meta: Meta) -> None:
     meta.join(4)
     text = "the previous membership change has not finished (node 4 is joining)"
     meta.refuses(text, commands.leave_node, 1, False)
-    one = Meta.founded(1, replication=1)
-    one.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, True)
-    two = Meta.founded(2, replication=1)
-    two.refuses("node 2 holds the only copy of 5000 slots", commands.leave_node, 2, True)
+    single = Meta.founded(1, replication=1)
+    single.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, True)
+    pair = Meta.founded(2, replication=1)
+    pair.refuses("node 2 holds the only copy of 5000 slots", commands.leave_node, 2, True)
 
-    two.refuses("the group headed by node 2", commands.join_node, address(2), 9, 1, 1, agreed_of(two), 2)
+    pair.refuses("the group headed by node 2", commands.join_node, address(2), 9, 1, 1, join_settings(pair), 2)
 
 
-def agreed_of(meta: Meta) -> dict[str, Any]:
+def join_settings(meta: Meta) -> dict[str, Any]:
     return {**AGREED, "default_replica_num": meta.state.replication}
 
 
-def test_a_replica_that_joins_is_no_copy_yet() -> None:
+def test_joining_replica_does_not_count_as_a_copy_of_the_data() -> None:
     meta = Meta.founded(3, replication=1)
     meta.do(commands.leave_node, 2, False)
     meta.do(commands.shift_group, 2, [3], [replica_of(meta, 2, 2)])
     meta.refuses("node 2 holds the only copy of", commands.leave_node, 2, True)
-    shape(meta, 2)
+    record_target_configuration(meta, 2)
     assert meta.do(commands.leave_node, 2, True) == {"change": meta.state.change.id}  # type: ignore[union-attr]
     meta.do(commands.record_configuration, META_GROUP, 1, [1, 3])
     meta.refuses("node 2 still heads a group", commands.remove_node, 2)
 
 
-def test_a_dead_node_is_removed_while_a_change_waits_for_it(meta: Meta) -> None:
+def test_dead_node_can_be_marked_for_removal_during_a_join(meta: Meta) -> None:
     meta.join(4)
     change = meta.do(commands.leave_node, 2, True)["change"]
     assert meta.state.change is not None
@@ -225,7 +225,7 @@ def test_a_dead_node_is_removed_while_a_change_waits_for_it(meta: Meta) -> None:
     meta.refuses("node 2 is still a member of group 0", commands.remove_node, 2)
 
 
-def test_a_node_leaves(meta: Meta) -> None:
+def test_leaving_node_is_removed_only_after_its_slots_and_replicas(meta: Meta) -> None:
     meta = Meta.founded(4, replication=1)
     change = meta.do(commands.leave_node, 1, False)["change"]
     assert meta.do(commands.leave_node, 1, False) == {"change": change}
@@ -263,7 +263,7 @@ def test_a_node_leaves(meta: Meta) -> None:
 # --- other changes ----------------------------------------------------------------------------------------------------
 
 
-def test_replication_changes(meta: Meta) -> None:
+def test_set_replication_starts_a_change_only_for_a_new_valid_factor(meta: Meta) -> None:
     assert meta.do(commands.set_replication, 3) == {"change": 0}
     assert meta.state.change is None
     meta.refuses("it must be greater than 0", commands.set_replication, 0)
@@ -274,7 +274,7 @@ def test_replication_changes(meta: Meta) -> None:
     assert meta.state.change is None
 
 
-def test_pause(meta: Meta) -> None:
+def test_paused_membership_change_rejects_new_steps_until_resumed(meta: Meta) -> None:
     meta.refuses("no membership change is in progress", commands.pause_change)
     meta.join(4)
     meta.do(commands.create_group, 4)
@@ -293,7 +293,7 @@ def test_pause(meta: Meta) -> None:
     meta.do(commands.begin_move, 1, 4, [8])
 
 
-def test_rebalance(meta: Meta) -> None:
+def test_rebalance_validates_and_stores_its_planned_moves(meta: Meta) -> None:
     assert meta.do(commands.rebalance, []) == {"change": 0}
     meta.refuses("slot 9999 is not owned by group 1", commands.rebalance, [(1, 2, [9_999])])
     meta.refuses("no slots move from group 1 to group 1", commands.rebalance, [(1, 1, [3])])
@@ -308,7 +308,7 @@ def test_rebalance(meta: Meta) -> None:
 # --- groups -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_shift_is_planned_again(meta: Meta) -> None:
+def test_replica_change_is_planned_again_if_the_new_node_dies(meta: Meta) -> None:
     """A later report about the old target configuration is rejected."""
     meta.join(4)
     meta.do(commands.create_group, 4)
@@ -332,7 +332,7 @@ def test_a_shift_is_planned_again(meta: Meta) -> None:
     meta.refuses("group 3 is at generation 1, not 2", commands.record_configuration, 3, 2, everything)
 
 
-def test_force_group() -> None:
+def test_force_group_drops_dead_replicas_and_raises_the_generation() -> None:
     meta = Meta.founded(3, replication=2)
     first, second = replica_of(meta, 2, 2), replica_of(meta, 2, 3)
     meta.refuses("is at generation 1: 3 is not the next one", commands.force_group, 2, 3, [first])
@@ -346,7 +346,7 @@ def test_force_group() -> None:
     meta.refuses("no forced recovery is needed", commands.force_group, 2, 3, [])
 
 
-def test_force_group_below_a_majority_loses() -> None:
+def test_force_group_after_losing_a_majority_requires_accept_loss() -> None:
     meta = Meta.founded(3, replication=3)
     dead = [replica_of(meta, 1, node) for node in (1, 2)]
     meta.refuses("a majority of group 1 is alive: no forced recovery is needed", commands.force_group, 1, 2, dead[:1])
@@ -360,87 +360,87 @@ def test_force_group_below_a_majority_loses() -> None:
     assert meta.do(commands.set_replication, 3)["change"]  # the factor is unchanged, but group 1 lacks replicas
 
 
-def test_a_force_raises_epochs_and_ends_moves() -> None:
+def test_force_group_raises_epochs_and_cancels_slot_moves() -> None:
     """New epochs keep data of the earlier generation from being mistaken for new writes."""
     meta = Meta.founded(3, replication=2)
     state = meta.state
-    mine, other = state.table.slots_of(2), state.table.slots_of(1)
-    meta.do(commands.rebalance, [(2, 1, mine[:2]), (3, 2, state.table.slots_of(3)[:1])])
-    meta.do(commands.begin_move, 2, 1, mine[:1])
+    owned, other = state.table.slots_of(2), state.table.slots_of(1)
+    meta.do(commands.rebalance, [(2, 1, owned[:2]), (3, 2, state.table.slots_of(3)[:1])])
+    meta.do(commands.begin_move, 2, 1, owned[:1])
     meta.do(commands.begin_move, 3, 2, state.table.slots_of(3)[:1])
     meta.do(commands.force_group, 2, 2, [replica_of(meta, 2, 2)])
     assert state.moves == []
-    assert state.table.slots_of(2) == mine
-    assert {state.table.owner(slot)[1] for slot in mine[1:]} == {2}
-    assert state.table.owner(mine[0])[1] == 4
+    assert state.table.slots_of(2) == owned
+    assert {state.table.owner(slot)[1] for slot in owned[1:]} == {2}
+    assert state.table.owner(owned[0])[1] == 4
     assert state.table.owner(state.table.slots_of(3)[0])[1] == 3
     assert {state.table.owner(slot)[1] for slot in other} == {1}
     assert state.losses == ()
 
 
-def test_the_only_copy_of_slots_is_lost_when_that_is_accepted() -> None:
+def test_removing_the_only_copy_of_slots_requires_accept_loss() -> None:
     meta = Meta.founded(3, replication=1)
     state = meta.state
-    mine = state.table.slots_of(2)
+    owned = state.table.slots_of(2)
     for number in range(40):
         meta.do(commands.create_database, f"root.lost{number}")
-    lost = [one.path for one in state.databases() if state.slot_map.schema_slot_of(one.path) in set(mine)]
-    kept = [one.path for one in state.databases() if one.path not in lost]
-    meta.do(commands.rebalance, [(2, 1, mine[:3]), (3, 2, state.table.slots_of(3)[:1])])
-    meta.do(commands.begin_move, 2, 1, mine[:3])
+    lost = [record.path for record in state.databases() if state.slot_map.schema_slot_of(record.path) in set(owned)]
+    kept = [record.path for record in state.databases() if record.path not in lost]
+    meta.do(commands.rebalance, [(2, 1, owned[:3]), (3, 2, state.table.slots_of(3)[:1])])
+    meta.do(commands.begin_move, 2, 1, owned[:3])
     meta.do(commands.begin_move, 3, 2, state.table.slots_of(3)[:1])
-    text = f"node 2 holds the only copy of {len(mine)} slots ({mine[0]}-{mine[-1]}) of the group headed by node 2: "
+    text = f"node 2 holds the only copy of {len(owned)} slots ({owned[0]}-{owned[-1]}) of the group headed by node 2: "
     meta.refuses(text + "bring it back, or accept the loss with --accept-loss", commands.leave_node, 2, True)
     meta.refuses(f"are dropped entirely ({lost[0]}, ", commands.leave_node, 2, True)
     before = state.cluster.dump()
-    answer = meta.do(commands.leave_node, 2, True, True)
-    assert (answer["lost"], answer["dropped"]) == (len(mine), lost)
+    result = meta.do(commands.leave_node, 2, True, True)
+    assert (result["lost"], result["dropped"]) == (len(owned), lost)
     assert before != state.cluster.dump()
-    assert [one.path for one in state.databases()] == kept
+    assert [record.path for record in state.databases()] == kept
     assert [group.id for group in state.groups] == [1, 3]
     assert state.moves == []
-    assert [state.table.owner(slot) for slot in mine[:3]] == [(1, 3)] * 3  # the receiver may have them already
-    assert {state.table.owner(slot)[1] for slot in mine[3:]} == {2}
+    assert [state.table.owner(slot) for slot in owned[:3]] == [(1, 3)] * 3  # the receiver may have them already
+    assert {state.table.owner(slot)[1] for slot in owned[3:]} == {2}
     counts = state.table.counts()
     assert max(counts.values()) - min(counts.values()) <= 1
-    assert [(loss.node, loss.groups, loss.slots) for loss in state.losses] == [(2, (2,), len(mine))]
+    assert [(loss.node, loss.groups, loss.slots) for loss in state.losses] == [(2, (2,), len(owned))]
     assert MetaState.load(state.dump()).losses == state.losses
     meta.do(commands.leave_node, 3, True, True)
     meta.refuses("node 1 is the last node", commands.leave_node, 1, True, True)
 
 
-def test_a_machine_that_had_the_only_copy_is_replaced_when_its_loss_is_accepted() -> None:
+def test_replacing_the_only_copy_of_slots_requires_accept_loss() -> None:
     meta = Meta.founded(3, replication=1)
     state = meta.state
-    mine = state.table.slots_of(2)
+    owned = state.table.slots_of(2)
     for number in range(40):
         meta.do(commands.create_database, f"root.lost{number}")
-    lost = [one.path for one in state.databases() if state.slot_map.schema_slot_of(one.path) in set(mine)]
-    kept = [one.path for one in state.databases() if one.path not in lost]
+    lost = [record.path for record in state.databases() if state.slot_map.schema_slot_of(record.path) in set(owned)]
+    kept = [record.path for record in state.databases() if record.path not in lost]
     fields = (address(2), 99, 1, 1, {**AGREED, "default_replica_num": 1}, 2)
-    text = f"node 2 holds the only copy of {len(mine)} slots ({mine[0]}-{mine[-1]}) of the group headed by node 2: "
+    text = f"node 2 holds the only copy of {len(owned)} slots ({owned[0]}-{owned[-1]}) of the group headed by node 2: "
     meta.refuses(text + "bring it back, or accept the loss with --accept-loss", commands.join_node, *fields)
     meta.refuses(f"are dropped entirely ({lost[0]}, ", commands.join_node, *fields)
-    answer = meta.do(commands.join_node, *fields, True)
-    assert (answer["node"], answer["lost"], answer["dropped"]) == (4, len(mine), lost)
-    assert [one.path for one in state.databases()] == kept
+    result = meta.do(commands.join_node, *fields, True)
+    assert (result["node"], result["lost"], result["dropped"]) == (4, len(owned), lost)
+    assert [record.path for record in state.databases()] == kept
     assert [group.id for group in state.groups] == [1, 3]
-    assert {state.table.owner(slot) for slot in mine} == {(1, 2), (3, 2)}
-    assert [(loss.node, loss.groups, loss.slots) for loss in state.losses] == [(2, (2,), len(mine))]
+    assert {state.table.owner(slot) for slot in owned} == {(1, 2), (3, 2)}
+    assert [(loss.node, loss.groups, loss.slots) for loss in state.losses] == [(2, (2,), len(owned))]
     assert MetaState.load(state.dump()).losses == state.losses
     again = meta.do(commands.join_node, *fields, True)  # a retry after a lost response
-    assert again == {key: value for key, value in answer.items() if key not in ("lost", "dropped")}
+    assert again == {key: value for key, value in result.items() if key not in ("lost", "dropped")}
     assert len(state.losses) == 1
 
 
-def test_nothing_is_lost_with_a_machine_of_which_others_have_copies(meta: Meta) -> None:
+def test_replacing_a_node_with_replicated_data_records_no_loss(meta: Meta) -> None:
     settings = {**AGREED, "default_replica_num": meta.state.replication}
-    answer = meta.do(commands.join_node, address(2), 99, 1, 1, settings, 2, True)
-    assert "lost" not in answer
+    result = meta.do(commands.join_node, address(2), 99, 1, 1, settings, 2, True)
+    assert "lost" not in result
     assert meta.state.losses == ()
 
 
-def test_the_meta_group_was_forced() -> None:
+def test_forced_meta_recovery_excludes_the_dead_nodes() -> None:
     meta = Meta.founded(2, replication=2)
     state = meta.state
     meta.refuses("no member of the meta group survives", commands.force_group, 0, 2, [1, 2], True)
@@ -457,26 +457,26 @@ def test_the_meta_group_was_forced() -> None:
     meta.refuses("recovered by force-meta without it", commands.register_node, 2, 7, 9, address(2), 1)
     meta.refuses("node 1 is the last node of the cluster", commands.leave_node, 1, False)
     meta.do(commands.leave_node, 2, False)  # allowed below the replication factor, since the node is dead
-    known = MetaState.load(state.dump()).node(2)
-    assert known is not None
-    assert known.dead
-    assert not known.stays
+    reloaded = MetaState.load(state.dump()).node(2)
+    assert reloaded is not None
+    assert reloaded.dead
+    assert not reloaded.stays
 
 
-def test_who_was_leaving_when_the_meta_group_went_on_without_it_is_given_up_with_what_it_had() -> None:
+def test_leaving_node_excluded_by_force_meta_is_removed_with_accept_loss() -> None:
     meta = Meta.founded(3, replication=1)
     slots = len(meta.state.table.slots_of(3))
     meta.do(commands.leave_node, 3, False)
     meta.do(commands.force_group, META_GROUP, 2, [3], True)
     meta.refuses(f"node 3 holds the only copy of {slots} slots", commands.leave_node, 3, True)
-    answer = meta.do(commands.leave_node, 3, True, True)
-    assert answer["lost"] == slots
+    result = meta.do(commands.leave_node, 3, True, True)
+    assert result["lost"] == slots
     assert meta.state.change is not None
-    assert answer["change"] == meta.state.change.id
+    assert result["change"] == meta.state.change.id
     assert meta.do(commands.leave_node, 3, True, True) == {"change": meta.state.change.id}
 
 
-def test_who_was_leaving_and_is_the_last_one_left_stays() -> None:
+def test_force_meta_cancels_the_removal_of_the_last_surviving_node() -> None:
     """Otherwise no node could take over slots or join, and the removal would never finish."""
     meta = Meta.founded(3, replication=1)
     meta.do(commands.leave_node, 1, False)
@@ -489,7 +489,7 @@ def test_who_was_leaving_and_is_the_last_one_left_stays() -> None:
     assert len(meta.state.table.slots_of(1)) == SLOTS
 
 
-def test_a_change_ends_though_the_dead_are_not_removed_yet() -> None:
+def test_membership_change_can_finish_before_dead_nodes_are_removed() -> None:
     """A joining node dies before it heads a group, and the meta group is recovered without it."""
     meta = Meta.founded(2, replication=1)
     meta.join(3)
@@ -501,7 +501,7 @@ def test_a_change_ends_though_the_dead_are_not_removed_yet() -> None:
     assert meta.do(commands.leave_node, 3, True)["change"]
 
 
-def test_force_group_while_it_shifts() -> None:
+def test_force_group_during_a_replica_change_checks_old_and_new_quorums() -> None:
     """The survivors must intersect every majority of both the old and the new configuration."""
     meta = Meta.founded(4, replication=2)
     meta.do(commands.leave_node, 2, False)
@@ -518,7 +518,7 @@ def test_force_group_while_it_shifts() -> None:
 # --- snapshots --------------------------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_of_version_1_is_loaded() -> None:
+def test_meta_snapshot_of_version_1_still_loads() -> None:
     """The first release numbered replicas right after the initial members, and stored roles as booleans."""
     meta = Meta()
     payload = commands.bootstrap(
@@ -551,13 +551,13 @@ def test_a_snapshot_of_version_1_is_loaded() -> None:
     assert loaded.group(33).initial_members == (34, 35, 36)  # type: ignore[union-attr]
 
 
-def test_bootstrap_refuses_replica_ids_among_the_nodes() -> None:
+def test_bootstrap_rejects_replica_ids_that_overlap_node_ids() -> None:
     head, _ = packing.unpack(bootstrap())
     result = Meta().entry(packing.pack({**head, "first_replica": 3}))
     assert "replica ids count from 3" in result.error.message
 
 
-def test_the_strategy_of_slots_is_fixed_at_the_founding() -> None:
+def test_slot_strategy_is_set_at_bootstrap_and_survives_a_snapshot() -> None:
     meta = Meta.founded(4, slot_strategy="round_robin")
     slots = meta.state.slot_map
     assert [meta.state.owner_of_slot(slots.schema_slot_of(f"root.sg_{n}"))[0].id for n in range(8)] == [1, 2, 3, 4] * 2

@@ -152,7 +152,7 @@ def test_every_field_is_restored_or_listed_as_cluster_specific() -> None:
     assert {field for field, value in fields if value} == restored, "the sample state leaves a field empty"
 
 
-def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
+def test_restored_meta_state_equals_the_source_also_after_a_restart() -> None:
     source, target = populated(), new_cluster()
     restore(source, target)
     assert leaves(target) == leaves(source)
@@ -182,7 +182,7 @@ def test_every_restored_field_has_its_value_also_after_a_restart() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_verification_names_what_differs(command: bytes, difference: str) -> None:
+def test_restore_verification_names_the_item_that_differs(command: bytes, difference: str) -> None:
     source, target = populated(), new_cluster()
     restore(source, target)
     assert portable.differences(source.export(), target.export()) == []
@@ -190,7 +190,7 @@ def test_verification_names_what_differs(command: bytes, difference: str) -> Non
     assert portable.differences(source.export(), target.export()) == [difference]
 
 
-def test_the_administrator_keeps_its_name_and_other_accounts_stay() -> None:
+def test_restore_keeps_the_administrator_name_and_existing_accounts() -> None:
     source, target = populated(), new_cluster("admin")
     apply(target, commands.create_user(NO_REQUEST, "monitor", "own"))
     restore(source, target)
@@ -209,7 +209,7 @@ def refusal(state: MetaState, command: bytes) -> str:
     return error.message
 
 
-def test_only_the_latest_attempt_of_the_same_backup_continues() -> None:
+def test_restore_retry_supersedes_the_earlier_attempt_of_the_same_backup() -> None:
     target = new_cluster()
     first = restore(populated(), target)
     target = MetaState.load(target.dump())
@@ -238,7 +238,7 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
 @pytest.mark.parametrize(
     "items", [{"unknown": {}}, {"user": {"anna": {}}}, {"database": {"root.missing": {"ttl_ms": 1}}}, {"role": 5}]
 )
-def test_malformed_items_change_nothing(items: dict[str, Any]) -> None:
+def test_malformed_restore_items_are_rejected_without_effect(items: dict[str, Any]) -> None:
     target = new_cluster()
     attempt = restore(populated(), target)
     before = leaves(target)

@@ -21,12 +21,12 @@ from tests.support.meta_model import Meta, address, bootstrap
 
 @pytest.fixture
 def meta() -> Meta:
-    made = Meta()
-    made.entry(bootstrap()).unwrap()
-    return made
+    meta = Meta()
+    meta.entry(bootstrap()).unwrap()
+    return meta
 
 
-def test_a_ttl_that_had_no_effect_gets_one_when_it_is_set_again() -> None:
+def test_legacy_ttl_in_a_microsecond_cluster_is_inactive_until_set_again() -> None:
     """Release 0.1 treated microsecond timestamps as milliseconds, and its clusters store no unit for their
     intervals.
     """
@@ -44,7 +44,7 @@ def test_a_ttl_that_had_no_effect_gets_one_when_it_is_set_again() -> None:
 # --- bootstrap and members --------------------------------------------------------------------------------------------
 
 
-def test_bootstrap(meta: Meta) -> None:
+def test_bootstrap_creates_nodes_groups_and_an_even_slot_table(meta: Meta) -> None:
     state = meta.state
     assert state.bootstrapped
     assert [node.id for node in state.nodes] == [1, 2, 3]
@@ -67,13 +67,13 @@ def test_bootstrap(meta: Meta) -> None:
     assert state.cluster.ring.nodes == (1, 2, 3)
 
 
-def test_fewer_nodes_than_replicas() -> None:
+def test_groups_include_all_nodes_if_there_are_fewer_nodes_than_replicas() -> None:
     meta = Meta()
     meta.entry(bootstrap(2)).unwrap()
     assert [group.nodes for group in meta.state.groups] == [(1, 2), (2, 1)]
 
 
-def test_meta_learners_above_seven_nodes() -> None:
+def test_meta_group_members_beyond_seven_are_learners() -> None:
     meta = Meta()
     meta.entry(bootstrap(9)).unwrap()
     group = meta.state.meta_group
@@ -82,7 +82,7 @@ def test_meta_learners_above_seven_nodes() -> None:
     assert len(group.replicas) == 9
 
 
-def test_bootstrap_happens_once(meta: Meta) -> None:
+def test_second_bootstrap_does_not_change_the_cluster(meta: Meta) -> None:
     before = meta.state.dump()
     assert meta.entry(bootstrap()).error is None
     result = meta.entry(bootstrap(cluster_name="other"))
@@ -94,7 +94,7 @@ def test_bootstrap_happens_once(meta: Meta) -> None:
 
 
 @pytest.mark.parametrize("changed", [{"replication": 0}, {"cluster_name": 3}, {"partition_interval_ms": None}])
-def test_bootstrap_with_bad_settings(changed: dict[str, Any]) -> None:
+def test_bootstrap_rejects_invalid_settings(changed: dict[str, Any]) -> None:
     meta = Meta()
     assert meta.entry(bootstrap(**changed)).error is not None
     assert not meta.state.bootstrapped
@@ -102,7 +102,7 @@ def test_bootstrap_with_bad_settings(changed: dict[str, Any]) -> None:
         meta.state.owner_of_slot(0)
 
 
-def test_registration_raises_the_level(meta: Meta) -> None:
+def test_cluster_level_rises_when_all_nodes_support_it(meta: Meta) -> None:
     for node in (1, 2):
         assert meta.do(commands.register_node, node, 70 + node, 1, address(node), 2) == {"level": 1}
     assert meta.do(commands.register_node, 3, 73, 1, address(3), 3) == {"level": 2}
@@ -115,7 +115,7 @@ def test_registration_raises_the_level(meta: Meta) -> None:
     meta.refused(504, text, commands.register_node, 2, 72, 2, address(2), 1)
 
 
-def test_refused_registrations(meta: Meta) -> None:
+def test_registration_with_a_wrong_identity_or_address_is_rejected(meta: Meta) -> None:
     meta.do(commands.register_node, 1, 71, 5, address(1), 1)
     meta.refused(504, "node 4 is not a member of the cluster", commands.register_node, 4, 1, 1, address(4), 1)
     meta.refused(
@@ -136,7 +136,7 @@ def test_refused_registrations(meta: Meta) -> None:
 # --- databases --------------------------------------------------------------------------------------------------------
 
 
-def test_storage_groups(meta: Meta) -> None:
+def test_databases_cannot_nest_and_are_found_by_path(meta: Meta) -> None:
     ln = meta.do(commands.create_database, "root.ln")["id"]
     assert ln == meta.state.applied
     meta.refused(300, "root.ln has already been set to storage group", commands.create_database, "root.ln")
@@ -147,13 +147,13 @@ def test_storage_groups(meta: Meta) -> None:
     meta.refused(300, text, commands.create_database, "root.sgcc")
     meta.do(commands.create_database, "root.sgcc.wf2")
     state = meta.state
-    found = state.database_of("root.sgcc.wf.d1.s1")
-    assert found is not None
-    assert (found.id, found.path, found.ttl_ms, found.dropping) == (wf, "root.sgcc.wf", None, False)
+    database = state.database_of("root.sgcc.wf.d1.s1")
+    assert database is not None
+    assert (database.id, database.path, database.ttl_ms, database.dropping) == (wf, "root.sgcc.wf", None, False)
     for path in ("root.ln", "root.ln.d", 'root.ln."a.b".s'):
-        at = state.database_of(path)
-        assert at is not None
-        assert at.id == ln
+        record = state.database_of(path)
+        assert record is not None
+        assert record.id == ln
     for path in ("root", "root.sgcc", "root.lnx.d", "root.sgcc.w"):
         assert state.database_of(path) is None
     paths = [group.path for group in state.databases()]
@@ -161,10 +161,10 @@ def test_storage_groups(meta: Meta) -> None:
     assert [group.path for group in state.databases(PathPattern.parse("root.sgcc"))] == paths[1:]
     assert [group.path for group in state.databases(PathPattern.parse("root.*.wf"))] == paths[1:2]
     assert [group.path for group in state.databases_touched(PathPattern.parse("root.*.wf.d1"))] == paths[:2]
-    assert state.database(wf) == found
+    assert state.database(wf) == database
 
 
-def test_ttl(meta: Meta) -> None:
+def test_set_and_unset_ttl_apply_to_all_databases_below_a_path(meta: Meta) -> None:
     for path in ("root.a.x", "root.a.y", "root.b"):
         meta.do(commands.create_database, path)
     assert meta.do(commands.set_ttl, "root.a", 3_600_000) == {"paths": ["root.a.x", "root.a.y"]}
@@ -176,7 +176,7 @@ def test_ttl(meta: Meta) -> None:
     meta.refused(318, "TTL should not be negative: -1", commands.set_ttl, "root.a", -1)
 
 
-def test_drop_takes_two_steps(meta: Meta) -> None:
+def test_dropped_database_blocks_its_path_until_the_drop_finishes(meta: Meta) -> None:
     first = meta.do(commands.create_database, "root.a.x")["id"]
     second = meta.do(commands.create_database, "root.a.y")["id"]
     meta.do(commands.create_database, "root.b")
@@ -188,9 +188,9 @@ def test_drop_takes_two_steps(meta: Meta) -> None:
     assert dropped == {"ids": [first, second], "paths": ["root.a.x", "root.a.y"]}
     assert [group.path for group in meta.state.databases()] == ["root.b"]
     assert len(meta.state.databases(dropping=True)) == 3
-    at = meta.state.database_of("root.a.x.d")
-    assert at is not None
-    assert at.dropping
+    record = meta.state.database_of("root.a.x.d")
+    assert record is not None
+    assert record.dropping
     for path in ("root.a", "root.a.x", "root.a.x.deeper"):
         text = "storage group root.a.x is being deleted, try again when the deletion is complete"
         meta.refused(317, text, commands.create_database, path)
@@ -206,7 +206,7 @@ def test_drop_takes_two_steps(meta: Meta) -> None:
 # --- users ------------------------------------------------------------------------------------------------------------
 
 
-def test_users_and_roles(meta: Meta) -> None:
+def test_user_and_role_commands_update_the_auth_state(meta: Meta) -> None:
     meta.do(commands.create_user, "ln_user", "h1")
     meta.refused(411, "User ln_user already exists", commands.create_user, "ln_user", "h2")
     meta.do(commands.create_role, "reader")
@@ -230,7 +230,7 @@ def test_users_and_roles(meta: Meta) -> None:
 # --- requests ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_repeated_request_has_one_effect_and_one_answer(meta: Meta) -> None:
+def test_retried_meta_command_applies_once_and_returns_the_same_result(meta: Meta) -> None:
     request = RequestId(2, 1, 10, 8)
     payload = commands.create_database(request, "root.a")
     first = meta.entry(payload)
@@ -247,7 +247,7 @@ def test_a_repeated_request_has_one_effect_and_one_answer(meta: Meta) -> None:
     assert meta.state.database_of("root.a.d") is None
 
 
-def test_late_requests_are_refused_without_effect(meta: Meta) -> None:
+def test_stale_request_ids_are_rejected_without_effect(meta: Meta) -> None:
     meta.entry(commands.create_database(RequestId(2, 3, 10, 8), "root.a")).unwrap()
     for request in (RequestId(2, 2, 11, 8), RequestId(2, 3, 7, 7)):
         result = meta.entry(commands.create_database(request, "root.b"))
@@ -255,7 +255,7 @@ def test_late_requests_are_refused_without_effect(meta: Meta) -> None:
     assert [group.path for group in meta.state.databases()] == ["root.a"]
 
 
-def test_outcomes_are_forgotten_with_low(meta: Meta) -> None:
+def test_results_of_completed_requests_do_not_accumulate(meta: Meta) -> None:
     for sequence in range(1, 200):
         meta.entry(commands.set_ttl(RequestId(3, 1, sequence, max(1, sequence - 3)), "root.none", 1))
     small = len(meta.state.dump())
@@ -267,7 +267,7 @@ def test_outcomes_are_forgotten_with_low(meta: Meta) -> None:
 # --- robustness -------------------------------------------------------------------------------------------------------
 
 
-def test_entries_come_in_order(meta: Meta) -> None:
+def test_meta_state_rejects_an_entry_index_that_does_not_increase(meta: Meta) -> None:
     with pytest.raises(InvariantViolation):
         meta.state.apply(meta.state.applied, b"")
     assert meta.state.apply(meta.state.applied + 5, b"").value is None
@@ -275,7 +275,7 @@ def test_entries_come_in_order(meta: Meta) -> None:
 
 
 @pytest.mark.parametrize("head", [{"v": 2, "kind": "bootstrap"}, {"v": 1, "kind": "unheard"}, [], {}])
-def test_unknown_commands_stop_the_node(meta: Meta, head: Any) -> None:
+def test_unknown_meta_command_raises_corrupt_data(meta: Meta, head: Any) -> None:
     with pytest.raises(CorruptData):
         meta.entry(packing.pack(head))
     with pytest.raises(CorruptData):
@@ -293,23 +293,23 @@ def test_unknown_commands_stop_the_node(meta: Meta, head: Any) -> None:
         commands.drop_databases(RequestId(1, 1, 1, 1), ["root.**"]),
     ],
 )
-def test_malformed_commands_are_answered(meta: Meta, payload: bytes) -> None:
+def test_malformed_meta_command_returns_an_error(meta: Meta, payload: bytes) -> None:
     assert meta.entry(payload).error is not None
 
 
 @given(st.data())
 @settings(max_examples=80, deadline=None)
-def test_damaged_snapshots_are_refused(data: st.DataObject) -> None:
+def test_corrupt_meta_snapshot_is_rejected(data: st.DataObject) -> None:
     meta = Meta()
     meta.entry(bootstrap())
     saved = meta.state.dump()
-    at = data.draw(st.integers(0, len(saved) - 1))
+    offset = data.draw(st.integers(0, len(saved) - 1))
     broken = bytearray(saved)
-    broken[at] ^= data.draw(st.integers(1, 255))
+    broken[offset] ^= data.draw(st.integers(1, 255))
     with pytest.raises(CorruptData):
         MetaState.load(broken)
     with pytest.raises(CorruptData):
-        MetaState.load(saved[:at])
+        MetaState.load(saved[:offset])
 
 
 # --- determinism ------------------------------------------------------------------------------------------------------
@@ -348,7 +348,7 @@ REQUESTS = st.builds(
 @pytest.mark.slow(seconds=4)
 @given(st.lists(st.tuples(REQUESTS, STEPS), max_size=40), st.integers(0, 40))
 @settings(max_examples=150, deadline=None)
-def test_apply_is_deterministic_and_snapshots_are_whole(
+def test_meta_state_restored_from_a_snapshot_applies_commands_identically(
     steps: list[tuple[RequestId, tuple[Any, ...]]], cut: int
 ) -> None:
     """One state applies every command, and another is restored from a snapshot midway. Results and dumps must match."""
@@ -356,15 +356,15 @@ def test_apply_is_deterministic_and_snapshots_are_whole(
     payloads = [bootstrap(), *(command(request, *fields) for request, (command, *fields) in steps)]
     for index, payload in enumerate(payloads, 1):
         before = left.dump()
-        one, two = left.apply(index, payload), right.apply(index, payload)
-        assert (one.value, repr(one.error), one.duplicate) == (two.value, repr(two.error), two.duplicate)
-        if one.error is not None or one.duplicate:
-            assert shown(left) == shown(MetaState.load(before))
+        first, second = left.apply(index, payload), right.apply(index, payload)
+        assert (first.value, repr(first.error), first.duplicate) == (second.value, repr(second.error), second.duplicate)
+        if first.error is not None or first.duplicate:
+            assert visible_state(left) == visible_state(MetaState.load(before))
         if index == cut:
             right = MetaState.load(left.dump())
         assert left.dump() == right.dump()
 
 
-def shown(state: MetaState) -> tuple[Any, ...]:
+def visible_state(state: MetaState) -> tuple[Any, ...]:
     """Return the parts of the meta state that commands change, without the request window."""
     return (state.nodes, state.groups, state.level, state.databases(dropping=True), state.auth.dump())

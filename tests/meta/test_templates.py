@@ -12,7 +12,7 @@ from iotdb_cluster.meta import MetaState, commands
 COLUMN = ("s", "INT32", "RLE", "LZ4")
 
 
-def test_a_template_belongs_to_a_path_and_all_below_until_its_storage_group_goes() -> None:
+def test_template_applies_to_a_subtree_until_its_database_is_dropped() -> None:
     state = MetaState()
 
     def do(command: bytes) -> None:
@@ -27,8 +27,8 @@ def test_a_template_belongs_to_a_path_and_all_below_until_its_storage_group_goes
         with pytest.raises(CallerError, match="already exists"):
             do(commands.assign_template(NO_REQUEST, "two", taken, True))
     do(commands.assign_template(NO_REQUEST, "two", "root.a.bc", True))
-    found = [state.templates.of(device) for device in ("root.a.b", "root.a.b.c.d", "root.a.bc.d", "root.a.d")]
-    assert [None if one is None else one.name for one in found] == ["one", "one", "two", None]
+    templates = [state.templates.of(device) for device in ("root.a.b", "root.a.b.c.d", "root.a.bc.d", "root.a.d")]
+    assert [None if template is None else template.name for template in templates] == ["one", "one", "two", None]
     with pytest.raises(CallerError, match="cannot be dropped"):
         do(commands.drop_template(NO_REQUEST, "one"))
     loaded = MetaState.load(state.dump())
@@ -41,25 +41,25 @@ def test_a_template_belongs_to_a_path_and_all_below_until_its_storage_group_goes
     assert b'"templates"' not in before + state.dump()  # as earlier releases write it
 
 
-def test_a_template_above_storage_groups_goes_with_the_last_of_them() -> None:
+def test_template_above_databases_is_unset_when_the_last_one_is_dropped() -> None:
     state = MetaState()
-    made = [commands.create_database(NO_REQUEST, path) for path in ("root.a.b", "root.a.c", "root.ab")]
-    made += [commands.create_template(NO_REQUEST, "one", True, [COLUMN])]
-    made += [commands.assign_template(NO_REQUEST, "one", path, True) for path in ("root.a", "root.ab.d")]
+    setup = [commands.create_database(NO_REQUEST, path) for path in ("root.a.b", "root.a.c", "root.ab")]
+    setup += [commands.create_template(NO_REQUEST, "one", True, [COLUMN])]
+    setup += [commands.assign_template(NO_REQUEST, "one", path, True) for path in ("root.a", "root.ab.d")]
     left = []
     for index, command in enumerate(
-        [*made, *(commands.drop_databases(NO_REQUEST, [path]) for path in ("root.a.b", "root.a.c", "root.ab"))], 1
+        [*setup, *(commands.drop_databases(NO_REQUEST, [path]) for path in ("root.a.b", "root.a.c", "root.ab"))], 1
     ):
         state.apply(index, command).unwrap()
         left.append(sorted(state.templates.paths))
     assert left[-4:] == [["root.a", "root.ab.d"], ["root.a", "root.ab.d"], ["root.ab.d"], []]
 
 
-def test_templates_have_bounds_and_each_name_once() -> None:
+def test_extending_a_template_rejects_duplicate_or_too_many_columns() -> None:
     state = MetaState()
     many = [(f"s{number}", "INT32", "RLE", "LZ4") for number in range(TEMPLATE_COLUMNS_MAX + 1)]
     state.apply(1, commands.create_template(NO_REQUEST, "one", False, [COLUMN])).unwrap()
-    for at, (columns, why) in enumerate((([COLUMN], "already exist"), (many, "at most")), 2):
-        with pytest.raises(CallerError, match=why):
-            state.apply(at, commands.extend_template(NO_REQUEST, "one", columns)).unwrap()
+    for index, (columns, message) in enumerate((([COLUMN], "already exist"), (many, "at most")), 2):
+        with pytest.raises(CallerError, match=message):
+            state.apply(index, commands.extend_template(NO_REQUEST, "one", columns)).unwrap()
     assert len(state.templates.get("one").columns) == 1

@@ -16,15 +16,15 @@ DEVICES = [".".join(("root.db", *nodes)) for depth in range(4) for nodes in iter
 
 def nearest_ttl(rules: dict[str, int | None], own: int | None, device: str) -> int | None:
     """Return a device's expected TTL: that of its own rule, or else of the longest matching `**` rule."""
-    known = {**({} if own is None else {"root.db": own, "root.db.**": own}), **rules}
-    if device in known:
-        return known[device]
-    above = [rule for rule in known if rule.endswith(".**") and device.startswith(rule[:-2])]
-    return known[max(above, key=len)] if above else None
+    all_rules = {**({} if own is None else {"root.db": own, "root.db.**": own}), **rules}
+    if device in all_rules:
+        return all_rules[device]
+    above = [rule for rule in all_rules if rule.endswith(".**") and device.startswith(rule[:-2])]
+    return all_rules[max(above, key=len)] if above else None
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_patterns_match_the_nearest_rule(seed: int) -> None:
+def test_expiry_patterns_assign_each_device_its_most_specific_ttl(seed: int) -> None:
     rng = random.Random(seed)
     paths = ["root.**", "root.dbx.**", *DEVICES[:40], *(f"{device}.**" for device in DEVICES[:40])]
     rules = {path: rng.choice((None, 1, 2, 3)) for path in rng.sample(paths, rng.choice((1, 8, 30, 80)))}

@@ -19,28 +19,28 @@ TTLS = st.none() | st.integers(0, 9)
 
 def nearest(rules: dict[str, int | None], device: str, own: int | None) -> int | None:
     """Return the TTL of the most specific rule that covers a device."""
-    known = ({"root.a": own, "root.a.**": own} if own is not None else {}) | rules
+    all_rules = ({"root.a": own, "root.a.**": own} if own is not None else {}) | rules
     fits = {
         path: ttl
-        for path, ttl in known.items()
+        for path, ttl in all_rules.items()
         if path == device or (path.endswith(".**") and device.startswith(path[:-2]))
     }
     return fits[max(fits, key=lambda path: (path == device, len(path)))] if fits else None
 
 
 @given(st.dictionaries(PATHS, TTLS), TTLS)
-def test_the_nearest_rule_counts(rules: dict[str, int | None], own: int | None) -> None:
-    found = TtlRules()
+def test_most_specific_ttl_rule_applies_to_a_device(rules: dict[str, int | None], own: int | None) -> None:
+    ttl_rules = TtlRules()
     for path, ttl in rules.items():
-        found.set(path, ttl)
-    of_devices = [found.of(device, "root.a", own) for device in DEVICES]
+        ttl_rules.set(path, ttl)
+    of_devices = [ttl_rules.of(device, "root.a", own) for device in DEVICES]
     assert of_devices == [nearest(rules, device, own) for device in DEVICES]
-    longest = found.longest("root.a", own)
+    longest = ttl_rules.longest("root.a", own)
     assert longest is None or all(ttl is not None and ttl <= longest for ttl in of_devices)
-    assert TtlRules.load(found.dump()).dump() == found.dump()
+    assert TtlRules.load(ttl_rules.dump()).dump() == ttl_rules.dump()
 
 
-def test_rules_have_a_bound() -> None:
+def test_number_of_ttl_rules_is_limited() -> None:
     rules = TtlRules()
     for number in range(TTL_RULES_MAX):
         rules.set(f"root.a.{number}", 1)
@@ -49,7 +49,7 @@ def test_rules_have_a_bound() -> None:
         rules.set("root.a.more", 1)
 
 
-def test_a_storage_groups_ttl_and_the_rules_for_its_paths_replace_each_other() -> None:
+def test_database_ttl_and_path_rules_for_that_database_replace_each_other() -> None:
     state = MetaState()
 
     def do(command: bytes) -> None:

@@ -18,7 +18,7 @@ from iotdb_cluster.partition.view import ClusterView
 from tests.support.meta_model import AGREED, Meta, address
 
 STEPS_MAX = 6_000  # per membership change
-PATIENCE = 150  # turns after which the operator intervenes
+INTERVENTION_TURNS = 150  # turns after which the operator intervenes
 JSON_EVERY = 10  # commands between two comparisons with a state that was loaded from a snapshot
 
 
@@ -43,8 +43,8 @@ class History:
         self.holders = {group.id: {replica.id for replica in group.replicas} for group in self.state.groups}
         self.owners = list(self.state.table.owners)
         self.epochs = [1] * slots
-        self.places = self.nodes  # addresses in use so far
-        self.old: list[tuple[Any, ...]] = []  # commands that a conductor of an earlier view may still propose
+        self.addresses = self.nodes  # addresses in use so far
+        self.delayed: list[tuple[Any, ...]] = []  # commands that a conductor of an earlier view may still propose
         self.bound: int | None = None  # slot moves needed since the last membership decision
         self.moved = 0
         self.before: set[int] = set()  # moves that were in progress at that decision
@@ -63,17 +63,17 @@ class History:
         try:
             return self.meta.do(command, *fields)
         finally:
-            self.follow()
-            self.look()
+            self.update_holders()
+            self.check_invariants()
 
-    def tried(self, command: Any, *fields: Any) -> bool:
+    def try_command(self, command: Any, *fields: Any) -> bool:
         try:
             self.do(command, *fields)
         except CallerError:
             return False
         return True
 
-    def follow(self) -> None:
+    def update_holders(self) -> None:
         """Update which replicas hold each group's data, assuming that live members of a settled group catch up."""
         for group in self.state.groups:
             ids = {replica.id for replica in group.replicas}
@@ -90,14 +90,14 @@ class History:
     @staticmethod
     def present(group: GroupRecord) -> list[set[int]]:
         """Return the configurations of a group's current generation, without those from before a forced recovery."""
-        known = {replica.id for replica in group.replicas}
-        return [set(members) for members in group.configurations if set(members) <= known]
+        replica_ids = {replica.id for replica in group.replicas}
+        return [set(members) for members in group.configurations if set(members) <= replica_ids]
 
     def majority_up(self, group: GroupRecord) -> bool:
         up = {replica.id for replica in group.replicas if replica.node not in self.down}
         return all(2 * len(up & members) > len(members) for members in self.present(group))
 
-    def look(self) -> None:
+    def check_invariants(self) -> None:
         state = self.state
         groups = {group.id: group for group in state.groups}
         on_the_way = [slot for move in state.moves for slot, _ in move.slots]
@@ -124,12 +124,12 @@ class History:
             if group.id in used:
                 assert self.up_holders(group), f"nobody who is up has group {group.id}"
         if state.applied % JSON_EVERY == 0:
-            self.same_everywhere()
+            self.check_plan_is_deterministic()
 
-    def same_everywhere(self) -> None:
+    def check_plan_is_deterministic(self) -> None:
         """Check that the plan is the same after loading a snapshot and reordering its records."""
-        mine = plan.next_steps(self.view())
-        assert plan.next_steps(self.view()) == mine
+        steps = plan.next_steps(self.view())
+        assert plan.next_steps(self.view()) == steps
         other = MetaState.load(self.state.dump())
         assert other.dump() == self.state.dump()
         for table in (other.cluster.nodes, other.cluster.groups, other.cluster.moves):
@@ -138,11 +138,11 @@ class History:
             table.clear()
             table.update(items)  # type: ignore[arg-type]
         assert cluster_view(other) == self.view()
-        assert plan.next_steps(cluster_view(other)) == mine
+        assert plan.next_steps(cluster_view(other)) == steps
 
     # --- the operator -------------------------------------------------------------------------------------------------
 
-    def decided(self) -> None:
+    def recount_moves(self) -> None:
         """Recompute the number of slot moves that are needed after a membership decision."""
         owners = list(self.owners)
         staying = [node.id for node in self.state.nodes if node.stays]
@@ -156,32 +156,32 @@ class History:
         return None
 
     def join(self, replaces: int = 0) -> None:
-        at = self.places + 1
+        position = self.addresses + 1
         if replaces:
             node = self.state.node(replaces)
             assert node is not None
-            at = next(place for place in range(1, self.places + 1) if address(place) == node.address)
+            position = next(number for number in range(1, self.addresses + 1) if address(number) == node.address)
         settings = {**AGREED, "default_replica_num": self.state.replication}
         incarnation = 1_000 + self.state.applied
-        fields = (address(at), incarnation, 1, self.state.level, settings, replaces, False, self.labels())
-        if self.tried(commands.join_node, *fields):
-            self.places = max(self.places, at)
-            self.decided()
+        fields = (address(position), incarnation, 1, self.state.level, settings, replaces, False, self.labels())
+        if self.try_command(commands.join_node, *fields):
+            self.addresses = max(self.addresses, position)
+            self.recount_moves()
             if self.random.random() < 0.3:
                 assert self.do(commands.join_node, *fields)["node"] == self.state.nodes[-1].id
 
     def may_lose(self, node: int) -> bool:
         """Return whether a node can be declared dead without losing data or blocking a group."""
-        dead = {one.id for one in self.state.nodes if one.dead} | {node}
+        dead = {member.id for member in self.state.nodes if member.dead} | {node}
         for group in (*self.state.groups, self.state.meta_group):
             assert group is not None
             alive = {replica.id for replica in group.replicas if replica.node not in dead}
             for members in group.configurations:
                 if len(set(members) - alive) > len(members) // 2:
                     return False
-        return self.may_fall(node)
+        return self.may_go_down(node)
 
-    def may_fall(self, node: int) -> bool:
+    def may_go_down(self, node: int) -> bool:
         """Return whether the meta group keeps its majority, and every group a live copy, if this node goes down too."""
         meta = self.state.meta_group
         assert meta is not None
@@ -193,21 +193,21 @@ class History:
             for group in self.state.groups
             if group.id in used
         ]
-        return 2 * sum(one not in down for one in voters) > len(voters) and all(kept)
+        return 2 * sum(member not in down for member in voters) > len(voters) and all(kept)
 
     def leave(self, node: int, dead: bool) -> None:
         if dead:
             self.down.add(node)
-        if self.tried(commands.leave_node, node, dead):
-            self.decided()
+        if self.try_command(commands.leave_node, node, dead):
+            self.recount_moves()
         elif dead:
             self.down.discard(node)
-            self.follow()
+            self.update_holders()
 
     def kill(self) -> None:
         """Take a random node down, unless that would lose a group's last live copy or the meta group's majority."""
         node = self.random.choice(self.state.nodes).id
-        if self.may_fall(node):
+        if self.may_go_down(node):
             self.down.add(node)
 
     def operator(self) -> None:
@@ -226,14 +226,14 @@ class History:
                 if state.node(node.id) in state.nodes and not state.node(node.id).dead:  # type: ignore[union-attr]
                     self.down.discard(node.id)
             case 4:
-                self.tried(commands.set_replication, random.randint(1, 4))
+                self.try_command(commands.set_replication, random.randint(1, 4))
             case 5:
                 weights = [random.choice((0, 0, 1, 10, 1_000)) for _ in range(self.slots)]
                 wanted = plan.rebalance(self.view(), weights if random.random() < 0.7 else None)
                 if state.change is None:
-                    self.tried(commands.rebalance, [(step.source, step.target, step.slots) for step in wanted])
+                    self.try_command(commands.rebalance, [(step.source, step.target, step.slots) for step in wanted])
             case 6:
-                self.tried(random.choice((commands.pause_change, commands.resume_change)))
+                self.try_command(random.choice((commands.pause_change, commands.resume_change)))
             case 7:
                 self.kill()
             case _:
@@ -258,12 +258,12 @@ class History:
         if command is None:
             return False
         if self.random.random() < 0.2:
-            self.old.append(command)
-        assert self.tried(*command), step
+            self.delayed.append(command)
+        assert self.try_command(*command), step
         if isinstance(step, plan.ForceGroup):  # the group's moves were cancelled
-            self.decided()
+            self.recount_moves()
         if self.random.random() < 0.1:
-            self.tried(*command)
+            self.try_command(*command)
         return True
 
     def command(self, step: plan.Step) -> tuple[Any, ...] | None:
@@ -283,14 +283,14 @@ class History:
             case plan.ShiftGroup(group, add, remove):
                 return (commands.shift_group, group, add, remove)
             case plan.MoveSlots(source, target, slots):
-                some = self.random.sample(slots, self.random.randint(1, len(slots)))
-                return (commands.begin_move, source, target, some if self.random.random() < 0.5 else slots)
+                subset = self.random.sample(slots, self.random.randint(1, len(slots)))
+                return (commands.begin_move, source, target, subset if self.random.random() < 0.5 else slots)
             case plan.EndMove(move):
                 return (commands.end_move, move, "giver")
-            case plan.DissolveGroup(group, answers):
+            case plan.DissolveGroup(group, has_quorum):
                 record = self.state.group(group)
                 assert record is not None
-                return (commands.remove_group, group) if not answers or self.majority_up(record) else None
+                return (commands.remove_group, group) if not has_quorum or self.majority_up(record) else None
             case plan.RemoveNode(node):
                 return (commands.remove_node, node)
             case plan.Finish(change):
@@ -300,7 +300,9 @@ class History:
         """Complete a random replica change or slot move, if one can finish. Return whether one did."""
         ready: list[tuple[Any, ...]] = []
         for group in self.state.groups:
-            target_up = all(one.node not in self.down for one in group.target if one.role is ReplicaRole.JOINING)
+            target_up = all(
+                member.node not in self.down for member in group.target if member.role is ReplicaRole.JOINING
+            )
             if not group.settled and target_up and self.majority_up(group):
                 ids = [replica.id for replica in group.target]
                 ready.append((commands.record_configuration, group.id, group.generation, ids))
@@ -326,10 +328,10 @@ class History:
         else:
             shifting = self.state.group(command[1])
             assert shifting is not None  # the target members committed the change, so they have all the data
-            self.holders[shifting.id] |= {one.id for one in shifting.target if one.node not in self.down}
+            self.holders[shifting.id] |= {member.id for member in shifting.target if member.node not in self.down}
         self.do(*command)
         if again:
-            self.decided()
+            self.recount_moves()
         return True
 
     def turn(self) -> None:
@@ -337,18 +339,18 @@ class History:
         steps = plan.next_steps(self.view())
         begun = bool(steps) and self.random.random() < 0.6 and self.begin(self.random.choice(steps))
         if not begun and not self.complete() and (not steps or self.random.random() < 0.1):
-            self.stuck()
+            self.unblock()
         if self.state.change is None:
-            self.finished()
+            self.check_finished()
 
-    def stuck(self) -> None:
+    def unblock(self) -> None:
         """Act as the operator for a blocked change: resume it, or restart or remove a node that is down."""
         change = self.state.change
         assert change is not None
         if change.paused:
             self.do(commands.resume_change)
             return
-        back = [node for node in self.down if (one := self.state.node(node)) is not None and not one.dead]
+        back = [node for node in self.down if (member := self.state.node(node)) is not None and not member.dead]
         waits = plan.waiting_for(self.view()) or plan.next_steps(self.view())
         assert back or waits, f"nothing to do and nobody down: {self.view()}"
         if not back:
@@ -357,15 +359,16 @@ class History:
         self.down.discard(node)
         if self.may_lose(node) and self.random.random() < 0.6:
             self.leave(node, dead=True)
-        self.follow()
+        self.update_holders()
 
     def settle(self) -> None:
         """Run the current membership change to its end, and fail if it never ends."""
         for turn in range(STEPS_MAX):
             if self.state.change is None:
                 return
-            if turn % PATIENCE == PATIENCE - 1:  # moves to a group without majority end, and begin again
-                self.stuck()
+            # moves to a group without majority end, and begin again
+            if turn % INTERVENTION_TURNS == INTERVENTION_TURNS - 1:
+                self.unblock()
             self.turn()
         raise AssertionError(f"the change does not end: {plan.waiting_for(self.view())} {plan.next_steps(self.view())}")
 
@@ -379,18 +382,18 @@ class History:
                     self.turn()
                 if self.random.random() < 0.03:
                     self.operator()
-                if self.old and self.random.random() < 0.05:
-                    self.late()
+                if self.delayed and self.random.random() < 0.05:
+                    self.apply_delayed()
             if self.random.random() < 0.5:
                 self.settle()
         self.settle()
 
-    def late(self) -> None:
+    def apply_delayed(self) -> None:
         """Apply a delayed command of an outdated plan. It must be safe, but may cause extra moves."""
-        if self.tried(*self.old.pop(self.random.randrange(len(self.old)))) and self.state.moves:
+        if self.try_command(*self.delayed.pop(self.random.randrange(len(self.delayed)))) and self.state.moves:
             self.bound = None
 
-    def finished(self) -> None:
+    def check_finished(self) -> None:
         """Check the groups, replicas and slot counts after a membership change has finished."""
         state = self.state
         assert plan.next_steps(self.view()) == []
@@ -411,8 +414,10 @@ class History:
     def check_members(self, staying: list[int]) -> None:
         state = self.state
         for group in state.groups:
-            at = staying.index(group.id)
-            members = {staying[(at + step) % len(staying)] for step in range(min(state.replication, len(staying)))}
+            position = staying.index(group.id)
+            members = {
+                staying[(position + step) % len(staying)] for step in range(min(state.replication, len(staying)))
+            }
             assert set(group.nodes) == members
         assert len(state.meta_group.voters) == min(7, len(staying))
 

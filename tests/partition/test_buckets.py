@@ -34,15 +34,15 @@ def slots_of(owners: list[int], partition: int) -> list[int]:
     return [first, *(bucket_slot(owned, schema, first, bucket, len(owned)) for bucket in range(1, len(owned)))]
 
 
-def test_hashes_buckets_and_keys_are_pinned() -> None:
+def test_device_hashes_buckets_and_shard_keys_are_stable() -> None:
     hashes = device_hashes(["foo", "root.fleet.d0", "root.plant.`größe 1`"])
     assert hashes == [-156_908_512, -1_339_840_553, 288_832_200]
-    assert [Roster().bucket_of(one, BucketLayout(12, 64)) for one in hashes] == [8, 7, 0]
+    assert [Roster().bucket_of(device_hash, BucketLayout(12, 64)) for device_hash in hashes] == [8, 7, 0]
     assert [shard_key(2_817, 0), shard_key(2_817, 1), shard_key(-1, 2)] == [2_817, 2**55 + 2_817, 2**56 - 1]
 
 
 @pytest.mark.parametrize("partition", [0, -1, 2_817, INT64_MIN // 1_000, INT64_MAX // 1_000])
-def test_a_key_holds_any_partition_and_bucket(partition: int) -> None:
+def test_shard_key_round_trips_any_partition_and_bucket(partition: int) -> None:
     for bucket in range(BUCKETS_MAX):
         key = shard_key(partition, bucket)
         assert (key_partition(key), key_bucket(key)) == (partition, bucket)
@@ -68,7 +68,9 @@ def test_a_placed_device_keeps_its_bucket_however_the_roster_grows() -> None:
     ("devices", "buckets", "used", "share_max"),
     [(10, 12, 1, 1.0), (200, 12, 4, 0.32), (2_000, 4, 4, 0.28), (100_000, 12, 12, 0.087)],
 )
-def test_a_database_uses_as_many_buckets_as_it_needs(devices: int, buckets: int, used: int, share_max: float) -> None:
+def test_number_of_used_buckets_grows_with_the_device_count(
+    devices: int, buckets: int, used: int, share_max: float
+) -> None:
     hashes, layout, sharding = fleet(devices), BucketLayout(buckets, 64), Sharding()
     sharding.enroll(hashes, layout.capacity)
     counts = Counter(np.broadcast_to(Roster(sharding.roster).buckets_of(hashes, layout), devices).tolist())

@@ -20,7 +20,7 @@ def few_slots(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "SLOTS", SLOTS)
 
 
-def test_random_histories(request: pytest.FixtureRequest) -> None:
+def test_random_membership_histories_keep_all_invariants(request: pytest.FixtureRequest) -> None:
     count, first = request.config.getoption("histories"), request.config.getoption("histories_from")
     changes_seen = 0
     for seed in range(first, first + count):

@@ -62,7 +62,7 @@ def joining(view: ClusterView, node: int) -> ClusterView:
 
 def leaving(view: ClusterView, node: int, *, dead: bool = False) -> ClusterView:
     """Return the view with `node` marked as leaving."""
-    nodes = tuple(replace(one, stays=False, dead=dead) if one.id == node else one for one in view.nodes)
+    nodes = tuple(replace(member, stays=False, dead=dead) if member.id == node else member for member in view.nodes)
     return replace(view, nodes=nodes, change=view.change or 1)
 
 
@@ -73,13 +73,13 @@ def kinds(steps: list[Any]) -> list[str]:
 # --- plain cases ------------------------------------------------------------------------------------------------------
 
 
-def test_nothing_is_to_come_of_no_change() -> None:
+def test_plan_is_empty_without_a_membership_change() -> None:
     assert next_steps(formed(3, 3)) == []
     assert complete_plan(formed(3, 3)) == []
     assert next_steps(replace(formed(3, 3), change=9)) == [Finish(9)]
 
 
-def test_a_node_joins() -> None:
+def test_join_plan_creates_a_group_and_moves_an_even_share_of_slots() -> None:
     plan = complete_plan(joining(formed(3, 3), 4))
     assert plan[:2] == [AddMetaMember(4), CreateGroup(4, (4, 1, 2))]
     assert plan[2:4] == [ShiftGroup(2, (4,), (201,)), ShiftGroup(3, (4,), (302,))]
@@ -91,7 +91,7 @@ def test_a_node_joins() -> None:
     ]
 
 
-def test_the_first_steps_wait_for_each_other() -> None:
+def test_join_plan_adds_the_meta_member_before_creating_its_group() -> None:
     view = joining(formed(3, 3), 4)
     assert next_steps(view) == [AddMetaMember(4)]
     assert next_steps(view.with_meta(4, voter=True)) == [CreateGroup(4, (4, 1, 2))]
@@ -100,7 +100,7 @@ def test_the_first_steps_wait_for_each_other() -> None:
     assert complete_plan(replace(view, paused=True)) == complete_plan(view)
 
 
-def test_groups_grow_while_there_are_fewer_nodes_than_replicas() -> None:
+def test_join_adds_replicas_while_there_are_fewer_nodes_than_the_replication_factor() -> None:
     plan = complete_plan(joining(formed(1, 3), 2))
     assert plan[:3] == [AddMetaMember(2), CreateGroup(2, (2, 1)), ShiftGroup(1, (2,), ())]
     assert plan[3:] == [MoveSlots(1, 2, tuple(range(30, 60))), Finish(1)]
@@ -113,7 +113,7 @@ def test_the_eighth_node_is_a_learner_of_the_meta_group_until_a_voter_leaves() -
     assert RemoveMetaMember(2) in plan
 
 
-def test_a_node_leaves() -> None:
+def test_leave_plan_moves_replicas_and_slots_before_removing_the_node() -> None:
     plan = complete_plan(leaving(formed(4, 3), 1))
     shifts = [ShiftGroup(3, (2,), (301,)), ShiftGroup(4, (3,), (401,))]
     assert plan[:2] == shifts
@@ -124,14 +124,14 @@ def test_a_node_leaves() -> None:
 
 
 @pytest.mark.parametrize("replication", [1, 2])
-def test_a_live_node_leaves_with_few_copies(replication: int) -> None:
+def test_live_node_leaves_without_forced_recovery_at_low_replication(replication: int) -> None:
     plan = complete_plan(leaving(formed(3, replication), 2))
     assert "ForceGroup" not in kinds(plan)
     assert sum(len(step.slots) for step in plan if isinstance(step, MoveSlots)) == 20
     assert kinds(plan)[-4:] == ["DissolveGroup", "RemoveMetaMember", "RemoveNode", "Finish"]
 
 
-def test_a_dead_node_of_two_copies_is_removed_by_force() -> None:
+def test_dead_node_with_replication_two_needs_a_forced_recovery() -> None:
     plan = complete_plan(leaving(formed(3, 2), 2, dead=True))
     assert plan[:4] == [
         RemoveMetaMember(2), ForceGroup(1, 2, (102,)), ForceGroup(2, 2, (202,)), ShiftGroup(1, (3,), ()),
@@ -139,13 +139,13 @@ def test_a_dead_node_of_two_copies_is_removed_by_force() -> None:
     assert kinds(plan)[-3:] == ["DissolveGroup", "RemoveNode", "Finish"]
 
 
-def test_a_dead_node_of_three_copies_needs_no_force() -> None:
+def test_dead_node_with_replication_three_needs_no_forced_recovery() -> None:
     plan = complete_plan(leaving(formed(4, 3), 2, dead=True))
     assert kinds(plan)[0] == "RemoveMetaMember"
     assert "ForceGroup" not in kinds(plan)
 
 
-def test_a_machine_is_replaced() -> None:
+def test_replacement_plan_gives_the_new_node_the_replicas_and_slots_of_the_dead_one() -> None:
     view = joining(leaving(formed(3, 3), 2, dead=True), 4)
     plan = complete_plan(view)
     assert plan[:3] == [RemoveMetaMember(2), AddMetaMember(4), CreateGroup(4, (4, 1, 3))]
@@ -155,7 +155,7 @@ def test_a_machine_is_replaced() -> None:
     assert {(step.source, step.target) for step in plan if isinstance(step, MoveSlots)} == {(2, 4)}
 
 
-def test_a_dead_node_that_is_yet_to_be_removed_gets_nothing() -> None:
+def test_dead_node_yet_to_be_removed_gets_no_replicas_or_slots() -> None:
     """The meta group was recovered without nodes 1 and 3, and only node 1 is being removed."""
     view = formed(4, 2)
     view = replace(view, nodes=tuple(replace(node, dead=node.id == 3) for node in view.nodes), meta_voters=(2, 4))
@@ -168,15 +168,15 @@ def test_a_dead_node_that_is_yet_to_be_removed_gets_nothing() -> None:
     assert plan[-3:] == [DissolveGroup(1), RemoveNode(1), Finish(1)]
 
 
-def test_a_lost_majority_waits_for_the_operator() -> None:
+def test_plan_waits_for_the_operator_if_a_group_has_lost_its_majority() -> None:
     view = leaving(leaving(formed(5, 3), 1, dead=True), 2, dead=True)
     plan = complete_plan(view)
     assert "Finish" not in kinds(plan)
-    texts = waiting_for(view)
-    assert "group 1 has lost its majority with nodes [1, 2]: bring one back, or run force-group" in texts[0]
+    reasons = waiting_for(view)
+    assert "group 1 has lost its majority with nodes [1, 2]: bring one back, or run force-group" in reasons[0]
 
 
-def test_replication_up_and_down() -> None:
+def test_changing_the_replication_factor_adds_or_removes_replicas() -> None:
     adds = [(1, (2, 3)), (2, (3, 4)), (3, (1, 4)), (4, (1, 2))]
     up = [*(ShiftGroup(group, add, ()) for group, add in adds), Finish(1)]
     assert complete_plan(replace(formed(4, 1), replication=3, change=1)) == up
@@ -185,7 +185,7 @@ def test_replication_up_and_down() -> None:
     assert complete_plan(replace(formed(4, 3), replication=2, change=1)) == down
 
 
-def test_a_shift_waits_for_the_moves_of_its_group() -> None:
+def test_replica_shift_waits_for_the_slot_moves_of_its_group() -> None:
     move = MoveView(9, 1, 4, (19,))
     view = leaving(formed(4, 3), 2, dead=True).with_meta(2, voter=None)
     assert {step.group for step in next_steps(view) if isinstance(step, ShiftGroup)} == {1, 4}
@@ -194,19 +194,19 @@ def test_a_shift_waits_for_the_moves_of_its_group() -> None:
     assert waiting_for(moving) == ["move 9: 1 slots from group 1 to group 4"]
 
 
-def test_a_move_to_who_leaves_ends_at_its_giver() -> None:
+def test_slot_move_to_a_leaving_node_is_cancelled() -> None:
     view = replace(leaving(formed(4, 3), 4, dead=True), moves=(MoveView(9, 1, 4, (3,)),))
     assert next_steps(view)[0] == EndMove(9)
 
 
-def test_a_group_without_slots_of_a_dead_node_is_only_removed() -> None:
+def test_empty_group_of_a_dead_node_is_dissolved_without_a_quorum() -> None:
     view = formed(3, 1)
     view = leaving(replace(view, owners=tuple(1 + slot % 2 for slot in range(SLOTS))), 3, dead=True)
     plan = complete_plan(view)
     assert plan == [RemoveMetaMember(3), DissolveGroup(3, has_quorum=False), RemoveNode(3), Finish(1)]
 
 
-def test_a_rebalance_moves_what_is_wanted() -> None:
+def test_rebalance_plan_skips_slots_that_are_already_moving() -> None:
     view = replace(formed(3, 3), planned_moves=((1, 2, (3, 4)), (3, 2, (50,))), change=1)
     assert complete_plan(view) == [MoveSlots(1, 2, (3, 4)), MoveSlots(3, 2, (50,)), Finish(1)]
     arriving = replace(view, moves=(MoveView(9, 2, 1, (3,)),))
@@ -215,7 +215,7 @@ def test_a_rebalance_moves_what_is_wanted() -> None:
     assert next_steps(half) == [MoveSlots(1, 2, (4,)), MoveSlots(3, 2, (50,))]
 
 
-def test_rebalance_by_number_and_by_load() -> None:
+def test_rebalance_by_load_spreads_heavy_slots_of_an_even_table() -> None:
     view = formed(3, 3)
     assert rebalance(view) == []
     heavy = [0] * SLOTS
@@ -231,7 +231,7 @@ OWNERS = st.lists(st.integers(1, 6), min_size=1, max_size=60)
 GROUPS = st.sets(st.integers(1, 7), min_size=1, max_size=6)
 
 
-def moved(owners: list[int], moves: dict[tuple[int, int], tuple[int, ...]]) -> list[int]:
+def apply_moves(owners: list[int], moves: dict[tuple[int, int], tuple[int, ...]]) -> list[int]:
     after = list(owners)
     for (source, target), slots in moves.items():
         assert source != target
@@ -246,17 +246,19 @@ def moved(owners: list[int], moves: dict[tuple[int, int], tuple[int, ...]]) -> l
 @settings(max_examples=400, deadline=None)
 def test_slots_become_even_by_the_fewest_moves(owners: list[int], groups: set[int]) -> None:
     moves = even_moves(owners, groups)
-    after = Counter(moved(owners, moves))
+    after = Counter(apply_moves(owners, moves))
     assert set(after) <= groups
     assert max(after.values()) - min(after[group] for group in groups) <= 1
     counts = dict.fromkeys(groups, 0) | Counter(owners)
     assert sum(map(len, moves.values())) == fewest_moves(counts, sorted(groups))
-    assert even_moves(moved(owners, moves), groups) == {}
+    assert even_moves(apply_moves(owners, moves), groups) == {}
 
 
 @given(OWNERS, GROUPS, st.data())
 @settings(max_examples=400, deadline=None)
-def test_what_is_left_of_a_plan_is_the_plan(owners: list[int], groups: set[int], data: st.DataObject) -> None:
+def test_replanning_after_some_slot_moves_yields_the_remaining_moves(
+    owners: list[int], groups: set[int], data: st.DataObject
+) -> None:
     """This ensures that no slot moves back and forth."""
     moves = even_moves(owners, groups)
     done = {
@@ -264,26 +266,26 @@ def test_what_is_left_of_a_plan_is_the_plan(owners: list[int], groups: set[int],
         for pair, slots in moves.items()
     }
     left = {pair: tuple(slot for slot in slots if slot not in done[pair]) for pair, slots in moves.items()}
-    assert even_moves(moved(owners, done), groups) == {pair: slots for pair, slots in left.items() if slots}
+    assert even_moves(apply_moves(owners, done), groups) == {pair: slots for pair, slots in left.items() if slots}
 
 
 @given(st.dictionaries(st.integers(1, 9), st.integers(0, 30), min_size=1))
 @settings(deadline=None)
-def test_quotas_are_even(counts: dict[int, int]) -> None:
+def test_slot_quotas_differ_by_at_most_one(counts: dict[int, int]) -> None:
     total = sum(counts.values())
-    found = quotas(counts, total)
-    assert sum(found.values()) == total
-    assert max(found.values()) - min(found.values()) <= 1
-    assert quotas(dict(reversed(counts.items())), total) == found
+    quota = quotas(counts, total)
+    assert sum(quota.values()) == total
+    assert max(quota.values()) - min(quota.values()) <= 1
+    assert quotas(dict(reversed(counts.items())), total) == quota
 
 
 @given(OWNERS, st.data())
 @settings(max_examples=300, deadline=None)
-def test_moves_by_load(owners: list[int], data: st.DataObject) -> None:
+def test_load_based_moves_never_increase_the_imbalance(owners: list[int], data: st.DataObject) -> None:
     groups = set(owners) | data.draw(GROUPS)
     weights = [data.draw(st.sampled_from([0, 0, 1, 2, 5, 100, 1_000])) for _ in owners]
     moves = load_moves(owners, groups, weights)
-    after = moved(owners, moves)
+    after = apply_moves(owners, moves)
     taken = {slot for slots in moves.values() for slot in slots}
     assert all(weights[slot] for slot in taken)
 
@@ -304,7 +306,7 @@ def test_moves_by_load(owners: list[int], data: st.DataObject) -> None:
     assert load_moves(owners, sorted(groups, reverse=True), weights) == moves
 
 
-def test_moves_by_load_are_few() -> None:
+def test_load_based_rebalance_moves_one_heavy_slot_instead_of_many_light_ones() -> None:
     owners = [1] * 50 + [2] * 50
     weights = [1] * 100
     weights[7] = weights[8] = 1_000
@@ -312,7 +314,7 @@ def test_moves_by_load_are_few() -> None:
     assert sum(map(len, moves.values())) == 1
 
 
-def test_slots_need_a_group() -> None:
+def test_planning_slot_moves_with_missing_groups_raises_invariant_violation() -> None:
     with pytest.raises(InvariantViolation):
         even_moves([1, 1], [])
     with pytest.raises(InvariantViolation):
@@ -322,7 +324,9 @@ def test_slots_need_a_group() -> None:
 @pytest.mark.slow(seconds=3)
 @given(st.integers(1, 9), st.integers(1, 4), st.data())
 @settings(max_examples=200, deadline=None)
-def test_a_whole_plan_ends_as_the_ring_says(nodes: int, replication: int, data: st.DataObject) -> None:
+def test_join_and_leave_plans_balance_slots_with_minimal_movement(
+    nodes: int, replication: int, data: st.DataObject
+) -> None:
     view = formed(nodes, replication)
     highest = nodes
     for _ in range(data.draw(st.integers(1, 3))):

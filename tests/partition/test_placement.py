@@ -64,7 +64,7 @@ def best_possible(domains: Mapping[int, Domain], size: int, before: Members) -> 
 
 @SEEDED
 @given(topologies(6).filter(lambda domains: len(set(domains.values())) > 1), st.integers(1, 4), st.data())
-def test_placement_is_spread_then_even_then_cheapest(
+def test_replica_placement_prefers_spread_then_even_load_then_fewest_moves(
     domains: dict[int, Domain], replication: int, data: st.DataObject
 ) -> None:
     holders = st.sets(st.integers(1, len(domains) + 1), max_size=4)  # one node has left
@@ -79,7 +79,9 @@ def test_placement_is_spread_then_even_then_cheapest(
 
 @SEEDED
 @given(topologies(24), st.integers(2, 5), st.data())
-def test_planning_again_adds_no_moves(domains: dict[int, Domain], replication: int, data: st.DataObject) -> None:
+def test_replanning_replica_placement_adds_no_moves(
+    domains: dict[int, Domain], replication: int, data: st.DataObject
+) -> None:
     before = place_replicas(dict.fromkeys(domains, Domain()), replication)
     target = place_replicas(domains, replication, views(before), before)
     assert place_replicas(domains, replication, views(target), target) == target
@@ -88,7 +90,7 @@ def test_planning_again_adds_no_moves(domains: dict[int, Domain], replication: i
     assert moves(before, halfway) + moves(halfway, end) == moves(before, target)
 
 
-def test_one_host_and_one_node_per_host_follow_the_ring() -> None:
+def test_placement_uses_the_ring_if_nodes_share_one_host_or_none() -> None:
     for domains in (hosts_of(7), hosts_of(*[1] * 7)):
         before = place_replicas({node: domains[node] for node in range(1, 7)}, 3)
         assert place_replicas(domains, 3, views(before), before) == {
@@ -96,7 +98,7 @@ def test_one_host_and_one_node_per_host_follow_the_ring() -> None:
         }
 
 
-def test_a_new_machine_in_a_large_cluster_receives_only_its_share() -> None:
+def test_new_host_receives_only_its_share_of_replicas() -> None:
     before = place_replicas(hosts_of(*[4] * 24), 3)
     after = place_replicas(hosts_of(*[4] * 25), 3, views(before), before)
     assert set(Counter(node for nodes in after.values() for node in nodes).values()) == {3}
@@ -105,7 +107,9 @@ def test_a_new_machine_in_a_large_cluster_receives_only_its_share() -> None:
 
 @SEEDED
 @given(topologies(9), st.sets(st.integers(1, 9)))
-def test_meta_voters_are_as_safe_then_as_many_as_possible(domains: dict[int, Domain], current: set[int]) -> None:
+def test_meta_voter_choice_maximizes_fault_tolerance_then_voter_count(
+    domains: dict[int, Domain], current: set[int]
+) -> None:
     def merit(voters: Collection[int]) -> tuple[bool, bool, int]:
         zones, hosts = Counter(domains[node].zone for node in voters), Counter(domains[node] for node in voters)
         return 2 * max(zones.values()) < len(voters), 2 * max(hosts.values()) < len(voters), len(voters)
@@ -125,14 +129,14 @@ def upgraded(domains: Mapping[int, Domain], replication: int = 3) -> ClusterView
     return replace(view, nodes=tuple(replace(node, domain=domains[node.id]) for node in view.nodes), spread=True)
 
 
-def test_the_meta_group_gives_up_voters_to_survive_its_largest_host() -> None:
+def test_meta_group_demotes_voters_to_survive_losing_its_largest_host() -> None:
     view = upgraded(hosts_of(4, 1, 1))
     assert quorum_risks(view) == [Risk("host", "h1", (0, 1, 2, 3, 6), avoidable=True)]
     demoted = [step for step in placement_repairs(view) if isinstance(step, AddMetaMember)]
     assert demoted == [AddMetaMember(node, voter=False) for node in (2, 3, 4)]
 
 
-def test_risks_that_no_rebalance_removes() -> None:
+def test_quorum_risk_with_two_hosts_or_zones_is_reported_as_unavoidable() -> None:
     assert quorum_risks(upgraded(hosts_of(3))) == quorum_risks(upgraded(hosts_of(1, 1, 1))) == []
     assert quorum_risks(upgraded(hosts_of(2, 1))) == [Risk("host", "h1", (0, 1, 2, 3), avoidable=False)]
     two_zones = {1: Domain("h1", "a"), 2: Domain("h2", "a"), 3: Domain("h3", "b")}

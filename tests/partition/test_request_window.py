@@ -37,8 +37,8 @@ class Model:
 
     def merge(self, other: Model) -> None:
         for node, (start, low) in other.newest.items():
-            mine = self.newest.get(node, (0, 0))
-            self.newest[node] = max(mine, (start, low))
+            current = self.newest.get(node, (0, 0))
+            self.newest[node] = max(current, (start, low))
         self.applied |= other.applied
 
 
@@ -54,9 +54,9 @@ REQUESTS = st.builds(
 def play(requests: list[RequestId]) -> tuple[RequestWindow, Model]:
     window, model = RequestWindow(), Model()
     for request in requests:
-        said = window.admit(request)
-        assert said is model.admit(request)
-        if said is Admission.NEW:
+        admission = window.admit(request)
+        assert admission is model.admit(request)
+        if admission is Admission.NEW:
             window.record(request)
             model.record(request)
             assert window.admit(request) is Admission.APPLIED
@@ -65,7 +65,7 @@ def play(requests: list[RequestId]) -> tuple[RequestWindow, Model]:
 
 @given(st.lists(REQUESTS, max_size=60), st.lists(REQUESTS, max_size=20))
 @settings(max_examples=300, deadline=None)
-def test_window_is_the_set_of_what_was_applied(requests: list[RequestId], probes: list[RequestId]) -> None:
+def test_request_window_matches_a_set_of_applied_requests(requests: list[RequestId], probes: list[RequestId]) -> None:
     window, model = play(requests)
     loaded = RequestWindow.load(window.dump())
     assert loaded.dump() == window.dump()
@@ -78,7 +78,7 @@ def test_window_is_the_set_of_what_was_applied(requests: list[RequestId], probes
 
 @given(st.lists(REQUESTS, max_size=40), st.lists(REQUESTS, max_size=40), st.lists(REQUESTS, max_size=20))
 @settings(max_examples=200, deadline=None)
-def test_merge_is_newest_start_highest_low_and_union(
+def test_merging_request_windows_is_commutative_and_matches_the_model(
     left: list[RequestId], right: list[RequestId], probes: list[RequestId]
 ) -> None:
     window, model = play(left)
@@ -92,7 +92,7 @@ def test_merge_is_newest_start_highest_low_and_union(
         assert window.admit(probe) is model.admit(probe)
 
 
-def test_memory_is_bounded_by_low() -> None:
+def test_request_window_discards_ids_below_the_low_water_mark() -> None:
     window = RequestWindow()
     for sequence in range(1, 50_000):
         window.record(RequestId(1, 1, sequence, max(1, sequence - 10)))
@@ -100,14 +100,14 @@ def test_memory_is_bounded_by_low() -> None:
     assert len(dumped[3]) <= 2
 
 
-def test_entries_without_identity_are_always_admitted() -> None:
+def test_entries_without_a_request_id_are_always_admitted() -> None:
     window = RequestWindow()
     window.record(NO_REQUEST)
     assert window.admit(NO_REQUEST) is Admission.NEW
     assert window.dump() == []
 
 
-def test_an_older_start_is_never_recorded() -> None:
+def test_request_from_before_a_node_restart_cannot_be_recorded() -> None:
     window = RequestWindow()
     window.record(RequestId(1, 2, 1, 1))
     with pytest.raises(InvariantViolation):

@@ -12,7 +12,7 @@ def packed(hashes: list[int]) -> bytes:
     return np.array(hashes, "<i4").tobytes()
 
 
-def test_every_surviving_device_keeps_its_buckets() -> None:
+def test_recovered_roster_keeps_every_surviving_device_in_its_buckets() -> None:
     for seed in range(400):
         rng = random.Random(seed)
         devices, enrolled, shards = rng.sample(range(-60, 60), rng.randint(1, 40)), list[int](), []
@@ -33,5 +33,5 @@ def test_every_surviving_device_keeps_its_buckets() -> None:
             assert all(roster.bucket_of(device, layout) == bucket for device in hashes), seed
 
 
-def test_a_small_database_keeps_filling_its_first_bucket() -> None:
+def test_recovered_roster_of_a_small_database_has_no_padding() -> None:
     assert recover_roster(packed([7]), [ShardDevices(BucketLayout(4, 64), 0, [7, 8, 9])]) == [9, 8]

@@ -28,13 +28,13 @@ def test_slot_is_the_documented_hash(path: str, partition: int) -> None:
     assert SlotMap().schema_slot_of(path) == slot_of(path, 0)
 
 
-def test_slots_are_pinned() -> None:
+def test_slot_numbers_of_known_paths_never_change() -> None:
     """Stored data is located by these numbers, so a change would lose it."""
     assert [slot_of("root.sg", partition) for partition in (0, 1, -1, 2_000)] == [5806, 6449, 4281, 7132]
     assert slot_of("root.汉字", 7) == 6263
 
 
-def test_slots_spread_evenly() -> None:
+def test_slot_hash_spreads_partitions_evenly() -> None:
     counts = Counter(slot_of(f"root.sg{group}", partition) for group in range(100) for partition in range(500))
     # With five keys per slot on average, a fair hash leaves under 1 % of the slots empty and overloads none.
     assert len(counts) > 9_800
@@ -45,21 +45,25 @@ def test_slots_spread_evenly() -> None:
 
 @given(st.integers(0, 10**18 - 1), st.integers(1, 9), TIMES)
 @settings(deadline=None)
-def test_numbered_storage_groups_go_round_robin(number: int, founders: int, partition: int) -> None:
-    slots = SlotMap(SlotStrategy.ROUND_ROBIN, founders)
-    table = PartitionTable.initial(range(1, founders + 1))
+def test_round_robin_assigns_numbered_databases_to_groups_in_turn(
+    number: int, initial_members: int, partition: int
+) -> None:
+    slots = SlotMap(SlotStrategy.ROUND_ROBIN, initial_members)
+    table = PartitionTable.initial(range(1, initial_members + 1))
     slot = slots.slot_of(f"root.sg_{number}", partition)
-    assert table.owner(slot)[0] == 1 + number % founders
+    assert table.owner(slot)[0] == 1 + number % initial_members
     assert slot == slots.schema_slot_of(f"root.other.x_{number}")
-    assert SlotMap(SlotStrategy.HASH, founders).slot_of("root.sg_1", partition) == slot_of("root.sg_1", partition)
+    assert SlotMap(SlotStrategy.HASH, initial_members).slot_of("root.sg_1", partition) == slot_of(
+        "root.sg_1", partition
+    )
 
 
 @pytest.mark.parametrize("name", ["root.sg", "root.sg1", "root.sg_", "root.sg_1x", "root.sg_" + "1" * 19, "root.sg_²"])
-def test_other_storage_groups_are_hashed(name: str) -> None:
+def test_round_robin_hashes_databases_without_a_number_suffix(name: str) -> None:
     assert SlotMap(SlotStrategy.ROUND_ROBIN, 3).slot_of(name, 5) == slot_of(name, 5)
 
 
-def test_numbered_storage_groups_spread_within_a_run() -> None:
+def test_round_robin_spreads_numbered_databases_over_all_slot_ranges() -> None:
     """This ensures that a joining node receives its share of them."""
     slots = SlotMap(SlotStrategy.ROUND_ROBIN, 2)
     for count in (40, 100, 1_000, 20_000):
@@ -71,7 +75,7 @@ def test_numbered_storage_groups_spread_within_a_run() -> None:
 
 @given(st.lists(TIMES, max_size=20), st.integers(1, 10**12))
 @settings(deadline=None)
-def test_partitions_are_floors(times: list[int], interval: int) -> None:
+def test_partition_bounds_contain_their_timestamps(times: list[int], interval: int) -> None:
     for time in times:
         first, last = partition_bounds(time // interval, interval)
         assert first <= time <= last
@@ -80,19 +84,19 @@ def test_partitions_are_floors(times: list[int], interval: int) -> None:
 
 @given(NODES, st.integers(1, 6))
 @settings(deadline=None)
-def test_ring_members(nodes: set[int], replication: int) -> None:
+def test_group_members_are_consecutive_nodes_on_the_ring(nodes: set[int], replication: int) -> None:
     ring = Ring(nodes)
     clockwise = sorted(nodes) * 3
     for header in nodes:
-        at = clockwise.index(header)
-        expected = clockwise[at : at + min(replication, len(nodes))]
+        index = clockwise.index(header)
+        expected = clockwise[index : index + min(replication, len(nodes))]
         assert list(ring.members(header, replication)) == expected
     for node in nodes:
         groups = [header for header in ring.nodes if node in ring.members(header, replication)]
         assert len(groups) == min(replication, len(nodes))
 
 
-def test_ring_knows_its_nodes() -> None:
+def test_ring_rejects_unknown_and_invalid_node_ids() -> None:
     with pytest.raises(InvariantViolation):
         Ring([1, 2]).members(3, 2)
     with pytest.raises(InvariantViolation):
@@ -101,7 +105,7 @@ def test_ring_knows_its_nodes() -> None:
 
 @given(NODES)
 @settings(deadline=None)
-def test_initial_table_is_even_and_deterministic(nodes: set[int]) -> None:
+def test_initial_slot_table_is_even_and_deterministic(nodes: set[int]) -> None:
     table = PartitionTable.initial(nodes)
     assert table == PartitionTable.initial(sorted(nodes, reverse=True))
     counts = table.counts()
@@ -114,7 +118,7 @@ def test_initial_table_is_even_and_deterministic(nodes: set[int]) -> None:
 
 @given(st.lists(st.tuples(st.integers(0, SLOTS - 1), st.integers(1, 3)), max_size=30))
 @settings(deadline=None)
-def test_decisions_against_a_dict(decisions: list[tuple[int, int]]) -> None:
+def test_slot_owner_updates_need_a_higher_epoch_and_match_a_dict(decisions: list[tuple[int, int]]) -> None:
     table = PartitionTable.initial([1, 2, 3])
     model = {slot: table.owner(slot) for slot in range(SLOTS)}
     for slot, group in decisions:

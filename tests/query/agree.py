@@ -29,24 +29,24 @@ from tests.query.model import Query, Refused, Row, float32
 from tests.query.scripts import Change, Script
 from tests.query.tree_scripts import TreeScript
 from tests.support.processes import Processes
-from tests.support.replay import Case, Peer, same
+from tests.support.replay import Case, TranscriptSession, same
 
 T = TypeVar("T")
 HOST = "127.0.0.1"
-ROUND = 100  # queries of one database
+QUERIES_PER_SCRIPT = 100  # queries of one database
 FLEET_EVERY = 5  # every fifth database is a fleet
 BATCHES = 4  # changes of one database
 SHARDS = {"partition_shards": 5, "shard_min_devices": 2}  # more shards than groups, all on every node
 SHOWN_MAX = 5
 SHOW_EVERY = 5  # every so many queries one is a SHOW or COUNT
-AGAIN = 0.25  # the share of other queries that are repeated later, to exercise the result cache
+REPEAT_SHARE = 0.25  # the share of other queries that are repeated later, to exercise the result cache
 
 
 class Disagreement(Exception):
     """Two results that should be equal differ."""
 
 
-def parsed(lines: list[str]) -> list[Row]:
+def parse_result(lines: list[str]) -> list[Row]:
     """Parse the lines of a result into a header and rows of typed cells."""
     if lines[0].startswith("error"):
         raise Refused(int(lines[0].split()[1]))
@@ -67,62 +67,62 @@ def cell_of(kind: str, text: str) -> Any:
     return int(text) if kind.startswith("INT") else float(text)
 
 
-def same_cell(want: Any, got: Any) -> bool:
-    if isinstance(want, float) and isinstance(got, float):
-        if math.isnan(want) or math.isnan(got):
-            return math.isnan(want) and math.isnan(got)
-        return math.isclose(want, got, rel_tol=1e-11, abs_tol=1e-9)
-    return type(want) is type(got) and bool(want == got)
+def same_cell(expected: Any, actual: Any) -> bool:
+    if isinstance(expected, float) and isinstance(actual, float):
+        if math.isnan(expected) or math.isnan(actual):
+            return math.isnan(expected) and math.isnan(actual)
+        return math.isclose(expected, actual, rel_tol=1e-11, abs_tol=1e-9)
+    return type(expected) is type(actual) and bool(expected == actual)
 
 
-def same_last(want: Row, got: Row) -> bool:
+def same_last(expected: Row, actual: Row) -> bool:
     """Compare two rows of a LAST result, in which the server formats the value as a string."""
-    time_, name, value, kind = want
-    text = json.dumps(got[2]) if kind == "TEXT" else str(got[2])
-    shown = cell_of(kind, text.replace("Infinity", "inf"))
-    return [time_, name, kind] == [got[0], got[1], got[3]] and same_cell(value, shown)
+    time_, name, value, kind = expected
+    text = json.dumps(actual[2]) if kind == "TEXT" else str(actual[2])
+    parsed_value = cell_of(kind, text.replace("Infinity", "inf"))
+    return [time_, name, kind] == [actual[0], actual[1], actual[3]] and same_cell(value, parsed_value)
 
 
-def compare_with_model(query: Query, want: list[Row] | int, lines: list[str]) -> None:
+def compare_with_model(query: Query, expected: list[Row] | int, lines: list[str]) -> None:
     try:
-        got: list[Row] | int = parsed(lines)
+        actual: list[Row] | int = parse_result(lines)
     except Refused as refusal:
-        got = refusal.code
-    if isinstance(want, int) or isinstance(got, int):
-        if want != got:
-            raise Disagreement(f"model {shown(want)}\nserver {shown(got)}")
+        actual = refusal.code
+    if isinstance(expected, int) or isinstance(actual, int):
+        if expected != actual:
+            raise Disagreement(f"model {describe_result(expected)}\nserver {describe_result(actual)}")
         return
     same = same_last if query.kind == "last" else lambda a, b: len(a) == len(b) and all(map(same_cell, a, b))
-    if want[0] != got[0] or len(want) != len(got) or not all(map(same, want[1:], got[1:])):
-        wrong = [f"  {a}\n  {b}" for a, b in zip(want[1:], got[1:], strict=False) if not same(a, b)][:SHOWN_MAX]
-        heads = "" if want[0] == got[0] else f"\n  {want[0]}\n  {got[0]}"
-        raise Disagreement(f"model {len(want)} lines, server {len(got)}{heads}\n" + "\n".join(wrong))
+    if expected[0] != actual[0] or len(expected) != len(actual) or not all(map(same, expected[1:], actual[1:])):
+        wrong = [f"  {a}\n  {b}" for a, b in zip(expected[1:], actual[1:], strict=False) if not same(a, b)][:SHOWN_MAX]
+        heads = "" if expected[0] == actual[0] else f"\n  {expected[0]}\n  {actual[0]}"
+        raise Disagreement(f"model {len(expected)} lines, server {len(actual)}{heads}\n" + "\n".join(wrong))
 
 
-def shown(answer: list[Row] | int) -> str:
-    return f"error {answer}" if isinstance(answer, int) else f"{len(answer) - 1} rows {answer[:2]}"
+def describe_result(result: list[Row] | int) -> str:
+    return f"error {result}" if isinstance(result, int) else f"{len(result) - 1} rows {result[:2]}"
 
 
-def compare_list(lines: list[str], known: list[int], rows: list[Row] | int) -> None:
+def compare_list(lines: list[str], columns: list[int], rows: list[Row] | int) -> None:
     """Compare the given columns of a SHOW or COUNT result with the expected rows, in any order."""
     try:
-        got: list[Row] | int = [[row[at] for at in known] for row in parsed(lines)[1:]]
+        actual: list[Row] | int = [[row[index] for index in columns] for row in parse_result(lines)[1:]]
     except Refused as refusal:
-        got = refusal.code
-    if isinstance(got, int) or isinstance(rows, int):
-        if got != rows:
-            raise Disagreement(f"model {rows}\nserver {got}")
-    elif sorted(got) != sorted(rows):
-        raise Disagreement(f"model {sorted(rows)[:6]}\nserver {sorted(got)[:6]}")
+        actual = refusal.code
+    if isinstance(actual, int) or isinstance(rows, int):
+        if actual != rows:
+            raise Disagreement(f"model {rows}\nserver {actual}")
+    elif sorted(actual) != sorted(rows):
+        raise Disagreement(f"model {sorted(rows)[:6]}\nserver {sorted(actual)[:6]}")
 
 
-def compare_servers(one: list[str], other: list[str]) -> None:
-    if one == other:
+def compare_servers(single: list[str], other: list[str]) -> None:
+    if single == other:
         return
-    if len(one) != len(other) or one[0] != other[0]:
-        raise Disagreement(f"one node {one[:3]}\ncluster  {other[:3]}")
-    sums = [name.lower().startswith(("sum(", "avg(")) for name in one[0].split(" | ")]
-    for left, right in zip(one[1:], other[1:], strict=True):
+    if len(single) != len(other) or single[0] != other[0]:
+        raise Disagreement(f"one node {single[:3]}\ncluster  {other[:3]}")
+    sums = [name.lower().startswith(("sum(", "avg(")) for name in single[0].split(" | ")]
+    for left, right in zip(single[1:], other[1:], strict=True):
         for is_sum, a, b in zip(sums, left.split(" | "), right.split(" | "), strict=True):
             if a != b and not (is_sum and "null" not in (a, b) and abs(float(a) - float(b)) <= math.ulp(float(a))):
                 raise Disagreement(f"one node {left}\ncluster  {right}")
@@ -132,30 +132,30 @@ class Server:
     """One client session to each node of a cluster."""
 
     def __init__(self, ports: list[int], **settings: str) -> None:
-        self.peers = [Peer(HOST, port, settings) for port in ports]
+        self.peers = [TranscriptSession(HOST, port, settings) for port in ports]
 
-    def say(self, changes: list[str | Records], at: int) -> None:
+    def say(self, changes: list[str | Records], index: int) -> None:
         """Send statements and insertRecords requests one by one."""
-        peer = self.peers[at % len(self.peers)]
+        peer = self.peers[index % len(self.peers)]
         for change in changes:
             if isinstance(change, Records):
                 status = peer.client.insertRecords(peer.types.TSInsertRecordsReq(peer.session, *vars(change).values()))
                 if status.code != 200:
                     raise Disagreement(f"insertRecords: {status.code} {status.message}")
-            elif (answer := peer.answer(change)) != ["ok"]:
-                raise Disagreement(f"{change}: {answer}")
+            elif (result := peer.answer(change)) != ["ok"]:
+                raise Disagreement(f"{change}: {result}")
 
-    def apply(self, change: Change, at: int) -> None:
-        peer = self.peers[at % len(self.peers)]
+    def apply(self, change: Change, index: int) -> None:
+        peer = self.peers[index % len(self.peers)]
         types = peer.types
         if change.statements:
             request = types.TSExecuteBatchStatementReq(peer.session, change.statements)
             status = peer.client.executeBatchStatement(request)
             if status.code != 200:
                 bad = [(s, c.code, c.message) for s, c in zip(change.statements, status.subStatus or [], strict=False)]
-                raise Disagreement(f"{status.code}: {[one for one in bad if one[1] != 200][:3]}")
-        for device, instant, names, texts in change.rows:
-            plain = [text[1:-1] if text.startswith("'") else text for text in texts]
+                raise Disagreement(f"{status.code}: {[outcome for outcome in bad if outcome[1] != 200][:3]}")
+        for device, instant, names, literals in change.rows:
+            plain = [text[1:-1] if text.startswith("'") else text for text in literals]
             request = types.TSInsertStringRecordReq(peer.session, device, names, plain, instant)
             status = peer.client.insertStringRecord(request)
             if status.code != 200:
@@ -172,7 +172,7 @@ def on_each(servers: Sequence[Any], call: Callable[[Any], T]) -> list[T]:
         return list(pool.map(call, servers))
 
 
-def answers(peers: list[list[Peer]], text: str) -> list[list[str]]:
+def query_all(peers: list[list[TranscriptSession]], text: str) -> list[list[str]]:
     """Run a statement in every session and return the results. `peers` are grouped by cluster."""
     return [lines for cluster in on_each(peers, lambda own: [peer.answer(text) for peer in own]) for lines in cluster]
 
@@ -193,34 +193,34 @@ def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: b
             flush = random.random() < 0.6
             on_each(servers, methodcaller("apply", change, batch))
             if flush:
-                answers([server.peers[:1] for server in servers], "FLUSH")
+                query_all([server.peers[:1] for server in servers], "FLUSH")
             for number in range(queries // BATCHES):
                 if number % SHOW_EVERY == 0:
-                    text, known, rows = script.show()
-                    for lines in answers([server.peers for server in servers], text):
-                        compare_list(lines, known, rows)
+                    text, columns, rows = script.show()
+                    for lines in query_all([server.peers for server in servers], text):
+                        compare_list(lines, columns, rows)
                     done += 1
                     continue
-                if known_queries and random.random() < AGAIN:
+                if known_queries and random.random() < REPEAT_SHARE:
                     query = random.choice(known_queries)
                 else:
                     query = script.query()
                     known_queries.append(query)
                 text = query.sql
                 try:
-                    want: list[Row] | int = script.model.answer(query)
+                    expected: list[Row] | int = script.model.evaluate(query)
                 except Refused as refusal:
-                    want = refusal.code
-                asked = [server.peers if every_port else [random.choice(server.peers)] for server in servers[1:]]
-                first, *others = answers([servers[0].peers[:1], *asked], text)
-                compare_with_model(query, want, first)
+                    expected = refusal.code
+                sessions = [server.peers if every_port else [random.choice(server.peers)] for server in servers[1:]]
+                first, *others = query_all([servers[0].peers[:1], *sessions], text)
+                compare_with_model(query, expected, first)
                 plain = [line for line in first if not line.startswith("# ")]
                 for lines in others:
                     compare_servers(plain, [line for line in lines if not line.startswith("# ")])
                 done += 1
         on_each(servers, methodcaller("apply", script.end(), 0))
-    except Disagreement as found:
-        raise Disagreement(f"seed {seed}, query {done} of it, zone {script.tz}: {text}\n{found}") from None
+    except Disagreement as error:
+        raise Disagreement(f"seed {seed}, query {done} of it, zone {script.tz}: {text}\n{error}") from None
     finally:
         for server in servers:
             server.close()
@@ -244,18 +244,18 @@ def run_tree_script(script: TreeScript, clusters: list[list[int]], queries: int,
             change, flush = script.change(), script.chance(0.6)
             on_each(servers, methodcaller("say", [*change, "FLUSH"] if flush else change, batch))
             for _ in range(queries // BATCHES):
-                question = script.ask()
-                text = question.sql
-                wanted = Case(0, text, question.want, frozenset(["unordered"] if question.unordered else []))
-                asked = [server.peers if every_port else [script.random.choice(server.peers)] for server in servers]
-                for got in answers(asked, text):
-                    if not same(wanted, got):
-                        raise Disagreement(first_difference(wanted.want, got))
-                    wanted = replace(wanted, want=got)
+                case = script.next_case()
+                text = case.sql
+                wanted = Case(0, text, case.want, frozenset(["unordered"] if case.unordered else []))
+                sessions = [server.peers if every_port else [script.random.choice(server.peers)] for server in servers]
+                for actual in query_all(sessions, text):
+                    if not same(wanted, actual):
+                        raise Disagreement(first_difference(wanted.want, actual))
+                    wanted = replace(wanted, want=actual)
                 done += 1
         on_each(servers, methodcaller("say", script.end(), 0))
-    except Disagreement as found:
-        raise Disagreement(f"seed {script.seed}, query {done} of it, as a later client: {text}\n{found}") from None
+    except Disagreement as error:
+        raise Disagreement(f"seed {script.seed}, query {done} of it, as a later client: {text}\n{error}") from None
     finally:
         for server in servers:
             server.close()
@@ -271,20 +271,20 @@ def run(
     fleet_every: int = FLEET_EVERY,
 ) -> tuple[int, str]:
     """Run random scripts. Return the number of matching queries, and the first disagreement or an empty string."""
-    done, at = 0, 0
+    done, index = 0, 0
     while done < queries:
         try:
-            script_seed = seed * 1_000_000 + at
-            if at % fleet_every == fleet_every - 1:
-                done += run_tree_script(FleetScript(script_seed, precision), clusters, ROUND, every_port)
-            elif at % 2:
-                done += run_tree_script(TreeScript(script_seed, precision), clusters, ROUND, every_port)
+            script_seed = seed * 1_000_000 + index
+            if index % fleet_every == fleet_every - 1:
+                done += run_tree_script(FleetScript(script_seed, precision), clusters, QUERIES_PER_SCRIPT, every_port)
+            elif index % 2:
+                done += run_tree_script(TreeScript(script_seed, precision), clusters, QUERIES_PER_SCRIPT, every_port)
             else:
-                done += run_script(script_seed, clusters, ROUND, every_port, precision)
-        except Disagreement as found:
-            return done, str(found)
-        at += 1
-        if at % 10 == 0:
+                done += run_script(script_seed, clusters, QUERIES_PER_SCRIPT, every_port, precision)
+        except Disagreement as error:
+            return done, str(error)
+        index += 1
+        if index % 10 == 0:
             print(f"{done} queries agreed", flush=True)
     return done, ""
 
@@ -300,11 +300,11 @@ def main() -> int:
     began = time.monotonic()
     with (
         tempfile.TemporaryDirectory() as scratch,
-        Processes(Path(scratch) / "one", 1, 1, timestamp_precision=options.precision) as one,
+        Processes(Path(scratch) / "one", 1, 1, timestamp_precision=options.precision) as single,
         Processes(Path(scratch) / "three", 3, 3, timestamp_precision=options.precision, **SHARDS) as three,
         Processes(Path(scratch) / "four", 4, 1, timestamp_precision=options.precision, shard_min_devices=1) as four,
     ):
-        ports = [one.ports, three.ports, four.ports]
+        ports = [single.ports, three.ports, four.ports]
         fleet_every = 1 if options.fleets else FLEET_EVERY
         done, wrong = run(ports, options.queries, options.seed, options.every_port, options.precision, fleet_every)
     if wrong:

@@ -12,7 +12,7 @@ from iotdb_cluster.dialects import V1_0, Dialect
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 from iotdb_cluster.sql import ParseContext, parse
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 
 def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
@@ -20,7 +20,7 @@ def limits(query_mb: int = 256, node_mb: int = 384) -> Any:
 
 
 def batches(
-    database: Naive, text: str, dialect: Dialect = V1_0, query_mb: int = 256, **context: Any
+    database: NaiveDatabase, text: str, dialect: Dialect = V1_0, query_mb: int = 256, **context: Any
 ) -> Iterator[RowBatch]:
     """Yield the result in blocks; no scan may be left open at the end."""
     settings = QueryContext(dialect=dialect, **context)
@@ -35,7 +35,7 @@ def batches(
     assert not database.streams
 
 
-def table(database: Naive, text: str, dialect: Dialect = V1_0, **options: Any) -> list[tuple[Any, ...]]:
+def table(database: NaiveDatabase, text: str, dialect: Dialect = V1_0, **options: Any) -> list[tuple[Any, ...]]:
     """Return all rows, each starting with its time."""
     return [
         row

@@ -31,7 +31,7 @@ from iotdb_cluster.query.shard_reads.pushdown import execute
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.schema import NO_FILTER, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import ShardId, Store
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 INTERVAL, END = 100, 300  # three time partitions
 DATA_GROUPS = 2
@@ -76,7 +76,7 @@ def reference_plans() -> Iterator[None]:
         yield
 
 
-class FleetDatabase(Naive):
+class FleetDatabase(NaiveDatabase):
     def __init__(self, directory: Path, seed: int, devices: int, named: Sequence[str] = ()) -> None:
         super().__init__(interval=INTERVAL, batch_rows=1_000)
         random = Random(seed)
@@ -87,9 +87,9 @@ class FleetDatabase(Naive):
             for partition in range(END // INTERVAL):
                 self.store.open_shard(ShardId(database, partition), (1, 0))
         for number in range(devices):
-            place = random.choice(["", "", "north.", "south.x."])
+            site = random.choice(["", "", "north.", "south.x."])
             name = random.choice([f"d{number}"] * 6 + [f"d-{number}", f"{number}"]) if number != 11 else "d11"
-            device = "root.b.d11" if number == 11 else f"root.{random.choice('aab')}.{place}{name}"
+            device = "root.b.d11" if number == 11 else f"root.{random.choice('aab')}.{site}{name}"
             self._add_device(random, device, random.choice([0, 1, 3, 8, 8, 8, 20, 20]) if number != 5 else 250)
         for device in named:
             self._add_device(random, device, 20)
@@ -121,8 +121,8 @@ class FleetDatabase(Naive):
                     shape = shape_of((series.measurement,), (series.type,))
                     tablet = Tablet(series.device, shape, np.array(times), [column])
                     blocks.setdefault(ShardId(series.database_id, partition), []).append(tablet)
-        for unit, tablets in blocks.items():
-            self.store.write(unit, 1, 1 if flushed else 2, tablets)
+        for shard, tablets in blocks.items():
+            self.store.write(shard, 1, 1 if flushed else 2, tablets)
         for job in self.store.seal() if flushed else ():
             job.run()
             job.finish()
@@ -140,29 +140,29 @@ class FleetDatabase(Naive):
         )
 
     @contextmanager
-    def stored_units(self, database: int, partitions: range) -> Iterator[list[ReadableShard]]:
+    def stored_shards(self, database: int, partitions: range) -> Iterator[list[ReadableShard]]:
         with ExitStack() as pins:
-            units = []
+            shards = []
             for partition in partitions:
                 reader = self.store.reader(ShardId(database, partition))
                 pins.callback(reader.close)
-                units.append(ReadableShard(reader, partition * INTERVAL, (partition + 1) * INTERVAL - 1))
-            yield units
+                shards.append(ReadableShard(reader, partition * INTERVAL, (partition + 1) * INTERVAL - 1))
+            yield shards
 
     def _at_data_groups(self, request: Any) -> list[tuple[list[int], Any]]:
-        answers = []
+        responses = []
         for database, indexes in parts_by_database(request.parts).items():
             own = structs.replace(request, parts=tuple(request.parts[index] for index in indexes))
             for group in range(DATA_GROUPS):
-                with self.stored_units(database, range(group, END // INTERVAL, DATA_GROUPS)) as units:
-                    answer = execute(units, codec.decode_request(codec.encode_request(own)))
-                    answers.append((indexes, codec.decode_response(own, codec.encode_response(own, answer))))
-        return answers
+                with self.stored_shards(database, range(group, END // INTERVAL, DATA_GROUPS)) as shards:
+                    response = execute(shards, codec.decode_request(codec.encode_request(own)))
+                    responses.append((indexes, codec.decode_response(own, codec.encode_response(own, response))))
+        return responses
 
     def on_Scan(self, request: ask.Scan) -> Any:  # noqa: N802
         return super().on_Scan(request) if request.batch_rows else merge_scans(request, self._at_data_groups(request))
 
     def on_Aggregate(self, request: Any) -> Any:  # noqa: N802
-        return merge_responses([answer for _, answer in self._at_data_groups(request)])
+        return merge_responses([response for _, response in self._at_data_groups(request)])
 
     on_Latest = on_Aggregate  # noqa: N815

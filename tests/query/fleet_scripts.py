@@ -9,7 +9,7 @@ from typing import Any
 from tests.query import tree_model as tree
 from tests.query.model import Series
 from tests.query.tree_model import Item, Query
-from tests.query.tree_scripts import KINDS, Question, TreeScript
+from tests.query.tree_scripts import KINDS, QueryCase, TreeScript
 
 COMMON = ["s0", "s2"]  # every model has these
 SITES = 4
@@ -64,7 +64,7 @@ class FleetScript(TreeScript):
         """Return a few ticks with jitter, missing cells, late and repeated rows, and then perhaps deletes."""
         changes: list[Any] = []
         for _ in range(self.random.randint(1, 3)):
-            records, tick = Records(), self.instant()
+            records, tick = Records(), self.random_time()
             devices = self.random.sample(sorted(self.models), len(self.models))
             if self.started:
                 devices = devices[: self.random.randint(1, len(devices))] + self.random.choices(devices, k=10)
@@ -73,7 +73,7 @@ class FleetScript(TreeScript):
                 if self.started:
                     names = [name for name in names if self.chance(0.85)] or names[:1]
                 self.add_row(
-                    records, device, self.instant() if self.chance(0.1) else tick + self.random.randint(0, 2), names
+                    records, device, self.random_time() if self.chance(0.1) else tick + self.random.randint(0, 2), names
                 )
             self.started = True
             changes.append(records)
@@ -99,7 +99,7 @@ class FleetScript(TreeScript):
         statements = []
         if self.chance(0.6):
             prefix, name = self.random.choice(self.prefixes()), self.random.choice(["*", *COMMON])
-            low, high = sorted((self.instant(), self.instant()))
+            low, high = sorted((self.random_time(), self.random_time()))
             for series in self.tree.series.values():
                 if series.path.startswith(f"{prefix}.") and name in ("*", series.name):
                     series.points = {time: cell for time, cell in series.points.items() if not low <= time <= high}
@@ -116,7 +116,7 @@ class FleetScript(TreeScript):
 
     # --- queries ------------------------------------------------------------------------------------------------------
 
-    def ask(self) -> Question:
+    def next_case(self) -> QueryCase:
         choice = self.random.random()
         if choice < 0.15:
             return self.ranking()
@@ -127,12 +127,12 @@ class FleetScript(TreeScript):
         try:
             if choice < 0.6:
                 query = self.query(by_device=True)
-                return Question(query.sql, self.tree.answer(query))
-            return super().ask()
+                return QueryCase(query.sql, self.tree.evaluate(query))
+            return super().next_case()
         finally:
             self.group = database
 
-    def ranking(self) -> Question:
+    def ranking(self) -> QueryCase:
         """Return the first devices or rows in the order of a value."""
         key = self.plain(COMMON)
         order: list[Any] = [("DEVICE", self.chance(0.3)), ("TIME", False)]
@@ -142,17 +142,17 @@ class FleetScript(TreeScript):
         query = Query(f"{self.group}.**", [Item(key)], self.where(COMMON), by_device=True)
         query.order = [(key, self.chance(0.6)), *order]
         query.limit, query.offset = self.random.randint(1, 20), self.random.choice([0, 0, 3])
-        return Question(query.sql, self.tree.answer(query))
+        return QueryCase(query.sql, self.tree.evaluate(query))
 
-    def windows_by_level(self) -> Question:
+    def windows_by_level(self) -> QueryCase:
         """Return one aggregation of all devices of a site, by time window."""
         source, name = f"{self.group}.g{self.random.randrange(SITES - 1)}.**", self.random.choice(COMMON)
         function = self.random.choice(["count", "sum", "avg", "min_value", "max_value", "min_time", "max_time"])
         node, windows = tree.aggregation(function, tree.series(name, KINDS[name])), self.windows()
         points = sorted(point for own in self.tree.devices(source).values() for point in own[name].points.items())
         groups = windows.groups([{"time": time, name: cell} for time, cell in points], from_newest=False)
-        rows = [[shown, tree.folded(node.calls[0], part)] for shown, _, part in groups]
+        rows = [[shown, tree.fold(node.calls[0], part)] for shown, _, part in groups]
         header = ["Time:INT64", f"{function}({self.group}.*.*.{name}):{node.kind}"]
-        return Question(
+        return QueryCase(
             f"SELECT {node.sql} FROM {source} GROUP BY {windows.sql}, LEVEL = 1", tree.lines_of(header, rows)
         )

@@ -16,7 +16,7 @@ from iotdb_cluster.server.arguments import parse_arguments, read_settings
 START_S_MAX = 60
 
 
-def _told(handle: Handle) -> str:
+def _describe_callback(handle: Handle) -> str:
     """Describe a loop callback, or its task if it is a task step."""
     task = getattr(handle._callback, "__self__", None)  # type: ignore[attr-defined]
     return repr(task)[:400] if isinstance(task, asyncio.Task) else repr(handle)[:400]
@@ -37,7 +37,7 @@ class WatchedNode:
         self._failure: BaseException | None = None
         self.longest: tuple[float, str] = (0.0, "")
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         self.longest = (0.0, "")
 
     def __enter__(self) -> WatchedNode:
@@ -52,7 +52,7 @@ class WatchedNode:
             plain(handle)
             took_ms = (time.thread_time() - began) * 1_000
             if took_ms > watched.longest[0]:
-                watched.longest = (took_ms, _told(handle))
+                watched.longest = (took_ms, _describe_callback(handle))
 
         Handle._run = run  # type: ignore[method-assign]
         self._thread.start()

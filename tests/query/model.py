@@ -18,7 +18,7 @@ from itertools import pairwise
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 NUMBERS = ("INT32", "INT64", "FLOAT", "DOUBLE")
 LOWEST, HIGHEST = -(1 << 63), (1 << 63) - 1
@@ -85,7 +85,7 @@ def constant(text: str, kind: str) -> Any:
         raise Refused(411) from None
 
 
-def order(value: Any) -> Any:
+def sort_key(value: Any) -> Any:
     """Return a sort key that puts NaN last, like Java's Double.compare."""
     if isinstance(value, float) and math.isnan(value):
         return (1, 0.0)
@@ -93,14 +93,14 @@ def order(value: Any) -> Any:
 
 
 def like(pattern: str) -> str:
-    out, at = "", 0
-    while at < len(pattern):
-        if pattern[at] == "\\" and at + 1 < len(pattern):
-            at += 1
-            out += re.escape(pattern[at])
+    out, index = "", 0
+    while index < len(pattern):
+        if pattern[index] == "\\" and index + 1 < len(pattern):
+            index += 1
+            out += re.escape(pattern[index])
         else:
-            out += {"%": ".*", "_": "."}.get(pattern[at]) or re.escape(pattern[at])
-        at += 1
+            out += {"%": ".*", "_": "."}.get(pattern[index]) or re.escape(pattern[index])
+        index += 1
     return f"^{out}$"
 
 
@@ -121,7 +121,7 @@ class Atom:
 
 
 @dataclass
-class Both:
+class Logical:
     """An AND, OR or NOT of other conditions."""
 
     word: str
@@ -150,15 +150,15 @@ def atom_holds(atom: Atom, series: Series | None, value: Any) -> bool:
     if atom.op in ("like", "regexp"):
         pattern = atom.values[0][1:-1]
         return re.search(like(pattern) if atom.op == "like" else pattern, value, re.DOTALL) is not None
-    wanted = [order(constant(text, kind)) for text in atom.values]
+    wanted = [sort_key(constant(text, kind)) for text in atom.values]
     if atom.op in ("in", "not in"):
-        return (order(value) in wanted) == (atom.op == "in")
-    return COMPARED[atom.op](order(value), wanted[0])
+        return (sort_key(value) in wanted) == (atom.op == "in")
+    return COMPARED[atom.op](sort_key(value), wanted[0])
 
 
 def targets(where: Any) -> list[str]:
     """Return the paths that a condition refers to."""
-    if isinstance(where, Both):
+    if isinstance(where, Logical):
         return [target for part in where.parts for target in targets(part)]
     return [] if where is None or where.target == "time" else [where.target]
 
@@ -306,35 +306,35 @@ class Model:
     def match(self, pattern: str) -> list[Series]:
         """Return the series whose paths start with the pattern, sorted by path."""
         nodes = pattern.split(".")
-        found = []
+        matches = []
         for path in sorted(self.series):
-            mine = path.split(".")
-            if len(mine) >= len(nodes) and all(map(node_matches, nodes, mine)):
-                found.append(self.series[path])
-        return found
+            path_nodes = path.split(".")
+            if len(path_nodes) >= len(nodes) and all(map(node_matches, nodes, path_nodes)):
+                matches.append(self.series[path])
+        return matches
 
     def expand(self, query: Query) -> list[tuple[Item, Series]]:
-        found = []
+        matches = []
         for item in query.items:
             matched = [series for prefix in query.prefixes for series in self.match(f"{prefix}.{item.path}")]
             if item.alias and len(matched) > 1 and not query.levels:
                 raise Refused(411)
-            found += [(item, series) for series in matched]
-        return found
+            matches += [(item, series) for series in matched]
+        return matches
 
     # --- conditions ---------------------------------------------------------------------------------------------------
-    def bound(self, where: Any, paths: Callable[[str], list[Series]]) -> Any:
+    def bind(self, where: Any, paths: Callable[[str], list[Series]]) -> Any:
         """Resolve the paths of a condition to series, and check the types of its predicates."""
         if where is None:
             return None
-        if isinstance(where, Both):
-            return (where.word, [self.bound(part, paths) for part in where.parts])
+        if isinstance(where, Logical):
+            return (where.word, [self.bind(part, paths) for part in where.parts])
         if where.target == "time":
             return ("atom", where, None)
-        found = paths(where.target)
-        for series in found:
+        matches = paths(where.target)
+        for series in matches:
             check_atom(where, series)
-        return ("and", [("atom", where, series) for series in found]) if found else ("never",)
+        return ("and", [("atom", where, series) for series in matches]) if matches else ("never",)
 
     def holds(self, bound: Any, time: int, negated: bool = False) -> bool:
         """Evaluate a bound condition at a timestamp. A predicate on a missing value is false even if negated."""
@@ -358,32 +358,32 @@ class Model:
         def paths(target: str) -> list[Series]:
             out: list[Series] = []
             for prefix in query.prefixes:
-                found = self.match(f"{prefix}.{target}")
-                if not found:
+                matches = self.match(f"{prefix}.{target}")
+                if not matches:
                     raise Refused(411)
-                out += [series for series in found if series not in out]
+                out += [series for series in matches if series not in out]
             return out
 
-        bound = self.bound(query.where, paths)
+        bound = self.bind(query.where, paths)
         return lambda time: self.holds(bound, time)
 
     # --- results ------------------------------------------------------------------------------------------------------
-    def answer(self, query: Query) -> list[Row]:
+    def evaluate(self, query: Query) -> list[Row]:
         if query.by_device:
             return self.by_device(query)
         if query.kind == "last":
             return self.last(query)
         chosen = self.expand(query)
         if not query.levels:
-            chosen = sliced(query, chosen)
+            chosen = apply_slimit(query, chosen)
         if not chosen:
             return [[] if query.kind == "aggregation" or query.ragged else ["Time:INT64"]]
         columns = self.columns(query, chosen, self.condition(query) if query.kind != "fill" else always)
         if query.levels:
-            columns = sliced(query, columns)
+            columns = apply_slimit(query, columns)
         if query.ragged:
-            return ragged(query, columns)
-        rows = trimmed(query, rows_of(query, columns), 1)
+            return unaligned_rows(query, columns)
+        rows = trim_rows(query, rows_of(query, columns), 1)
         if query.kind == "aggregation":
             return [[f"{name}:{kind}" for name, kind, _ in columns], *(row[1:] for row in rows)]
         return [["Time:INT64", *(f"{name}:{kind}" for name, kind, _ in columns)], *rows]
@@ -391,39 +391,42 @@ class Model:
     def columns(self, query: Query, chosen: list[tuple[Item, Series]], passes: Callable[[int], bool]) -> list[Column]:
         """Compute the result columns of a query, each with its cells by time."""
         if query.kind == "raw":
-            return [(item.shown(one.path), one.kind, scan(one, passes)) for item, one in chosen]
+            return [(item.shown(series.path), series.kind, scan(series, passes)) for item, series in chosen]
         if query.kind == "udtf":
-            return [udtf(item, one, scan(one, passes)) for item, one in chosen]
+            return [udtf(item, series, scan(series, passes)) for item, series in chosen]
         if query.kind == "fill":
-            return [(item.shown(one.path), one.kind, {query.time: self.filled(query, one)}) for item, one in chosen]
-        for item, one in chosen:
-            check_aggregate(item.function or "", one.kind)
+            return [
+                (item.shown(series.path), series.kind, {query.time: self.fill_point(query, series)})
+                for item, series in chosen
+            ]
+        for item, series in chosen:
+            check_aggregate(item.function or "", series.kind)
         if query.levels:
             return self.by_level(query, chosen, passes)
         columns = []
-        for item, one in chosen:
-            cells = aggregated(query, item.function or "", [scan(one, passes)])
+        for item, series in chosen:
+            cells = aggregate_windows(query, item.function or "", [scan(series, passes)])
             if query.fills:
-                cells = self.window_filled(query, one, cells)
-            columns.append((item.shown(one.path), result_type(item.function or "", one.kind), cells))
+                cells = self.fill_windows(query, series, cells)
+            columns.append((item.shown(series.path), result_type(item.function or "", series.kind), cells))
         return columns
 
     def by_level(self, query: Query, chosen: list[tuple[Item, Series]], passes: Callable[[int], bool]) -> list[Column]:
         groups: dict[str, tuple[Item, list[Series]]] = {}
-        for item, one in chosen:
-            nodes = one.path.split(".")
-            kept = [node if at == 0 or at in query.levels else "*" for at, node in enumerate(nodes[:-1])]
+        for item, series in chosen:
+            nodes = series.path.split(".")
+            kept = [node if index == 0 or index in query.levels else "*" for index, node in enumerate(nodes[:-1])]
             kept.append("*" if item.function == "count" and item.path == "*" else nodes[-1])
             _, members = groups.setdefault(f"{item.function}({'.'.join(kept)})", (item, []))
-            if one not in members:
-                members.append(one)
+            if series not in members:
+                members.append(series)
         columns = []
         for name, (item, members) in groups.items():
             function = item.function or ""
-            kinds = {result_type(function, one.kind) for one in members}
+            kinds = {result_type(function, series.kind) for series in members}
             if len(kinds) > 1:
                 raise Refused(411)
-            cells = aggregated(query, function, [scan(one, passes) for one in members])
+            cells = aggregate_windows(query, function, [scan(series, passes) for series in members])
             columns.append((name, kinds.pop(), cells))
         return columns
 
@@ -431,28 +434,31 @@ class Model:
         devices: list[str] = []
         for prefix in query.prefixes:
             depth = len(prefix.split("."))
-            found = {one.device for one in self.match(prefix) if len(one.device.split(".")) >= depth}
-            devices += [device for device in sorted(found) if device not in devices]
-        own = {device: {one.name: one for one in self.series.values() if one.device == device} for device in devices}
+            matches = {series.device for series in self.match(prefix) if len(series.device.split(".")) >= depth}
+            devices += [device for device in sorted(matches) if device not in devices]
+        own = {
+            device: {series.name: series for series in self.series.values() if series.device == device}
+            for device in devices
+        }
         columns: list[tuple[str, str, Item, str]] = []  # name, type, item, measurement
         for item in query.items:
-            mine: dict[str, tuple[str, str, Item, str]] = {}
+            item_columns: dict[str, tuple[str, str, Item, str]] = {}
             for device in devices:
                 names = sorted(name for name in own[device] if node_matches(item.path, name))
                 if item.alias and len(names) > 1:
                     raise Refused(411)
                 for name in names:
-                    one = own[device][name]
+                    series = own[device][name]
                     if item.function:
-                        check_aggregate(item.function, one.kind)
-                    kind = result_type(item.function, one.kind) if item.function else one.kind
-                    known = mine.setdefault(name, (item.shown(name), kind, item, name))
-                    if known[1] != kind:
+                        check_aggregate(item.function, series.kind)
+                    kind = result_type(item.function, series.kind) if item.function else series.kind
+                    existing = item_columns.setdefault(name, (item.shown(name), kind, item, name))
+                    if existing[1] != kind:
                         raise Refused(411)
-            if not mine and devices and not item.path.endswith("*"):
-                mine[item.path] = (item.shown(item.path), "TEXT", item, item.path)
-            columns += mine.values()
-        columns = sliced(query, columns)
+            if not item_columns and devices and not item.path.endswith("*"):
+                item_columns[item.path] = (item.shown(item.path), "TEXT", item, item.path)
+            columns += item_columns.values()
+        columns = apply_slimit(query, columns)
         for target in targets(query.where) if query.kind != "fill" else []:
             if devices and not any(node_matches(target, name) for device in devices for name in own[device]):
                 raise Refused(411)
@@ -464,34 +470,34 @@ class Model:
             def paths(target: str, device: str = device) -> list[Series]:
                 return [own[device][name] for name in sorted(own[device]) if node_matches(target, name)]
 
-            bound = self.bound(query.where, paths) if query.kind != "fill" else None
+            bound = self.bind(query.where, paths) if query.kind != "fill" else None
             if not chosen:
                 continue
             cells = self.columns(query, chosen, lambda time, bound=bound: self.holds(bound, time))
-            known = {(id(item), one.name): part[2] for (item, one), part in zip(chosen, cells, strict=True)}
+            existing = {(id(item), series.name): part[2] for (item, series), part in zip(chosen, cells, strict=True)}
             wide: list[Column] = [
-                (name, kind, known.get((id(item), measurement), {})) for name, kind, item, measurement in columns
+                (name, kind, existing.get((id(item), measurement), {})) for name, kind, item, measurement in columns
             ]
             times = sorted({time for _, _, part in cells for time in part}, reverse=query.descending)
             rows += [[time, device, *(part.get(time) for _, _, part in wide)] for time in times]
-        rows = trimmed(query, rows, 2)
+        rows = trim_rows(query, rows, 2)
         if query.kind == "aggregation":
             return [header, *(row[1:] for row in rows)]
         return [["Time:INT64", *header], *rows]
 
     def last(self, query: Query) -> list[Row]:
         passes = self.condition(query)
-        chosen = sliced(query, self.expand(query))
+        chosen = apply_slimit(query, self.expand(query))
         rows: list[Row] = []
         shown: set[str] = set()
-        for item, one in chosen:
-            name = item.shown(one.path)
-            if name in shown or not one.points:
+        for item, series in chosen:
+            name = item.shown(series.path)
+            if name in shown or not series.points:
                 continue
-            time = max(one.points)
+            time = max(series.points)
             shown.add(name)
             if passes(time):
-                rows.append([time, name, one.points[time], one.kind])
+                rows.append([time, name, series.points[time], series.kind])
         if query.ordered:
             rows.sort(key=lambda row: row[0], reverse=query.descending)
         query_rows = rows[query.offset :]
@@ -499,13 +505,15 @@ class Model:
         return [["Time:INT64", "timeseries:TEXT", "value:TEXT", "dataType:TEXT"], *rows]
 
     # --- fill ---------------------------------------------------------------------------------------------------------
-    def filled(self, query: Query, one: Series) -> Naive:
-        cells = scan(one, always)
+    def fill_point(self, query: Query, series: Series) -> NaiveDatabase:
+        cells = scan(series, always)
         if query.time in cells:
             return cells[query.time]
-        _, method, ranges, value = next((fill for fill in query.fills if fill[0] == one.kind), ("", "previous", [], ""))
+        _, method, ranges, value = next(
+            (fill for fill in query.fills if fill[0] == series.kind), ("", "previous", [], "")
+        )
         if method == "value":
-            return value if one.kind == "TEXT" else constant(value, one.kind)
+            return value if series.kind == "TEXT" else constant(value, series.kind)
         low = LOWEST if not ranges else query.time - ranges[0]
         before = max((time for time in cells if low <= time <= query.time), default=None)
         if method != "linear":
@@ -515,20 +523,20 @@ class Model:
         if before is None or after is None:
             return None
         step = float(cells[after] - cells[before]) / float(after - before) * float(query.time - before)
-        if one.kind in ("INT32", "INT64"):
+        if series.kind in ("INT32", "INT64"):
             return cells[before] + math.trunc(step)
-        made = cells[before] + step
-        return float32(made) if one.kind == "FLOAT" else made
+        interpolated = cells[before] + step
+        return float32(interpolated) if series.kind == "FLOAT" else interpolated
 
-    def window_filled(self, query: Query, one: Series, cells: dict[int, Any]) -> dict[int, Any]:
-        chosen = [fill for fill in query.fills if fill[0] in (one.kind, "ALL")]
+    def fill_windows(self, query: Query, series: Series, cells: dict[int, Any]) -> dict[int, Any]:
+        chosen = [fill for fill in query.fills if fill[0] in (series.kind, "ALL")]
         _, method, ranges, _ = chosen[0] if chosen else ("", "previousUntilLast", [], "")
         group = query.group
         assert group is not None
         if ranges and ranges[0] < group.interval[0] * 30 * 86_400_000 + group.interval[1]:
             return cells
-        points = scan(one, always)
-        newest = max(one.points, default=LOWEST)
+        points = scan(series, always)
+        newest = max(series.points, default=LOWEST)
         start = group.start + (1 if group.left_open else 0)
         before = [time for time in points if time < start]
         carried = points[max(before)] if before else None
@@ -550,11 +558,11 @@ def node_matches(pattern: str, node: str) -> bool:
     return pattern in ("*", node) or (pattern.endswith("*") and node.startswith(pattern[:-1]))
 
 
-def scan(one: Series, passes: Callable[[int], bool]) -> dict[int, Any]:
-    return {time: read(one, one.points[time]) for time in sorted(one.points) if passes(time)}
+def scan(series: Series, passes: Callable[[int], bool]) -> dict[int, Any]:
+    return {time: read(series, series.points[time]) for time in sorted(series.points) if passes(time)}
 
 
-def sliced(query: Query, columns: list[Any]) -> list[Any]:
+def apply_slimit(query: Query, columns: list[Any]) -> list[Any]:
     if query.soffset and columns and query.soffset >= len(columns):
         raise Refused(411)
     columns = columns[query.soffset :]
@@ -566,7 +574,7 @@ def rows_of(query: Query, columns: list[Column]) -> list[Row]:
     return [[time, *(cells.get(time) for _, _, cells in columns)] for time in times]
 
 
-def trimmed(query: Query, rows: list[Row], first: int) -> list[Row]:
+def trim_rows(query: Query, rows: list[Row], first: int) -> list[Row]:
     if query.without_null:
         keep = all if query.without_null == "any" else any
         rows = [row for row in rows if keep(cell is not None for cell in row[first:])]
@@ -574,7 +582,7 @@ def trimmed(query: Query, rows: list[Row], first: int) -> list[Row]:
     return rows if query.limit is None else rows[: query.limit]
 
 
-def ragged(query: Query, columns: list[Column]) -> list[Row]:
+def unaligned_rows(query: Query, columns: list[Column]) -> list[Row]:
     lists = []
     for _, _, cells in columns:
         pairs = [[time, cells[time]] for time in sorted(cells, reverse=query.descending)][query.offset :]
@@ -644,11 +652,11 @@ def add_months(time: int, months: int, zone: tzinfo, unit: str) -> int:
     return (moved.astimezone(ZoneInfo("UTC")) - EPOCH) // timedelta(seconds=1) * PER_SECOND[unit] + fraction
 
 
-def aggregated(query: Query, function: str, scans: list[dict[int, Any]]) -> dict[int, Any]:
+def aggregate_windows(query: Query, function: str, scans: list[dict[int, Any]]) -> dict[int, Any]:
     """Aggregate the points of all scans into one cell per window."""
     cells = {}
     for shown, low, high in windows(query):
-        inside = [sorted((t, v) for t, v in one.items() if low <= t <= high) for one in scans]
+        inside = [sorted((t, v) for t, v in series.items() if low <= t <= high) for series in scans]
         merged = sorted((point for part in inside for point in part), key=lambda point: point[0])
         cells[shown] = aggregate(function, merged)
     return cells
@@ -687,9 +695,9 @@ def aggregate(function: str, points: list[tuple[int, Any]]) -> Any:
         newest = [value for time, value in points if time == points[-1][0]]
         return newest[0]
     if function == "min_value":
-        return min(values, key=order)
+        return min(values, key=sort_key)
     if function == "max_value":
-        return max(values, key=order)
+        return max(values, key=sort_key)
     if any(isinstance(value, float) and math.isnan(value) for value in values):
         return math.nan
     return max(values, key=lambda value: (abs(value), value))
@@ -731,7 +739,7 @@ def cellwise(function: str, value: float) -> float:
         return math.inf
 
 
-def wrapped(value: Any, kind: str) -> Any:
+def wrap_to_type(value: Any, kind: str) -> Any:
     """Apply the integer overflow or float32 rounding of a data type to a value."""
     if kind in ("INT32", "INT64"):
         bits = 32 if kind == "INT32" else 64
@@ -739,14 +747,14 @@ def wrapped(value: Any, kind: str) -> Any:
     return float32(value) if kind == "FLOAT" else value
 
 
-def udtf(item: Item, one: Series, cells: dict[int, Any]) -> Column:
-    name = item.shown(one.path)
+def udtf(item: Item, series: Series, cells: dict[int, Any]) -> Column:
+    name = item.shown(series.path)
     function = item.function
     if function is None:
-        return name, one.kind, cells
+        return name, series.kind, cells
     attributes = dict(item.attributes)
     if function in ("string_contains", "string_matches"):
-        if one.kind != "TEXT":
+        if series.kind != "TEXT":
             raise Refused(411)
         if function == "string_contains":
             return name, "BOOLEAN", {t: attributes["s"] in v for t, v in cells.items()}
@@ -754,23 +762,23 @@ def udtf(item: Item, one: Series, cells: dict[int, Any]) -> Column:
     if function == "time_difference":
         return name, "INT64", {after: after - before for before, after in pairwise(cells)}
     if function in ("top_k", "bottom_k"):
-        if one.kind == "BOOLEAN":
+        if series.kind == "BOOLEAN":
             raise Refused(411)
         k = int(attributes["k"])
-        best = sorted(cells, key=lambda time: (order(cells[time]), -time if function == "top_k" else time))
+        best = sorted(cells, key=lambda time: (sort_key(cells[time]), -time if function == "top_k" else time))
         kept = sorted(best[-k:] if function == "top_k" else best[:k])
-        return name, one.kind, {time: cells[time] for time in kept}
-    if one.kind not in NUMBERS:
+        return name, series.kind, {time: cells[time] for time in kept}
+    if series.kind not in NUMBERS:
         raise Refused(411)
     if function == "abs":
-        return name, one.kind, {t: wrapped(abs(v), one.kind) for t, v in cells.items()}
+        return name, series.kind, {t: wrap_to_type(abs(v), series.kind) for t, v in cells.items()}
     if function in CELLWISE:
         return name, "DOUBLE", {t: cellwise(function, float(v)) for t, v in cells.items()}
     out = {}
     for before, after in pairwise(cells):
-        change = wrapped(cells[after] - cells[before], one.kind)
+        change = wrap_to_type(cells[after] - cells[before], series.kind)
         if function.endswith("derivative"):
             change = float(change) / float(after - before)
-        out[after] = wrapped(abs(change), "DOUBLE" if function.endswith("derivative") else one.kind) \
+        out[after] = wrap_to_type(abs(change), "DOUBLE" if function.endswith("derivative") else series.kind) \
             if function.startswith("non_negative") else change  # fmt: skip
-    return name, "DOUBLE" if function.endswith("derivative") else one.kind, out
+    return name, "DOUBLE" if function.endswith("derivative") else series.kind, out

@@ -71,8 +71,8 @@ class NaiveReader:
     ) -> Iterator[RowBatch]:  # fmt: skip
         columns = [dict(self.cells(device, name, low, high)) for name, _ in wanted]
         times = sorted({time for column in columns for time in column}, reverse=not ascending)
-        for at in range(0, len(times), batch_rows):
-            part = times[at : at + batch_rows]
+        for index in range(0, len(times), batch_rows):
+            part = times[index : index + batch_rows]
             yield RowBatch(
                 np.array(part, np.int64),
                 [
@@ -95,7 +95,7 @@ class NaiveReader:
 
 
 @dataclass
-class Naive:
+class NaiveDatabase:
     """A database in dicts that runs statements through the real query engine. `interval` is the partition length."""
 
     interval: int = 1000
@@ -130,8 +130,8 @@ class Naive:
             or (series.alias == glob.nodes[-1] and glob.matches((*split_path(series.device), series.alias)))
         ]
 
-    def units(self, series: Sequence[SeriesInfo]) -> list[cursors.ReadableShard]:
-        numbers = {time // self.interval for one in series for time in self.points.get(one.path, {})}
+    def shards(self, series: Sequence[SeriesInfo]) -> list[cursors.ReadableShard]:
+        numbers = {time // self.interval for item in series for time in self.points.get(item.path, {})}
         bounds = [(number * self.interval, (number + 1) * self.interval - 1) for number in sorted(numbers)]
         return [cursors.ReadableShard(NaiveReader(self.points, low, high), low, high) for low, high in bounds]
 
@@ -140,10 +140,10 @@ class Naive:
         if not self.wire or not isinstance(request, ask.PointRequest | ask.Pull):
             return getattr(self, "on_" + type(request).__name__)(request)
         sent = request if isinstance(request, ask.Pull) else codec.decode_request(codec.encode_request(request))
-        answer = getattr(self, "on_" + type(sent).__name__)(sent)
+        response = getattr(self, "on_" + type(sent).__name__)(sent)
         if isinstance(request, ask.Scan) and request.batch_rows:  # the response lists local cursors
-            return answer
-        return codec.decode_response(request, codec.encode_response(request, answer))
+            return response
+        return codec.decode_response(request, codec.encode_response(request, response))
 
     def on_MatchSeries(self, request: ask.MatchSeries) -> Any:
         match = self.select if request.exact else self.match
@@ -164,14 +164,14 @@ class Naive:
 
     def on_MatchDevices(self, request: ask.MatchDevices) -> Any:
         wanted = PathPattern.parse(request.pattern)
-        found = {info.device: info.database for info in self.series.values()}
-        devices = [path for path in sorted(found) if wanted.matches(split_path(path))]
-        return [ask.DeviceInfo(path, found[path]) for path in devices][: request.limit]
+        matches = {info.device: info.database for info in self.series.values()}
+        devices = [path for path in sorted(matches) if wanted.matches(split_path(path))]
+        return [ask.DeviceInfo(path, matches[path]) for path in devices][: request.limit]
 
     def on_ListStorageGroups(self, request: ask.ListStorageGroups) -> Any:
         wanted = PathPattern.parse(request.pattern)
-        found = [path for path in sorted(self.groups) if wanted.matches(split_path(path))]
-        return [ask.DatabaseInfo(path, self.groups[path], list(self.groups).index(path)) for path in found]
+        matches = [path for path in sorted(self.groups) if wanted.matches(split_path(path))]
+        return [ask.DatabaseInfo(path, self.groups[path], list(self.groups).index(path)) for path in matches]
 
     def nodes(self) -> set[tuple[str, ...]]:
         paths = [split_path(path) for path in [*self.series, *self.groups, "root"]]
@@ -217,14 +217,14 @@ class Naive:
             return naive_points.scan(self.points, request)
         columns = series_of_parts(request.parts)
         groups: dict[int, list[int]] = {}
-        for at, one in enumerate(columns):
-            groups.setdefault(one.database_id, []).append(at)
+        for index, item in enumerate(columns):
+            groups.setdefault(item.database_id, []).append(index)
         out = []
         for where in groups.values():
             self.opened += 1
-            series = [columns[at] for at in where]
+            series = [columns[index] for index in where]
             own = replace(request, parts=scan_parts(series), batch_rows=min(request.batch_rows, self.batch_rows))
-            self.streams[self.opened] = cursors.scan(self.units(series), own)
+            self.streams[self.opened] = cursors.scan(self.shards(series), own)
             out.append(ask.ScanStream(self.opened, tuple(where)))
         return out
 
@@ -293,8 +293,8 @@ class Naive:
         drive(plan.close(), self.answer)
         assert not self.streams
         columns = [
-            Column.of(kind, [cell for part in parts for cell in part.columns[at].tolist()])
-            for at, kind in enumerate(plan.header.physical_types)
+            Column.of(kind, [cell for part in parts for cell in part.columns[index].tolist()])
+            for index, kind in enumerate(plan.header.physical_types)
         ]
         return plan, RowBatch(np.concatenate([part.times for part in parts]), columns)
 
@@ -315,14 +315,14 @@ class Naive:
         elif isinstance(statement, st.Insert):
             self.insert(statement)
         elif isinstance(statement, st.Delete):
-            for one in [one for path in statement.paths for one in self.match(path)]:
-                kept = self.points.get(one.path, {}).items()
-                self.points[one.path] = {t: v for t, v in kept if not statement.start <= t <= statement.end}
+            for item in [item for path in statement.paths for item in self.match(path)]:
+                kept = self.points.get(item.path, {}).items()
+                self.points[item.path] = {t: v for t, v in kept if not statement.start <= t <= statement.end}
         elif isinstance(statement, st.DeleteTimeseries | st.DeleteStorageGroups):
             for path in statement.paths:
-                for one in self.match(path):
-                    self.series.pop(one.path, None)
-                    self.points.pop(one.path, None)
+                for item in self.match(path):
+                    self.series.pop(item.path, None)
+                    self.points.pop(item.path, None)
                 if isinstance(statement, st.DeleteStorageGroups):
                     self.groups.pop(path, None)
         elif isinstance(statement, st.SetTtl | st.UnsetTtl):
@@ -333,9 +333,9 @@ class Naive:
 
     def insert(self, statement: st.Insert) -> None:
         for name, (text,) in zip(statement.measurements, statement.columns, strict=True):
-            found = self.match(f"{statement.device}.{name}")
-            kind = found[0].type if found else DataType.FLOAT
-            info = found[0] if found else self.create(f"{statement.device}.{name}", kind)
+            matches = self.match(f"{statement.device}.{name}")
+            kind = matches[0].type if matches else DataType.FLOAT
+            info = matches[0] if matches else self.create(f"{statement.device}.{name}", kind)
             value: Any
             if kind is DataType.TEXT:
                 value = (text[1:-1] if text[:1] in ("'", '"') else text).encode()
@@ -369,7 +369,7 @@ class Naive:
 
 
 # --- transcripts ------------------------------------------------------------------------------------------------------
-def shown(value: Any, kind: DataType) -> str:
+def format_cell(value: Any, kind: DataType) -> str:
     if value is None:
         return "null"
     if kind is DataType.TEXT:
@@ -381,35 +381,35 @@ def shown(value: Any, kind: DataType) -> str:
     return repr(value)
 
 
-def rendered(plan: QueryPlan, rows: RowBatch) -> list[str]:
+def format_result(plan: QueryPlan, rows: RowBatch) -> list[str]:
     """Format a result as the lines of a transcript."""
     header = plan.header
-    cells = [[shown(value, column.type) for value in column.tolist()] for column in rows.columns]
+    cells = [[format_cell(value, column.type) for value in column.tolist()] for column in rows.columns]
     names = [f"{name}:{kind.name}" for name, kind in zip(header.columns, header.types, strict=True)]
     where = header.physical
     if header.name_index is not None:
         assert where == tuple(header.name_index[name] for name in header.columns)
     if not header.non_align:
         lines = [" | ".join(([] if header.ignore_time else ["Time:INT64"]) + names) or "(no columns)"]
-        for at, time in enumerate(rows.times.tolist()):
-            lines.append(" | ".join(([] if header.ignore_time else [str(time)]) + [cells[w][at] for w in where]))
+        for index, time in enumerate(rows.times.tolist()):
+            lines.append(" | ".join(([] if header.ignore_time else [str(time)]) + [cells[w][index] for w in where]))
         return lines
     lines = [" | ".join(cell for name in names for cell in ("Time:INT64", name))]
     pairs = [
         [(str(t), cell) for t, cell in zip(rows.times.tolist(), cells[w], strict=True) if cell != "null"] for w in where
     ]
-    for at in range(max(map(len, pairs), default=0)):
-        row = [pair[at] if at < len(pair) else ("null", "null") for pair in pairs]
+    for index in range(max(map(len, pairs), default=0)):
+        row = [pair[index] if index < len(pair) else ("null", "null") for pair in pairs]
         lines.append(" | ".join(cell for pair in row for cell in pair))
     return lines
 
 
-def same_cell(kind: str, want: str, got: str) -> bool:
-    if want == got:
+def same_cell(kind: str, expected: str, actual: str) -> bool:
+    if expected == actual:
         return True
     if kind in ("FLOAT", "DOUBLE"):
         try:
-            a, b = float(want), float(got)
+            a, b = float(expected), float(actual)
         except ValueError:
             return False
         close = math.isclose(a, b, rel_tol=1e-6 if kind == "FLOAT" else 1e-12, abs_tol=1e-300)
@@ -417,31 +417,31 @@ def same_cell(kind: str, want: str, got: str) -> bool:
     return False
 
 
-def same(want: list[str], got: list[str], modes: set[str], sql: str) -> bool:
+def matches_transcript(expected: list[str], actual: list[str], modes: set[str], sql: str) -> bool:
     """Return whether a result matches a transcript's lines, under the comparison directives in `modes`."""
-    if want == got or "superset" in modes:
+    if expected == actual or "superset" in modes:
         return True
-    if want == ["error 500"]:
-        return got[0].startswith("error")
-    if len(want) != len(got) or want[0].startswith("error"):
+    if expected == ["error 500"]:
+        return actual[0].startswith("error")
+    if len(expected) != len(actual) or expected[0].startswith("error"):
         return False
     if "rows" in modes:
-        return want[0].count(" | ") == got[0].count(" | ")
-    if want[0] != got[0]:
+        return expected[0].count(" | ") == actual[0].count(" | ")
+    if expected[0] != actual[0]:
         if "*" not in sql:
             return False
-        names: list[str | None] = list(got[0].split(" | "))
+        names: list[str | None] = list(actual[0].split(" | "))
         order = []
-        for name in want[0].split(" | "):
+        for name in expected[0].split(" | "):
             if name not in names:
                 return False
             order.append(names.index(name))
             names[order[-1]] = None
         if any(name is not None for name in names):
             return False
-        got = [" | ".join(line.split(" | ")[at] for at in order) for line in got]
-    kinds = [cell.rsplit(":", 1)[-1] for cell in want[0].split(" | ")]
-    a, b = want[1:], got[1:]
+        actual = [" | ".join(line.split(" | ")[index] for index in order) for line in actual]
+    kinds = [cell.rsplit(":", 1)[-1] for cell in expected[0].split(" | ")]
+    a, b = expected[1:], actual[1:]
     if "unordered" in modes:
         a, b = sorted(a), sorted(b)
     for x, y in zip(a, b, strict=True):
@@ -453,39 +453,39 @@ def same(want: list[str], got: list[str], modes: set[str], sql: str) -> bool:
 
 def read_transcript(path: Path) -> Iterator[tuple[str, set[str], list[str]]]:
     """Yield (statement, directives, expected lines) for each statement of a transcript."""
-    statement, modes, answer = None, set[str](), list[str]()
+    statement, modes, response = None, set[str](), list[str]()
     for line in [*path.read_text(encoding="utf-8").split("\n"), "@end"]:
         if line.startswith(("> ", "@")):
             if statement is not None:
-                yield statement, modes, answer
+                yield statement, modes, response
                 statement, modes = None, set()
             if line.startswith("@"):
                 modes.add(line[1:].split()[0])
             else:
-                statement, answer = line[2:], []
+                statement, response = line[2:], []
         elif line.strip() and not line.startswith("#") and statement is not None:
-            answer.append(line)
+            response.append(line)
 
 
 def run_transcript(path: Path, **settings: Any) -> tuple[int, list[str]]:
     """Run a transcript. Return the number of queries checked and a description of each mismatch."""
-    database = Naive(**settings)
-    checked, bad = 0, []
-    for text, modes, want in read_transcript(path):
+    database = NaiveDatabase(**settings)
+    checked, mismatches = 0, []
+    for text, modes, expected in read_transcript(path):
         query = text.split()[0].upper() in ("SELECT", "SHOW", "COUNT")
         try:
             if query:
                 plan, rows = database.query(text)
-                got = rendered(plan, rows)
+                actual = format_result(plan, rows)
             else:
-                if want == ["ok"]:
+                if expected == ["ok"]:
                     database.execute(text)
                 continue
         except CallerError as error:
-            got = [f"error {int(error.code)}"]
+            actual = [f"error {int(error.code)}"]
             if not query:
                 continue
         checked += 1
-        if not same(want, got, modes, text):
-            bad.append(f"{text}\n  want {want[:8]}\n  got  {got[:8]}")
-    return checked, bad
+        if not matches_transcript(expected, actual, modes, text):
+            mismatches.append(f"{text}\n  want {expected[:8]}\n  got  {actual[:8]}")
+    return checked, mismatches

@@ -92,11 +92,11 @@ def aggregate(points: Points, request: Aggregate) -> StatesByKind:
                 continue
             group = index * part.stride if part.groups is None else part.groups[index]
             columns = [*rows.columns, *computed_columns(part)(rows.times, rows.columns)]
-            for position, needs, slot in part.outputs:
+            for position, needs, output_index in part.outputs:
                 state = partials.of_points(rows.times, columns[position], request.starts, request.ends, needs)
                 kind = state_kind(columns[position].type, needs)
                 state.type = kind[0]
-                states = States((slot + group) * windows + np.arange(windows), state)
+                states = States((output_index + group) * windows + np.arange(windows), state)
                 collector.add(kind, states.take(np.flatnonzero(state.count)))
     return collector.result()
 

@@ -7,11 +7,11 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.query.model import NUMBERS, PER_SECOND, Atom, Both, GroupBy, Item, Model, Query, Series, node_matches
+from tests.query.model import NUMBERS, PER_SECOND, Atom, GroupBy, Item, Logical, Model, Query, Series, node_matches
 
 KINDS = ("INT32", "INT64", "FLOAT", "DOUBLE", "BOOLEAN", "TEXT")
 ENCODINGS = {"INT32": ("RLE", "PLAIN", "TS_2DIFF", "GORILLA"), "BOOLEAN": ("PLAIN", "RLE"), "TEXT": ("PLAIN",)}
-TEXTS = ("a", "b", "ab", "", "x y", "100%", "温度", "a_b", "zz9")
+STRINGS = ("a", "b", "ab", "", "x y", "100%", "温度", "a_b", "zz9")
 PATTERNS = ("a%", "%b", "_", "a\\_b", "%", "x_y")
 REGEXES = ("^a", "b$", "[0-9]+", "a.b", "^$")
 AGGREGATES = (
@@ -28,7 +28,7 @@ DELTAS = (
 ZONES = ("UTC", "+08:00", "Asia/Shanghai", "America/New_York")
 
 
-def group_of(path: str) -> str:
+def database_of(path: str) -> str:
     return ".".join(path.split(".")[:2])
 
 
@@ -50,13 +50,13 @@ class Script:
         self.day = 86_400 * self.second
         self.random = random.Random(seed)
         self.model = Model()
-        self.groups = [f"root.m{at}" for at in range(self.random.randint(1, 3))]
+        self.groups = [f"root.m{index}" for index in range(self.random.randint(1, 3))]
         self.tz = self.random.choice(ZONES)
 
     # --- changes ------------------------------------------------------------------------------------------------------
     def begin(self) -> Change:
         change = Change([f"SET STORAGE GROUP TO {group}" for group in self.groups])
-        kinds = {f"s{at}": self.random.choice(KINDS) for at in range(6)}
+        kinds = {f"s{index}": self.random.choice(KINDS) for index in range(6)}
         for group in self.groups:
             for number in range(self.random.randint(1, 3)):
                 inner = self.random.choice(["", "", ".g0", ".g1"])
@@ -84,35 +84,42 @@ class Script:
         """Generate random inserts, some out of order, and sometimes a delete."""
         change = Change()
         devices: dict[str, list[Series]] = {}
-        for one in self.model.series.values():
-            devices.setdefault(one.device, []).append(one)
+        for series in self.model.series.values():
+            devices.setdefault(series.device, []).append(series)
         for device in sorted(devices):
             if self.random.random() < 0.15:
                 continue
             for _ in range(self.random.randint(1, 14)):
-                time = self.instant()
-                some = self.random.sample(devices[device], self.random.randint(1, len(devices[device])))
-                texts = []
-                for one in some:
-                    value, text = self.value(one.kind)
-                    self.model.put(one.path, time, value)
-                    texts.append(text)
-                names = [one.name for one in some]
+                time = self.random_time()
+                sample = self.random.sample(devices[device], self.random.randint(1, len(devices[device])))
+                literals = []
+                for series in sample:
+                    value, text = self.value(series.kind)
+                    self.model.put(series.path, time, value)
+                    literals.append(text)
+                names = [series.name for series in sample]
                 if time < 0:
-                    change.rows.append((device, time, names, texts))
+                    change.rows.append((device, time, names, literals))
                 else:
-                    listed = f"{', '.join(names)}) VALUES ({time}, {', '.join(texts)}"
+                    listed = f"{', '.join(names)}) VALUES ({time}, {', '.join(literals)}"
                     change.statements.append(f"INSERT INTO {device}(timestamp, {listed})")
         if self.random.random() < 0.5:
             self.delete(change)
         return change
 
     def delete(self, change: Change) -> None:
-        one = self.random.choice(list(self.model.series.values()))
+        series = self.random.choice(list(self.model.series.values()))
         pattern = self.random.choice(
-            [one.path, one.path, one.device, one.device + ".*", self.groups[0] + ".*." + one.name, one.path[:-1] + "*"]
+            [
+                series.path,
+                series.path,
+                series.device,
+                series.device + ".*",
+                self.groups[0] + ".*." + series.name,
+                series.path[:-1] + "*",
+            ]
         )
-        low, high = sorted((self.instant(), self.instant()))
+        low, high = sorted((self.random_time(), self.random_time()))
         text, bounds = self.random.choice(
             [
                 (f"time >= {low} and time <= {high}", (low, high)),
@@ -124,11 +131,11 @@ class Script:
         change.statements.append(f"DELETE FROM {pattern} WHERE {text}")
         # The rows of `change.rows` are sent after the statements: a delete must not see them.
         self.model.delete(pattern, *bounds)
-        for device, time, names, texts in change.rows:
-            for name, written in zip(names, texts, strict=True):
-                self.model.put(f"{device}.{name}", time, self.parsed(f"{device}.{name}", written))
+        for device, time, names, literals in change.rows:
+            for name, written in zip(names, literals, strict=True):
+                self.model.put(f"{device}.{name}", time, self.parse_value(f"{device}.{name}", written))
 
-    def parsed(self, path: str, text: str) -> Any:
+    def parse_value(self, path: str, text: str) -> Any:
         kind = self.model.series[path].kind
         if kind == "TEXT":
             return text[1:-1]
@@ -139,7 +146,7 @@ class Script:
     def end(self) -> Change:
         return Change([f"DELETE STORAGE GROUP {', '.join(self.groups)}"])
 
-    def instant(self) -> int:
+    def random_time(self) -> int:
         week = 7 * self.day  # the length of a partition
         near = self.random.choice([0, 0, 0, 0, week, week, 5 * week, -week, -20, 1_600_000_000 * self.second])
         return near + self.random.choice([self.random.randint(-60, 120), self.random.randint(0, 40) * 10])
@@ -150,7 +157,7 @@ class Script:
             value = pick < 0.5
             return value, str(value).lower()
         if kind == "TEXT":
-            text = self.random.choice(TEXTS)
+            text = self.random.choice(STRINGS)
             return text, f"'{text}'"
         if kind == "INT32":
             number = self.random.randint(-50, 50) if pick < 0.95 else self.random.choice([(1 << 31) - 1, -(1 << 31)])
@@ -190,7 +197,7 @@ class Script:
         if kind in ("aggregation", "window") and not query.by_device and self.random.random() < 0.25:
             query.levels = sorted(self.random.sample(range(5), self.random.randint(1, 2)))
         if kind == "fill":
-            query.time = max(0, self.instant())
+            query.time = max(0, self.random_time())
             query.fills = self.fills(window=False)
         elif kind == "window fill":
             query.fills = self.fills(window=True)
@@ -199,7 +206,7 @@ class Script:
         if query.levels:
             for item in query.items:
                 item.alias = None
-        self.tail(query)
+        self.add_final_clauses(query)
         return query
 
     def show(self) -> tuple[str, list[int], list[list[Any]] | int]:
@@ -210,19 +217,19 @@ class Script:
         depth, level = len(nodes), self.random.randint(0, 5)
         every = {tuple(path[:count]) for path in below for count in range(1, len(path) + 1)}
         inner = sorted(node for node in every if len(node) >= depth and all(map(node_matches, nodes, node)))
-        devices = sorted({one.device for one in model.series.values()})
-        found = [device for device in devices if tuple(device.split(".")) in inner]
+        devices = sorted({series.device for series in model.series.values()})
+        chosen = [device for device in devices if tuple(device.split(".")) in inner]
         bare = not any(len(node) > 1 and node.endswith("*") for node in nodes)
         literal = nodes[: nodes.index("*")] if "*" in nodes else nodes
         missing = not bare or tuple(literal) not in every
         match self.random.randrange(8):
             case 0:
-                rows = [[one.path, group_of(one.path), one.kind] for one in matched]
+                rows = [[series.path, database_of(series.path), series.kind] for series in matched]
                 return f"SHOW TIMESERIES {pattern}", [0, 2, 3], rows
             case 1:
-                return f"SHOW DEVICES {pattern}", [0], [[device] for device in found]
+                return f"SHOW DEVICES {pattern}", [0], [[device] for device in chosen]
             case 2:
-                return f"COUNT DEVICES {pattern}", [0], [[len(found) if bare else 0]]
+                return f"COUNT DEVICES {pattern}", [0], [[len(chosen) if bare else 0]]
             case 3:
                 return f"COUNT TIMESERIES {pattern}", [0], 304 if missing and depth > 1 else [[len(matched)]]
             case 4:
@@ -233,8 +240,8 @@ class Script:
                 return f"SHOW STORAGE GROUP {pattern}", [0], [[group] for group in groups]
             case 6:
                 counts: dict[str, int] = {}
-                for one in matched if bare else []:
-                    path = one.path.split(".")
+                for series in matched if bare else []:
+                    path = series.path.split(".")
                     if len(path) > level:
                         name = ".".join(path[: level + 1])
                         counts[name] = counts.get(name, 0) + 1
@@ -249,8 +256,8 @@ class Script:
                 count = sum(len(node) == level + 1 for node in inner)
                 whole = pattern if "*" not in pattern else self.groups[0]
                 if whole != pattern:
-                    mine = whole.split(".")
-                    count = sum(len(node) == level + 1 and list(node[:2]) == mine for node in every)
+                    prefix_nodes = whole.split(".")
+                    count = sum(len(node) == level + 1 and list(node[:2]) == prefix_nodes for node in every)
                 return f"COUNT NODES {whole} LEVEL={level}", [0], [[count]]
 
     def pattern(self) -> str:
@@ -265,7 +272,7 @@ class Script:
             nodes.append("nosuch")
         return ".".join(nodes)
 
-    def tail(self, query: Query) -> None:
+    def add_final_clauses(self, query: Query) -> None:
         chance = self.random.random
         if query.kind == "last":
             query.ordered = chance() < 0.3
@@ -284,10 +291,10 @@ class Script:
             query.ragged = True
 
     def prefixes(self) -> list[str]:
-        found = []
+        chosen = []
         for _ in range(self.random.choice([1, 1, 1, 2])):
-            one = self.random.choice(list(self.model.series.values()))
-            nodes = one.device.split(".")
+            series = self.random.choice(list(self.model.series.values()))
+            nodes = series.device.split(".")
             shape = self.random.random()
             if shape < 0.15:
                 nodes = nodes[: self.random.randint(1, len(nodes))]
@@ -295,28 +302,28 @@ class Script:
                 nodes[self.random.randint(1, len(nodes) - 1)] = "*"
             elif shape < 0.35:
                 nodes[-1] = nodes[-1][:-1] + "*"
-            found.append(".".join(nodes))
-        return list(dict.fromkeys(found))
+            chosen.append(".".join(nodes))
+        return list(dict.fromkeys(chosen))
 
-    def under(self, query: Query) -> list[Series]:
+    def candidates(self, query: Query) -> list[Series]:
         """Return the series below the query's FROM paths, or all series if there are none."""
-        found = [one for prefix in query.prefixes for one in self.model.match(prefix)]
-        return found or list(self.model.series.values())
+        chosen = [series for prefix in query.prefixes for series in self.model.match(prefix)]
+        return chosen or list(self.model.series.values())
 
     def suffix(self, query: Query) -> str:
         if self.random.random() < 0.08:
             return self.random.choice(["*", "nosuch", "s*", "d0.s1"][: 3 if query.by_device else 4])
-        one = self.random.choice(self.under(query))
+        series = self.random.choice(self.candidates(query))
         prefix = self.random.choice(query.prefixes).split(".")
-        rest = one.path.split(".")[len(prefix) :]
-        return one.name if query.by_device or not rest else ".".join(rest)
+        rest = series.path.split(".")[len(prefix) :]
+        return series.name if query.by_device or not rest else ".".join(rest)
 
     def kind_of(self, query: Query, suffix: str) -> set[str]:
-        found = {one.kind for prefix in query.prefixes for one in self.model.match(f"{prefix}.{suffix}")}
-        return found or {"INT32"}
+        chosen = {series.kind for prefix in query.prefixes for series in self.model.match(f"{prefix}.{suffix}")}
+        return chosen or {"INT32"}
 
     def items(self, query: Query) -> list[Item]:
-        found = []
+        chosen = []
         for _ in range(self.random.choice([1, 1, 2, 3])):
             suffix = self.suffix(query)
             item = Item(suffix)
@@ -326,14 +333,14 @@ class Script:
                 item.function = self.random.choice(choice)
             elif query.kind == "window fill":
                 item.function = "last_value"
-            elif query.kind == "udtf" and (not found or self.random.random() < 0.7):
+            elif query.kind == "udtf" and (not chosen or self.random.random() < 0.7):
                 self.make_call(query, item)
             if query.kind in ("raw", "aggregation", "window", "last") and self.random.random() < 0.1:
-                item.alias = f"n{len(found)}"
-            found.append(item)
-        if query.kind == "udtf" and not any(item.function for item in found):
-            self.make_call(query, found[0])
-        return found
+                item.alias = f"n{len(chosen)}"
+            chosen.append(item)
+        if query.kind == "udtf" and not any(item.function for item in chosen):
+            self.make_call(query, chosen[0])
+        return chosen
 
     def make_call(self, query: Query, item: Item) -> None:
         kinds = self.kind_of(query, item.path)
@@ -356,37 +363,37 @@ class Script:
         if shape < 0.3:
             return None
         if query.kind == "last":
-            return Atom("time", self.random.choice([">", ">="]), [str(max(0, self.instant()))])
+            return Atom("time", self.random.choice([">", ">="]), [str(max(0, self.random_time()))])
         if shape < 0.6:
             return self.time_condition()
-        return self.tree(query, 2)
+        return self.condition(query, 2)
 
     def time_condition(self) -> Any:
-        low, high = sorted((max(0, self.instant()), max(0, self.instant())))
+        low, high = sorted((max(0, self.random_time()), max(0, self.random_time())))
         return self.random.choice(
             [
                 Atom("time", self.random.choice([">", ">=", "<", "<=", "=", "!="]), [str(low)]),
-                Both("and", [Atom("time", ">=", [str(low)]), Atom("time", "<", [str(high)])]),
-                Both("or", [Atom("time", "<", [str(low)]), Atom("time", ">", [str(high)])]),
+                Logical("and", [Atom("time", ">=", [str(low)]), Atom("time", "<", [str(high)])]),
+                Logical("or", [Atom("time", "<", [str(low)]), Atom("time", ">", [str(high)])]),
                 Atom("time", self.random.choice(["in", "not in"]), [str(low), str(high), "10"]),
                 Atom("time", self.random.choice([">", "<="]), [f"-{abs(low)}"]),
             ]
         )
 
-    def tree(self, query: Query, depth: int) -> Any:
+    def condition(self, query: Query, depth: int) -> Any:
         shape = self.random.random()
         if depth and shape < 0.45:
             word = self.random.choice(["and", "or"])
-            return Both(word, [self.tree(query, depth - 1) for _ in range(self.random.randint(2, 3))])
+            return Logical(word, [self.condition(query, depth - 1) for _ in range(self.random.randint(2, 3))])
         if depth and shape < 0.6:
-            return Both("not", [self.tree(query, depth - 1)])
+            return Logical("not", [self.condition(query, depth - 1)])
         if shape < 0.75:
             return self.time_condition()
-        return self.test(query)
+        return self.predicate(query)
 
-    def test(self, query: Query) -> Atom:
-        one = self.random.choice(self.under(query))
-        suffix = self.suffix(query) if self.random.random() < 0.1 else self.named(query, one)
+    def predicate(self, query: Query) -> Atom:
+        series = self.random.choice(self.candidates(query))
+        suffix = self.suffix(query) if self.random.random() < 0.1 else self.suffix_of(query, series)
         kinds = self.kind_of(query, suffix)
         kind = sorted(kinds)[0]
         if kind == "TEXT":
@@ -400,15 +407,17 @@ class Script:
         count = self.random.randint(1, 3) if op.endswith("in") else 1
         return Atom(suffix, op, [self.constant(kind, kinds) for _ in range(count)])
 
-    def named(self, query: Query, one: Series) -> str:
+    def suffix_of(self, query: Query, series: Series) -> str:
         prefix = self.random.choice(query.prefixes).split(".")
-        rest = one.path.split(".")[len(prefix) :]
-        return one.name if query.by_device or not rest else ".".join(rest)
+        rest = series.path.split(".")[len(prefix) :]
+        return series.name if query.by_device or not rest else ".".join(rest)
 
     def constant(self, kind: str, kinds: set[str]) -> str:
-        stored = [value for one in self.model.series.values() if one.kind == kind for value in one.points.values()]
+        stored = [
+            value for series in self.model.series.values() if series.kind == kind for value in series.points.values()
+        ]
         if kind == "TEXT":
-            return f"'{self.random.choice(TEXTS)}'"
+            return f"'{self.random.choice(STRINGS)}'"
         if kind == "BOOLEAN":
             return self.random.choice(["true", "false", "TRUE", "3"])
         if kinds & {"INT32", "INT64"}:
@@ -418,7 +427,7 @@ class Script:
         return repr(self.random.choice([*finite[:40], self.random.uniform(-40, 40)]))
 
     def group_by(self, fixed: bool) -> GroupBy:
-        start = max(0, self.instant())
+        start = max(0, self.random_time())
         left_open = self.random.random() < 0.3
         if not fixed and self.random.random() < 0.2:
             months, days = self.random.randint(1, 3), self.random.randint(1, 27)
@@ -440,7 +449,7 @@ class Script:
         return GroupBy(start, end, (0, interval), step, left_open, self.unit)
 
     def fills(self, window: bool) -> list[tuple[str, str, list[int], str]]:
-        found = []
+        chosen = []
         for kind in self.random.sample(KINDS, self.random.randint(1, 4)):
             methods = ["previous", "previousUntilLast"]
             if not window and kind in NUMBERS:
@@ -448,10 +457,10 @@ class Script:
             method = self.random.choice(methods)
             ranges = []
             if method != "value" and self.random.random() < 0.5:
-                some = [1, 10, 50, 1000, 3 * self.day]
-                ranges = [self.random.choice(some) for _ in range(2 if method == "linear" else 1)]
+                sample = [1, 10, 50, 1000, 3 * self.day]
+                ranges = [self.random.choice(sample) for _ in range(2 if method == "linear" else 1)]
             value = self.random.choice(["3", "-7", "0"]) if method == "value" else ""
-            found.append((kind, method, ranges, value))
+            chosen.append((kind, method, ranges, value))
         if window and self.random.random() < 0.3:
-            return [("ALL", found[0][1], found[0][2], "")]
-        return found
+            return [("ALL", chosen[0][1], chosen[0][2], "")]
+        return chosen

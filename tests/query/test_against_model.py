@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as some
 
 from iotdb_cluster.common.value_types import DataType, Encoding
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 from tests.query.naive_points import rounded
 
 KINDS = {
@@ -114,9 +114,9 @@ quick = settings(
 )  # fmt: skip
 
 
-def load(data: dict[str, dict[int, Any]], setup: dict[str, int]) -> Naive:
+def load(data: dict[str, dict[int, Any]], setup: dict[str, int]) -> NaiveDatabase:
     """Build a database from `data`. Return it with the points that reads should return."""
-    database = Naive(**setup)
+    database = NaiveDatabase(**setup)
     read: dict[str, dict[int, Any]] = {}
     for path, (kind, encoding) in KINDS.items():
         info = database.create(path, kind, encoding)
@@ -131,7 +131,7 @@ def suffixes(paths: list[str]) -> str:
 
 
 def cells_of(rows: Any, header: Any) -> list[list[Any]]:
-    columns = [rows.columns[at].tolist() for at in header.physical]
+    columns = [rows.columns[index].tolist() for index in header.physical]
     return [list(row) for row in zip(rows.times.tolist(), *columns, strict=True)]
 
 
@@ -141,37 +141,37 @@ def close(a: Any, b: Any) -> bool:
     return bool(a == b)
 
 
-def same(got: list[list[Any]], want: list[list[Any]]) -> bool:
-    return len(got) == len(want) and all(
-        len(a) == len(b) and all(map(close, a, b)) for a, b in zip(got, want, strict=True)
+def same(actual: list[list[Any]], expected: list[list[Any]]) -> bool:
+    return len(actual) == len(expected) and all(
+        len(a) == len(b) and all(map(close, a, b)) for a, b in zip(actual, expected, strict=True)
     )
 
 
 @quick
 @given(databases, setups, queries, some.integers(1, 20))
-def test_raw_rows(data: Any, setup: Any, query: Query, fetch: int) -> None:
+def test_raw_query_matches_the_model(data: Any, setup: Any, query: Query, fetch: int) -> None:
     database, read = load(data, setup)
     text = f"SELECT {suffixes(query.paths)} FROM root{query.where}{query.tail}"
     plan, rows = database.query(text, fetch)
     times = sorted({time for path in query.paths for time in read[path] if query.passes(time, read)})
-    want = query.trim([[time, *(read[path].get(time) for path in query.paths)] for time in times])
+    expected = query.trim([[time, *(read[path].get(time) for path in query.paths)] for time in times])
     assert list(plan.header.columns) == query.paths
-    assert same(cells_of(rows, plan.header), want), text
+    assert same(cells_of(rows, plan.header), expected), text
 
 
 @quick
 @given(databases, setups, queries)
-def test_columns_one_by_one(data: Any, setup: Any, query: Query) -> None:
+def test_disable_align_query_matches_the_model(data: Any, setup: Any, query: Query) -> None:
     database, read = load(data, setup)
     query.without_null = None
     text = f"SELECT {suffixes(query.paths)} FROM root{query.where}{query.tail} DISABLE ALIGN"
     plan, rows = database.query(text, 3)
     assert plan.header.non_align
-    for at, path in enumerate(query.paths):
-        want = query.trim([[t, v] for t, v in sorted(read[path].items()) if query.passes(t, read)])
-        column = rows.columns[plan.header.physical[at]].tolist()
-        got = [[t, v] for t, v in zip(rows.times.tolist(), column, strict=True) if v is not None]
-        assert same(got, want), text
+    for index, path in enumerate(query.paths):
+        expected = query.trim([[t, v] for t, v in sorted(read[path].items()) if query.passes(t, read)])
+        column = rows.columns[plan.header.physical[index]].tolist()
+        actual = [[t, v] for t, v in zip(rows.times.tolist(), column, strict=True) if v is not None]
+        assert same(actual, expected), text
 
 
 def aggregated(function: str, cells: list[tuple[int, Any]]) -> Any:
@@ -199,7 +199,7 @@ def usable(path: str) -> list[str]:
 
 @quick
 @given(databases, setups, queries, some.data())
-def test_aggregations_over_windows(data: Any, setup: Any, query: Query, draw: Any) -> None:
+def test_group_by_time_aggregation_matches_the_model(data: Any, setup: Any, query: Query, draw: Any) -> None:
     database, read = load(data, setup)
     functions = [draw.draw(some.sampled_from(usable(path))) for path in query.paths]
     start, length = draw.draw(STARTS), draw.draw(some.integers(1, 70))
@@ -210,7 +210,7 @@ def test_aggregations_over_windows(data: Any, setup: Any, query: Query, draw: An
     window = f"({start}, {start + length}]" if left_open else f"[{start}, {start + length})"
     text = f"SELECT {items} FROM root{query.where} GROUP BY ({window}, {interval}ms, {step}ms){query.tail}"
     plan, rows = database.query(text, 4)
-    want = []
+    expected = []
     begin, end = (start + 1, start + length + 1) if left_open else (start, start + length)
     for low in range(begin, end, step):
         high = min(low + interval, end)
@@ -218,29 +218,29 @@ def test_aggregations_over_windows(data: Any, setup: Any, query: Query, draw: An
         for function, path in zip(functions, query.paths, strict=True):
             inside = [(t, v) for t, v in sorted(read[path].items()) if low <= t < high and query.passes(t, read)]
             row.append(aggregated(function, inside))
-        want.append(row)
-    assert same(cells_of(rows, plan.header), query.trim(want)), text
+        expected.append(row)
+    assert same(cells_of(rows, plan.header), query.trim(expected)), text
 
 
 @quick
 @given(databases, setups, queries, some.data())
-def test_aggregations_of_everything(data: Any, setup: Any, query: Query, draw: Any) -> None:
+def test_ungrouped_aggregation_matches_the_model(data: Any, setup: Any, query: Query, draw: Any) -> None:
     database, read = load(data, setup)
     functions = [draw.draw(some.sampled_from(usable(path))) for path in query.paths]
     items = ", ".join(f"{f}({suffixes([path])})" for f, path in zip(functions, query.paths, strict=True))
     plan, rows = database.query(f"SELECT {items} FROM root{query.where}")
-    want: list[Any] = [0]
+    expected: list[Any] = [0]
     for function, path in zip(functions, query.paths, strict=True):
-        want.append(aggregated(function, [(t, v) for t, v in sorted(read[path].items()) if query.passes(t, read)]))
+        expected.append(aggregated(function, [(t, v) for t, v in sorted(read[path].items()) if query.passes(t, read)]))
     assert plan.header.ignore_time
-    assert same(cells_of(rows, plan.header), [want])
+    assert same(cells_of(rows, plan.header), [expected])
 
 
 @quick
 @given(
     databases, setups, some.sampled_from(sorted(KINDS)), STARTS, some.integers(1, 40), some.integers(1, 9), some.data()
 )
-def test_windows_filled_from_before(
+def test_group_by_time_with_previous_fill_matches_the_model(
     data: Any, setup: Any, path: str, start: int, length: int, interval: int, draw: Any
 ) -> None:
     database, read = load(data, setup)
@@ -253,22 +253,22 @@ def test_windows_filled_from_before(
         f"FILL ({KINDS[path][0].name}[{method}]){order}"
     )
     plan, rows = database.query(text, 3)
-    want = []
+    expected = []
     for low in range(start, start + length, interval):
         before = [v for t, v in points if t < min(low + interval, start + length)]
         inside = [v for t, v in points if low <= t < min(low + interval, start + length)]
         shown = before[-1] if before else None
         if until_last and not inside and (not points or low > points[-1][0]):
             shown = None
-        want.append([low, shown])
-    assert same(cells_of(rows, plan.header), want[::-1] if descending else want), text
+        expected.append([low, shown])
+    assert same(cells_of(rows, plan.header), expected[::-1] if descending else expected), text
 
 
 @quick
 @given(
     databases, setups, TIMES, some.one_of(some.none(), some.integers(0, 30)), some.sampled_from(["previous", "linear"])
 )
-def test_fill_at_one_instant(data: Any, setup: Any, time: int, reach: int | None, method: str) -> None:
+def test_single_point_fill_matches_the_model(data: Any, setup: Any, time: int, reach: int | None, method: str) -> None:
     database, read = load(data, setup)
     ranges = "" if reach is None else f", {reach}ms" + (f", {reach}ms" if method == "linear" else "")
     for path in ("root.a.d1.f", "root.a.d1.i"):
@@ -277,19 +277,19 @@ def test_fill_at_one_instant(data: Any, setup: Any, time: int, reach: int | None
         plan, rows = database.query(text)
         near = [(t, v) for t, v in sorted(read[path].items()) if reach is None or abs(t - time) <= reach]
         before, after = [p for p in near if p[0] <= time], [p for p in near if p[0] > time]
-        want: Any = None
+        expected: Any = None
         if before and (method == "previous" or before[-1][0] == time):
-            want = before[-1][1]
+            expected = before[-1][1]
         elif before and after:
             (t0, v0), (t1, v1) = before[-1], after[0]
             step = (v1 - v0) / (t1 - t0) * (time - t0)
-            want = v0 + (math.trunc(step) if kind is DataType.INT32 else step)
-        assert same(cells_of(rows, plan.header), [[time, want]]), text
+            expected = v0 + (math.trunc(step) if kind is DataType.INT32 else step)
+        assert same(cells_of(rows, plan.header), [[time, expected]]), text
 
 
 @quick
 @given(databases, setups, queries, some.sampled_from([True, False]))
-def test_rows_of_each_device(data: Any, setup: Any, query: Query, filtered: bool) -> None:
+def test_align_by_device_query_matches_the_model(data: Any, setup: Any, query: Query, filtered: bool) -> None:
     database, read = load(data, setup)
     query.value = ("i", 0) if filtered else None
     # d2.i is INT64 and a column has one type, so that device is queried separately.
@@ -299,18 +299,18 @@ def test_rows_of_each_device(data: Any, setup: Any, query: Query, filtered: bool
     ):
         text = f"SELECT i, t FROM {prefix}{query.where}{query.tail} ALIGN BY DEVICE"
         plan, rows = database.query(text, 5)
-        want = []
+        expected = []
         for device in devices:
-            mine = {name: read.get(f"{device}.{name}", {}) for name in ("i", "t")}
-            times = sorted({t for column in mine.values() for t in column if query.passes(t, mine)})
-            part = [[t, device.encode(), mine["i"].get(t), mine["t"].get(t)] for t in times]
-            want += part[::-1] if query.descending else part
+            columns = {name: read.get(f"{device}.{name}", {}) for name in ("i", "t")}
+            times = sorted({t for column in columns.values() for t in column if query.passes(t, columns)})
+            part = [[t, device.encode(), columns["i"].get(t), columns["t"].get(t)] for t in times]
+            expected += part[::-1] if query.descending else part
         if query.without_null and not query.descending:
             keep = any if query.without_null == "all" else all
-            want = [row for row in want if keep(cell is not None for cell in row[2:])]
+            expected = [row for row in expected if keep(cell is not None for cell in row[2:])]
         if query.limit:
-            want = want[query.offset : query.offset + query.limit]
-        assert same(cells_of(rows, plan.header), want), text
+            expected = expected[query.offset : query.offset + query.limit]
+        assert same(cells_of(rows, plan.header), expected), text
 
 
 @quick
@@ -320,7 +320,7 @@ def test_rows_of_each_device(data: Any, setup: Any, query: Query, filtered: bool
     queries,
     some.sampled_from(["difference", "derivative", "time_difference", "top_k", "bottom_k", "abs"]),
 )
-def test_functions_of_a_series(data: Any, setup: Any, query: Query, name: str) -> None:
+def test_series_functions_match_the_model(data: Any, setup: Any, query: Query, name: str) -> None:
     database, read = load(data, setup)
     query.without_null = None
     path = "root.a.d1.i"
@@ -330,15 +330,15 @@ def test_functions_of_a_series(data: Any, setup: Any, query: Query, name: str) -
     points = [(t, v) for t, v in sorted(read[path].items()) if query.passes(t, read)]
     pairs = list(pairwise(points))
     if name == "abs":
-        made = {t: abs(v) for t, v in points}
+        computed = {t: abs(v) for t, v in points}
     elif name.endswith("_k"):
-        made = dict(sorted(points, key=lambda p: (-p[1] if name == "top_k" else p[1], p[0]))[:3])
+        computed = dict(sorted(points, key=lambda p: (-p[1] if name == "top_k" else p[1], p[0]))[:3])
     elif name == "difference":
-        made = {t1: v1 - v0 for (_, v0), (t1, v1) in pairs}
+        computed = {t1: v1 - v0 for (_, v0), (t1, v1) in pairs}
     elif name == "derivative":
-        made = {t1: (v1 - v0) / (t1 - t0) for (t0, v0), (t1, v1) in pairs}
+        computed = {t1: (v1 - v0) / (t1 - t0) for (t0, v0), (t1, v1) in pairs}
     else:
-        made = {t1: t1 - t0 for (t0, _), (t1, _) in pairs}
+        computed = {t1: t1 - t0 for (t0, _), (t1, _) in pairs}
     raw = {t: v for t, v in read["root.a.d1.f"].items() if query.passes(t, read)}
-    want = [[t, made.get(t), raw.get(t)] for t in sorted({*made, *raw})]
-    assert same(cells_of(rows, plan.header), query.trim(want)), text
+    expected = [[t, computed.get(t), raw.get(t)] for t in sorted({*computed, *raw})]
+    assert same(cells_of(rows, plan.header), query.trim(expected)), text

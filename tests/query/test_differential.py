@@ -12,22 +12,24 @@ pytestmark = pytest.mark.slow(seconds=45)
 QUERIES = 200
 
 
-def test_one_node_three_nodes_and_the_model_agree(new_cluster: Callable[..., Processes]) -> None:
-    one, three = new_cluster(nodes=1), new_cluster(nodes=3)
-    with one, three:
-        done, wrong = agree.run([one.ports, three.ports], QUERIES, seed=1, every_port=True)
-        agree.run_tree_script(agree.FleetScript(1, devices=40), [one.ports, three.ports], 40, every_port=False)
-        complaints = [*one.complaints(), *three.complaints()]
-    assert not wrong, wrong
+def test_random_queries_match_the_model_on_one_and_three_nodes(new_cluster: Callable[..., Processes]) -> None:
+    single, three = new_cluster(nodes=1), new_cluster(nodes=3)
+    with single, three:
+        done, disagreement = agree.run([single.ports, three.ports], QUERIES, seed=1, every_port=True)
+        agree.run_tree_script(agree.FleetScript(1, devices=40), [single.ports, three.ports], 40, every_port=False)
+        complaints = [*single.complaints(), *three.complaints()]
+    assert not disagreement, disagreement
     assert done >= QUERIES
     assert complaints == []
 
 
 @pytest.mark.parametrize("precision", ["us", "ns"])
-def test_a_node_of_another_unit_and_the_model_agree(new_cluster: Callable[..., Processes], precision: str) -> None:
+def test_random_queries_match_the_model_with_microsecond_and_nanosecond_timestamps(
+    new_cluster: Callable[..., Processes], precision: str
+) -> None:
     with new_cluster(nodes=1, timestamp_precision=precision) as cluster:
-        done, wrong = agree.run([cluster.ports], 2 * QUERIES, seed=2, every_port=True, precision=precision)
+        done, disagreement = agree.run([cluster.ports], 2 * QUERIES, seed=2, every_port=True, precision=precision)
         complaints = cluster.complaints()
-    assert not wrong, wrong
+    assert not disagreement, disagreement
     assert done >= 2 * QUERIES
     assert complaints == []

@@ -14,7 +14,7 @@ import pytest
 from iotdb_cluster.common.limits import LOOP_BLOCKED_MS_MAX
 from tests.query.loop_monitor import WatchedNode
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=30)
 
@@ -59,15 +59,15 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[WatchedN
 
 
 @pytest.fixture(scope="module")
-def peer(watched: tuple[WatchedNode, int]) -> Iterator[Peer]:
+def peer(watched: tuple[WatchedNode, int]) -> Iterator[TranscriptSession]:
     _, port = watched
-    made = Peer(HOST, port, {})
-    fill(made)
-    yield made
-    made.close()
+    session = TranscriptSession(HOST, port, {})
+    fill(session)
+    yield session
+    session.close()
 
 
-def tablet(peer: Peer, device: str, names: list[str], kind: int, values: bytes, times: Any) -> None:
+def tablet(peer: TranscriptSession, device: str, names: list[str], kind: int, values: bytes, times: Any) -> None:
     request = peer.types.TSInsertTabletReq(
         peer.session, device, names, values, times.astype(">i8").tobytes(), [kind] * len(names), len(times)
     )
@@ -75,29 +75,29 @@ def tablet(peer: Peer, device: str, names: list[str], kind: int, values: bytes, 
     assert status.code == 200, status
 
 
-def fill(peer: Peer) -> None:
-    names = [f"s{at}" for at in range(MEASUREMENTS)]
+def fill(peer: TranscriptSession) -> None:
+    names = [f"s{index}" for index in range(MEASUREMENTS)]
     times = np.arange(3)
     values = np.arange(3 * MEASUREMENTS, dtype=np.float64).astype(">f8").tobytes()
     for number in range(DEVICES):
         tablet(peer, f"root.big.d{number}", names, 4, values, times)
     random = np.random.default_rng(1)
-    for at in range(0, ROWS, 10_000):
-        times = np.arange(at, at + 10_000)
+    for index in range(0, ROWS, 10_000):
+        times = np.arange(index, index + 10_000)
         columns = random.random((4, 10_000)).astype(">f8").tobytes()
         tablet(peer, "root.long.d", ["d0", "d1", "d2", "d3"], 4, columns, times)
-        texts = b"".join(len(text).to_bytes(4, "big") + text for text in (b"text %d" % time for time in times))
-        tablet(peer, "root.long.d", ["t"], 5, texts, times)
+        strings = b"".join(len(text).to_bytes(4, "big") + text for text in (b"text %d" % time for time in times))
+        tablet(peer, "root.long.d", ["t"], 5, strings, times)
 
 
-def all_blocks(peer: Peer, sql: str) -> int:
+def all_blocks(peer: TranscriptSession, sql: str) -> int:
     """Fetch a query's whole result without decoding it, and return the number of blocks."""
     types = peer.types
-    answer = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, 10_000))
-    assert answer.status.code == 200, answer.status
-    blocks, aligned = 1, answer.nonAlignQueryDataSet is None
+    response = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, 10_000))
+    assert response.status.code == 200, response.status
+    blocks, aligned = 1, response.nonAlignQueryDataSet is None
     while True:
-        request = types.TSFetchResultsReq(peer.session, sql, 10_000, answer.queryId, aligned)
+        request = types.TSFetchResultsReq(peer.session, sql, 10_000, response.queryId, aligned)
         more = peer.client.fetchResults(request)
         assert more.status.code == 200, more.status
         if not more.hasResultSet:
@@ -107,8 +107,8 @@ def all_blocks(peer: Peer, sql: str) -> int:
 
 
 @pytest.mark.parametrize("sql", QUERIES, ids=lambda sql: sql[:60])
-def test_the_loop_is_free_during_a_query(
-    watched: tuple[WatchedNode, int], peer: Peer, sql: str, record_property: Callable[..., None]
+def test_large_query_does_not_block_the_event_loop(
+    watched: tuple[WatchedNode, int], peer: TranscriptSession, sql: str, record_property: Callable[..., None]
 ) -> None:
     node, _ = watched
     best = (1e9, "")
@@ -116,7 +116,7 @@ def test_the_loop_is_free_during_a_query(
         gc.collect()
         gc.disable()  # a collection would scan the test suite's objects; a real node freezes its heap at startup
         try:
-            node.forget()
+            node.reset()
             all_blocks(peer, sql)
         finally:
             gc.enable()

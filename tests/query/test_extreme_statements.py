@@ -13,28 +13,28 @@ from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.expressions.patterns import compile_regex
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 DIALECTS = [V0_12, V0_13, V1_0]
 
 
 @pytest.fixture
-def database() -> Naive:
-    made = Naive()
+def database() -> NaiveDatabase:
+    database = NaiveDatabase()
     kinds = {"v": DataType.DOUBLE, "f": DataType.FLOAT, "i": DataType.INT32, "t": DataType.TEXT, "b": DataType.BOOLEAN}
     for name, kind in kinds.items():
-        made.create(f"root.p.d.{name}", kind)
+        database.create(f"root.p.d.{name}", kind)
     for time, value in ((1, 7), (2, 999), (4, 5000)):
         for name in "vfi":
-            made.put(f"root.p.d.{name}", time, value)
-    made.put("root.p.d.t", 3, b"aaa")
-    made.put("root.p.d.b", 3, True)
-    return made
+            database.put(f"root.p.d.{name}", time, value)
+    database.put("root.p.d.t", 3, b"aaa")
+    database.put("root.p.d.b", 3, True)
+    return database
 
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_long_chains_of_and_and_or_are_answered(database: Naive, dialect: Dialect) -> None:
+def test_conditions_with_thousands_of_terms_return_correct_rows(database: NaiveDatabase, dialect: Dialect) -> None:
     def times(condition: str) -> list[int]:
         return [row[0] for row in table(database, f"SELECT v FROM root.p.d WHERE {condition}", dialect)]
 
@@ -44,7 +44,7 @@ def test_long_chains_of_and_and_or_are_answered(database: Naive, dialect: Dialec
     assert times(" OR ".join(f"time = {number}" for number in range(2, 2000))) == [2, 4]
 
 
-def test_a_balanced_chain_keeps_its_name_and_a_long_sum_its_value(database: Naive) -> None:
+def test_long_expressions_keep_their_column_name_and_value(database: NaiveDatabase) -> None:
     ors = " OR ".join(f"v = {number}" for number in range(100))
     statement = parse(f"SELECT {ors} FROM root.p.d", ParseContext(), CURRENT_DIALECT)
     plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.answer)
@@ -74,7 +74,9 @@ DEEP = [
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_deep_expressions_are_refused_plainly(database: Naive, dialect: Dialect) -> None:
+def test_deeply_nested_expressions_are_rejected_without_an_internal_error(
+    database: NaiveDatabase, dialect: Dialect
+) -> None:
     for text in DEEP:
         with pytest.raises(CallerError) as refusal:
             table(database, text, dialect)
@@ -149,7 +151,7 @@ CREATE CQ c RESAMPLE BOUNDARY # BEGIN SELECT count(v) INTO x FROM root.p.d GROUP
 
 @pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("number", [str((1 << 63) - 1), "9" * 20, "9" * 400, "9" * 5000], ids=len)
-def test_huge_numbers_never_cause_an_internal_error(database: Naive, dialect: Dialect, number: str) -> None:
+def test_huge_numbers_never_cause_an_internal_error(database: NaiveDatabase, dialect: Dialect, number: str) -> None:
     failures = []
     for template in (QUERIES + STATEMENTS).split("\n"):
         text = template.replace("#", number)
@@ -166,7 +168,7 @@ def test_huge_numbers_never_cause_an_internal_error(database: Naive, dialect: Di
     assert not failures, "\n".join(failures)
 
 
-def test_huge_numbers_compare_as_numbers(database: Naive) -> None:
+def test_literals_with_thousands_of_digits_compare_numerically(database: NaiveDatabase) -> None:
     huge = "9" * 5000
     assert len(table(database, f"SELECT v FROM root.p.d WHERE v < {huge} AND time < {huge}")) == 3
     assert table(database, f"SELECT v FROM root.p.d WHERE i > {huge} OR time > {huge}") == []
@@ -208,7 +210,9 @@ def test_ordinary_regular_expressions_match() -> None:
 
 @pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("pattern", ["((a{1000}){1000}){30}", "(?R)", "(a|(?1)b)"])
-def test_every_use_of_a_regular_expression_is_bounded(database: Naive, dialect: Dialect, pattern: str) -> None:
+def test_queries_reject_expanding_and_recursive_regular_expressions(
+    database: NaiveDatabase, dialect: Dialect, pattern: str
+) -> None:
     for text in (
         f"SELECT t FROM root.p.d WHERE t REGEXP '{pattern}'",
         f"SELECT string_matches(t, 'regex'='{pattern}') FROM root.p.d",
@@ -226,12 +230,14 @@ def test_every_use_of_a_regular_expression_is_bounded(database: Naive, dialect: 
     ],
     ids=["ascii", "wide", "concat"],
 )
-def test_nested_string_functions_are_refused_with_the_setting(database: Naive, expression: str) -> None:
+def test_exploding_string_functions_fail_with_an_error_naming_query_memory_mb(
+    database: NaiveDatabase, expression: str
+) -> None:
     with pytest.raises(CallerError, match="query_memory_mb"):
         table(database, f"SELECT length({expression}) FROM root.p.d", query_mb=16)
 
 
-def test_a_measurement_named_like_the_device_column(database: Naive) -> None:
+def test_measurement_named_device_needs_an_alias_only_in_0_12_align_by_device(database: NaiveDatabase) -> None:
     database.create("root.q.d.Device", DataType.INT32)
     database.put("root.q.d.Device", 1, 5)
     with pytest.raises(CallerError, match="give the measurement an alias"):

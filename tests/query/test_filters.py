@@ -37,16 +37,16 @@ def number(value: float) -> Constant:
     return Constant(ConstantKind.NUMBER, "NaN" if math.isnan(value) else repr(value))
 
 
-def compiled(condition: Any, one: SeriesInfo) -> CompiledCondition:
+def compile_for(condition: Any, info: SeriesInfo) -> CompiledCondition:
     """Compile an expression or the text of a 0.12 condition, resolving every path to the given series."""
     if isinstance(condition, str):
         query = parse(f"SELECT s FROM root.sg.d WHERE {condition}", ParseContext())
         assert isinstance(query, Query)
         condition = query.where
-    return compile_condition(Untyped(condition), lambda path: [(one, path)])
+    return compile_condition(Untyped(condition), lambda path: [(info, path)])
 
 
-def passing(condition: CompiledCondition, times: Any, columns: dict[Any, Column]) -> Any:
+def matching_rows(condition: CompiledCondition, times: Any, columns: dict[Any, Column]) -> Any:
     if condition.value is None:
         return filters.times_within(times, condition.intervals)
     held = condition.value.compute(InputFrame(times, columns))
@@ -61,7 +61,7 @@ intervals = some.lists(some.tuples(bound, bound).map(lambda pair: (min(pair), ma
 
 @settings(max_examples=150, deadline=None)
 @given(some.lists(intervals, min_size=1, max_size=3))
-def test_interval_algebra(parts: list[Intervals]) -> None:
+def test_interval_union_intersection_and_complement_match_brute_force(parts: list[Intervals]) -> None:
     held = [filters.times_within(TIMES, part) for part in parts]
     for part, mask in zip(parts, held, strict=True):
         assert mask.tolist() == [any(low <= time <= high for low, high in part) for time in TIMES.tolist()]
@@ -72,19 +72,19 @@ def test_interval_algebra(parts: list[Intervals]) -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(intervals, some.lists(some.integers(-25, 25), min_size=2, max_size=8, unique=True))
-def test_windows_are_cut_by_intervals(part: Intervals, edges: list[int]) -> None:
+def test_cut_windows_intersects_each_window_with_the_time_intervals(part: Intervals, edges: list[int]) -> None:
     edges = sorted(edges)
     bounds = [(low, high - 1) for low, high in zip(edges[::2], edges[1::2], strict=False)]
-    starts, ends = (np.array([bound[at] for bound in bounds], np.int64) for at in (0, 1))
+    starts, ends = (np.array([bound[index] for bound in bounds], np.int64) for index in (0, 1))
     lows, highs, owner = filters.cut_windows(starts, ends, part)
-    got = list(zip(lows.tolist(), highs.tolist(), owner.tolist(), strict=True))
+    actual = list(zip(lows.tolist(), highs.tolist(), owner.tolist(), strict=True))
     want = [
-        (max(low, a), min(high, b), at)
-        for at, (low, high) in enumerate(bounds)
+        (max(low, a), min(high, b), index)
+        for index, (low, high) in enumerate(bounds)
         for a, b in part
         if max(low, a) <= min(high, b)
     ]
-    assert got == want
+    assert actual == want
 
 
 operators = some.sampled_from([">", ">=", "<", "<=", "=", "!="])
@@ -114,8 +114,8 @@ def holds(condition: Any, time: int, value: float | None, negated: bool = False)
     if isinstance(condition, Unary):
         return holds(condition.child, time, value, not negated)
     if isinstance(condition, Binary) and condition.op in "&|":
-        found = [holds(child, time, value, negated) for child in (condition.left, condition.right)]
-        return all(found) if (condition.op == "&") != negated else any(found)
+        outcome = [holds(child, time, value, negated) for child in (condition.left, condition.right)]
+        return all(outcome) if (condition.op == "&") != negated else any(outcome)
     operand = condition.child if isinstance(condition, Member) else condition.left
     cell: Any = time if operand == TimeOperand() else value
     if cell is None:
@@ -125,29 +125,31 @@ def holds(condition: Any, time: int, value: float | None, negated: bool = False)
         return (1, 0.0) if math.isnan(x) else (0, x)
 
     if isinstance(condition, Member):
-        return (any(key(cell) == key(float(one.text)) for one in condition.values) != condition.negated) != negated
+        return (
+            any(key(cell) == key(float(literal.text)) for literal in condition.values) != condition.negated
+        ) != negated
     a, b = key(cell), key(float(condition.right.text))
-    found = {">": a > b, ">=": a >= b, "<": a < b, "<=": a <= b, "=": a == b, "!=": a != b}[condition.op]
-    return found != negated
+    outcome = {">": a > b, ">=": a >= b, "<": a < b, "<=": a <= b, "=": a == b, "!=": a != b}[condition.op]
+    return outcome != negated
 
 
 @pytest.mark.slow(seconds=3)
 @settings(max_examples=300, deadline=None)
 @given(conditions, some.lists(some.sampled_from([None, -1.5, 0.0, 1.0, 2.0, math.nan]), min_size=41, max_size=41))
-def test_conditions_row_by_row(condition: Any, cells: list[float | None]) -> None:
-    one = series(DataType.DOUBLE)
+def test_compiled_condition_matches_row_by_row_evaluation(condition: Any, cells: list[float | None]) -> None:
+    info = series(DataType.DOUBLE)
     times = np.arange(-20, 21)
-    node = compiled(condition, one)
-    got = passing(node, times, {one: Column.of(DataType.DOUBLE, cells)})
+    node = compile_for(condition, info)
+    actual = matching_rows(node, times, {info: Column.of(DataType.DOUBLE, cells)})
     want = [holds(condition, time, cell) for time, cell in zip(times.tolist(), cells, strict=True)]
-    assert got.tolist() == want
+    assert actual.tolist() == want
     inside = filters.times_within(times, node.intervals)
-    assert not (got & ~inside).any()
+    assert not (actual & ~inside).any()
     if node.value is None:
-        assert (got == inside).all()
+        assert (actual == inside).all()
 
 
-TEXTS = Column.of(DataType.TEXT, ["v1", "a%b", None, "", "vv", "x1y"])
+STRINGS = Column.of(DataType.TEXT, ["v1", "a%b", None, "", "vv", "x1y"])
 
 
 @pytest.mark.parametrize(
@@ -163,9 +165,9 @@ TEXTS = Column.of(DataType.TEXT, ["v1", "a%b", None, "", "vv", "x1y"])
         ("s NOT IN ('vv', \"v1\")", [1, 3, 5]),
     ],
 )
-def test_conditions_on_text(condition: Any, want: list[int]) -> None:
-    one = series(DataType.TEXT)
-    assert np.flatnonzero(passing(compiled(condition, one), np.arange(6), {one: TEXTS})).tolist() == want
+def test_like_regexp_and_equality_filter_text_values(condition: Any, want: list[int]) -> None:
+    info = series(DataType.TEXT)
+    assert np.flatnonzero(matching_rows(compile_for(condition, info), np.arange(6), {info: STRINGS})).tolist() == want
 
 
 @pytest.mark.parametrize(
@@ -181,9 +183,9 @@ def test_conditions_on_text(condition: Any, want: list[int]) -> None:
         (DataType.INT64, Binary("=", Path("s"), Constant(ConstantKind.TIME, "5")), 303, "Date can only"),
     ],
 )
-def test_conditions_that_do_not_fit(kind: DataType, condition: Any, code: int, text: str) -> None:
+def test_invalid_condition_for_a_data_type_is_rejected(kind: DataType, condition: Any, code: int, text: str) -> None:
     with pytest.raises(CallerError) as caught:
-        compiled(condition, series(kind))
+        compile_for(condition, series(kind))
     assert caught.value.code == code
     assert text in caught.value.message
 
@@ -193,18 +195,18 @@ def like_by_hand(pattern: str, text: str) -> bool:
     if not pattern:
         return not text
     if pattern[0] == "%":
-        return any(like_by_hand(pattern[1:], text[at:]) for at in range(len(text) + 1))
+        return any(like_by_hand(pattern[1:], text[index:]) for index in range(len(text) + 1))
     if pattern[0] == "\\" and len(pattern) > 1:
         return text[:1] == pattern[1] and like_by_hand(pattern[2:], text[1:])
     return bool(text) and pattern[0] in ("_", text[0]) and like_by_hand(pattern[1:], text[1:])
 
 
 @given(some.text(alphabet="ab%_\\", max_size=7), some.text(alphabet="ab%_", max_size=8))
-def test_like_is_what_trying_all_lengths_gives(pattern: str, text: str) -> None:
+def test_like_matches_a_backtracking_reference(pattern: str, text: str) -> None:
     assert compile_regex(like_pattern(pattern)).search(text) == like_by_hand(pattern, text)
 
 
-def test_expressions_that_never_end_are_refused_and_long_likes_are_quick() -> None:
+def test_catastrophic_regex_is_rejected_but_long_like_patterns_run() -> None:
     with pytest.raises(CallerError, match="takes more than"):
         compile_regex("(x+x+)+y").search("x" * 5_000)
     with pytest.raises(CallerError, match="at most"):

@@ -133,7 +133,7 @@ def assert_same(rows: list[tuple[Any, ...]], expected: list[tuple[Any, ...]], te
 
 @pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("text", STATEMENTS)
-def test_plans_by_set_agree_with_plans_by_series(
+def test_multi_device_plans_match_series_by_series_plans(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
@@ -166,7 +166,7 @@ def test_plans_by_set_agree_with_plans_by_series(
         "SELECT count(*) FROM root.a.z.*, root.a.z.**",
     ],
 )
-def test_wide_aggregations_have_the_columns_of_narrow_ones(
+def test_wide_aggregation_plan_returns_the_same_columns_as_the_regular_plan(
     nested_database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with reference_plans():
@@ -177,11 +177,11 @@ def test_wide_aggregations_have_the_columns_of_narrow_ones(
 
 
 def points_of(database: FleetDatabase, measurement: str) -> dict[bytes, dict[int, Any]]:
-    series = sorted((one.device, path) for path, one in database.series.items() if one.measurement == measurement)
+    series = sorted((info.device, path) for path, info in database.series.items() if info.measurement == measurement)
     return {display_path(device).encode(): database.visible(path) for device, path in series}
 
 
-def test_rows_above_a_threshold(database: FleetDatabase) -> None:
+def test_value_filter_over_many_devices_uses_one_scan(database: FleetDatabase) -> None:
     rows, requested = kinds_requested(database, "SELECT a FROM root.** WHERE time > 9 AND a > 4.5 ALIGN BY DEVICE")
     assert rows == [
         (time, device, value)
@@ -203,7 +203,7 @@ def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
     assert requested == {ask.MatchSets: 1, ask.Aggregate: 1}
 
 
-def test_last_and_count_of_all_series(database: FleetDatabase) -> None:
+def test_last_and_count_over_all_series_match_the_stored_points(database: FleetDatabase) -> None:
     visible = {path: points for path in database.series if (points := database.visible(path))}
     expected = {
         (max(points), display_path(path), java_text(points[max(points)], database.series[path].type))
@@ -221,14 +221,16 @@ def test_functions_of_whole_series_are_refused_in_where(database: FleetDatabase,
         table(database, f"SELECT a FROM root.a.* WHERE DIFFERENCE(a) > 0 {align}")
 
 
-def test_a_limit_reads_few_devices(database: FleetDatabase) -> None:
+def test_align_by_device_with_a_small_limit_scans_few_devices(database: FleetDatabase) -> None:
     rows, _ = kinds_requested(database, "SELECT * FROM root.** LIMIT 2 ALIGN BY DEVICE")
     scans = [request for request in database.requests if isinstance(request, ask.Scan)]
     assert len(rows) == 2
     assert sum(len(part.devices) for request in scans for part in request.parts) <= 10
 
 
-def test_limits_apply_to_columns_and_say_what_to_do(database: FleetDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_path_limits_count_result_columns_and_suggest_align_by_device(
+    database: FleetDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert len(table(database, "SELECT count(*) FROM root.a.* GROUP BY LEVEL = 1", series_max=2)[0]) == 2
     with pytest.raises(CallerError, match=r"Too many paths.*ALIGN BY DEVICE"):
         table(database, "SELECT * FROM root.a.*", series_max=2)
@@ -242,16 +244,16 @@ def test_limits_apply_to_columns_and_say_what_to_do(database: FleetDatabase, mon
 
 
 @pytest.mark.parametrize("needs", [ask.Needs.COUNT, ask.Needs.SUM | ask.Needs.EXTREMES | ask.Needs.ENDS])
-def test_a_request_for_many_series_is_answered_by_one_scan(
+def test_aggregate_request_batches_devices_and_matches_the_naive_result(
     database: FleetDatabase, needs: ask.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(aggregation, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
-    series = [one for one in database.select("root.a.**") if one.type.is_numeric]
+    series = [info for info in database.select("root.a.**") if info.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     arguments = series, [needs] * len(series), starts, ends
     expected = drive(read_states(*arguments), lambda request: naive_points.aggregate(database.points, request))
     states = drive(read_states(*arguments), database.answer)
-    assert len(database.requests[-1].parts) < len({one.device for one in series})
+    assert len(database.requests[-1].parts) < len({info.device for info in series})
     for function in ("count", "max_time", *(("sum", "min_value", "last_value") if needs else ())):
         assert [AGGREGATES[function.upper()].finish(state).tolist() for state in states] == [
             AGGREGATES[function.upper()].finish(state).tolist() for state in expected
@@ -265,7 +267,7 @@ def test_names_of_many_devices_are_quoted_like_single_ones(names: list[str]) -> 
 
 
 @pytest.mark.parametrize("kind", [DataType.FLOAT, DataType.DOUBLE, DataType.INT64, DataType.INT32])
-def test_columns_are_formatted_like_single_values(kind: DataType) -> None:
+def test_vectorized_number_formatting_matches_scalar_formatting(kind: DataType) -> None:
     random = np.random.default_rng(1)
     values = np.frombuffer(random.bytes(2_000 * kind.width), kind.dtype)
     if values.dtype.kind == "f":

@@ -23,7 +23,7 @@ from iotdb_cluster.query.planner.compiler import ExpressionCompiler
 from iotdb_cluster.query.requests import HIDDEN_TYPE
 from iotdb_cluster.sql.ast.expressions import Match, Path
 from tests.query.engine import table
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 TYPES = {"x": DataType.DOUBLE, "n": DataType.INT64, "s": DataType.TEXT, "v": DataType.INT64}
 ROWS = ((1, -0.5, 4, "pump"), (2, 0.0, 4, "Fan"), (4, 1.0, 10, "pump 2"))
@@ -31,9 +31,9 @@ POINTS = ((1, 5), (2, 0), (4, 0), (5, 9), (7, 2), (8, 6))
 
 
 @pytest.fixture(scope="module")
-def demo() -> Naive:
+def demo() -> NaiveDatabase:
     """Return a database with the sample data of the function reference, read in batches of two rows."""
-    database = Naive(batch_rows=2)
+    database = NaiveDatabase(batch_rows=2)
     for name, kind in TYPES.items():
         database.create(f"root.sample.d.{name}", kind)
     for time, x, n, s in ROWS:
@@ -52,13 +52,13 @@ def formatted(value: Any) -> str:
     return f"{round(value, 3) + 0:g}"
 
 
-def test_the_reference_page_shows_this_data() -> None:
+def test_function_reference_shows_the_sample_data_of_these_tests() -> None:
     for rows in (ROWS, POINTS):
         assert f"VALUES {', '.join(map(str, rows))}\n" in reference_page()
 
 
 @pytest.mark.parametrize("name", sorted(FUNCTIONS))
-def test_example(demo: Naive, name: str) -> None:
+def test_documented_function_example_returns_its_documented_result(demo: NaiveDatabase, name: str) -> None:
     call, _, expected = FUNCTIONS[name].example.rpartition(" -> ")
     assert call.startswith(f"{name}(")
     rows = table(demo, f"SELECT {call} FROM root.sample.d")
@@ -71,7 +71,7 @@ def test_no_function_is_defined_twice() -> None:
     assert sum(len(module.FUNCTIONS) for module in modules) == len(FUNCTIONS)
 
 
-def test_show_functions_lists_the_registry(demo: Naive) -> None:
+def test_show_functions_lists_the_registry(demo: NaiveDatabase) -> None:
     assert sorted(row[0] for row in list_functions(legacy=False)) == sorted(FUNCTIONS)
     legacy = table(demo, "SHOW FUNCTIONS", V0_12)
     assert len(legacy) == 36
@@ -108,31 +108,31 @@ def test_show_functions_lists_the_registry(demo: Naive) -> None:
         ("JEXL(x, n, 'expr'='a -> {a}')", "one parameter for each argument"),
     ],
 )
-def test_invalid_calls_are_explained(demo: Naive, call: str, message: str) -> None:
+def test_invalid_function_call_reports_the_reason(demo: NaiveDatabase, call: str, message: str) -> None:
     with pytest.raises(CallerError) as error:
         table(demo, f"SELECT {call} FROM root.sample.d")
     assert message in str(error.value)
 
 
-def one_series(kind: DataType, values: list[Any], batch_rows: int = 3, **more: Any) -> Naive:
+def one_series(kind: DataType, values: list[Any], batch_rows: int = 3, **more: Any) -> NaiveDatabase:
     """Return a database with only the series root.t.d.v, whose timestamps start at 0."""
-    database = Naive(batch_rows=batch_rows)
+    database = NaiveDatabase(batch_rows=batch_rows)
     database.create("root.t.d.v", kind, Encoding.PLAIN, **more)
     database.points["root.t.d.v"] = dict(enumerate(values))
     return database
 
 
-def cells(database: Naive, expression: str) -> list[Any]:
+def cells(database: NaiveDatabase, expression: str) -> list[Any]:
     return [row[1] for row in table(database, f"SELECT {expression} FROM root.t.d")]
 
 
-def test_constants_appear_where_any_argument_has_a_value(demo: Naive) -> None:
+def test_constant_functions_return_a_row_if_any_argument_has_a_value(demo: NaiveDatabase) -> None:
     rows = table(demo, "SELECT PI(x, n), E(x, v), CONST(s, v, 'value'='2024-05-01', 'type'='DATE') FROM root.sample.d")
     assert rows == [(time, math.pi if time < 5 else None, math.e, 20240501) for time, _ in POINTS]
 
 
 @pytest.mark.parametrize("batch_rows", [1, 5, 1000])
-def test_samples_and_runs_against_plain_loops(batch_rows: int) -> None:
+def test_m4_sampling_and_zero_count_match_plain_loops(batch_rows: int) -> None:
     random = Random(batch_rows)
     base = 2**60  # neighboring values are equal as doubles
     points = list(enumerate(base + random.choice((0, 0, 0, 1, 2)) for _ in range(101)))
@@ -185,21 +185,21 @@ def test_a_cast_refuses_values_that_do_not_fit(kind: DataType, value: Any, targe
         cells(one_series(kind, [value]), f"CAST(v AS {target})")
 
 
-def test_casts_at_the_limits() -> None:
+def test_cast_is_exact_for_boundary_values() -> None:
     assert cells(one_series(DataType.INT64, [2**63 - 1]), "CAST(v AS TIMESTAMP)") == [2**63 - 1]
     doubles = [2.0**52 + 1, 0.49999999999999994, -2.5, 2.5]
     assert cells(one_series(DataType.DOUBLE, doubles), "CAST(v AS INT64)") == [2**52 + 1, 0, -2, 3]
     assert cells(one_series(DataType.FLOAT, [math.inf]), "CAST(v AS DOUBLE)") == [math.inf]
 
 
-def test_case_guards_a_cast() -> None:
+def test_case_does_not_evaluate_a_cast_in_a_branch_that_is_not_taken() -> None:
     database = one_series(DataType.TEXT, [b"12", b"off", b"-3", b"7"])
     assert cells(database, "CASE WHEN v = 'off' THEN 0 ELSE CAST(v AS INT32) END") == [12, 0, -3, 7]
     guarded = "CASE WHEN v = 'off' THEN 0 WHEN CAST(v AS INT32) > 0 THEN CAST(v AS INT32) END"
     assert cells(database, guarded) == [12, 0, None, 7]
 
 
-def test_case_returns_strings_of_either_type() -> None:
+def test_case_accepts_both_text_and_string_branches() -> None:
     database = one_series(DataType.TEXT, [b"on", b"off"], hidden=((HIDDEN_TYPE, "STRING"),))
     assert cells(database, "CASE WHEN v = 'on' THEN v END") == [b"on", None]
     assert cells(database, "CASE WHEN v = 'on' THEN CAST(v AS TEXT) ELSE '-' END") == [b"on", b"-"]
@@ -221,8 +221,10 @@ def test_case_returns_strings_of_either_type() -> None:
         ("a", "", None),
     ],
 )
-def test_like_with_an_escape_character(pattern: str, escape: str, matches: list[bytes] | None) -> None:
-    texts = [b"50% full", b"500 l", b"a!b", b"a_b", b"a\\b"]
+def test_like_honours_an_escape_character_and_rejects_invalid_escapes(
+    pattern: str, escape: str, matches: list[bytes] | None
+) -> None:
+    strings = [b"50% full", b"500 l", b"a!b", b"a_b", b"a\\b"]
     series = one_series(DataType.TEXT, []).series["root.t.d.v"]
     compiler, node = ExpressionCompiler(lambda path: [(series, path)]), Match(Path("v"), pattern, True, False, escape)
     if matches is None:
@@ -230,8 +232,8 @@ def test_like_with_an_escape_character(pattern: str, escape: str, matches: list[
             compiler.values(node)
     else:
         (value,) = compiler.values(node)
-        result = value.compute(InputFrame(np.arange(len(texts)), {series: Column.of(DataType.TEXT, texts)}))
-        assert list(compress(texts, result.tolist())) == matches
+        result = value.compute(InputFrame(np.arange(len(strings)), {series: Column.of(DataType.TEXT, strings)}))
+        assert list(compress(strings, result.tolist())) == matches
 
 
 def test_group_by_tags_refuses_a_column_named_like_a_tag() -> None:

@@ -15,7 +15,7 @@ from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import SeriesInfo, Write
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql import ParseContext, parse
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 SOURCES = {
     "root.s.d1.a": {1: 1, 2: 2},
@@ -25,7 +25,7 @@ SOURCES = {
 }
 
 
-class Database(Naive):
+class Database(NaiveDatabase):
     """A naive database with source series that records the points written by SELECT INTO."""
 
     def __init__(self) -> None:
@@ -61,17 +61,17 @@ class Database(Naive):
         ("root.o(${2}_${3})", ["root.o.d1_a", "root.o.d1_b", "root.o.d2_a", 'root.o."d.3_b"']),
     ],
 )
-def test_placeholders_over_a_wildcard(target: str, paths: list[str], align: str) -> None:
+def test_select_into_expands_placeholders_for_each_wildcard_match(target: str, paths: list[str], align: str) -> None:
     written = Database().run(f"SELECT * INTO {target} FROM root.s.*{align}")
     assert written == dict(zip(paths, SOURCES.values(), strict=True))
 
 
-def test_only_the_columns_with_placeholders_have_to_be_series() -> None:
+def test_select_into_mixes_placeholder_targets_and_expression_columns() -> None:
     written = Database().run("SELECT a, b + 1 INTO root.o.${2}(a), root.o.x(c) FROM root.s.d1")
     assert written == {"root.o.d1.a": {1: 1, 2: 2}, "root.o.x.c": {2: 4.0}}
 
 
-def test_each_column_of_group_by_level_has_a_target() -> None:
+def test_select_into_writes_each_group_by_level_column_to_its_target() -> None:
     text = "SELECT count(a), sum(b) INTO root.o.x(n, total) FROM root.s.* GROUP BY ([0, 10), 5ms), LEVEL = 1"
     assert Database().run(text) == {"root.o.x.n": {0: 3, 5: 1}, "root.o.x.total": {0: 9.0}}
 
@@ -91,7 +91,7 @@ def test_each_column_of_group_by_level_has_a_target() -> None:
         ("a, b INTO ALIGNED root.o(a), root.o(b) FROM root.s.d1", "alignment property"),
     ],
 )
-def test_mistakes_write_nothing(text: str, message: str) -> None:
+def test_invalid_select_into_is_rejected_and_writes_nothing(text: str, message: str) -> None:
     database = Database()
     with pytest.raises(CallerError, match=message):
         database.run(f"SELECT {text}")
@@ -106,7 +106,7 @@ def test_mistakes_write_nothing(text: str, message: str) -> None:
         ("CAST(b * 1e300 AS FLOAT) INTO root.o.x(f) FROM root.s.d1 ALIGN BY DEVICE", math.inf),
     ],
 )
-def test_a_stored_query_may_still_lose_precision(text: str, value: float) -> None:
+def test_only_a_stored_select_into_may_narrow_values_to_float(text: str, value: float) -> None:
     database = Database()
     database.create("root.o.x.f", DataType.FLOAT, Encoding.PLAIN)
     with pytest.raises(CallerError, match="FLOAT"):

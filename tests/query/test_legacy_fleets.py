@@ -60,7 +60,7 @@ def result(database: FleetDatabase, text: str, **context: Any) -> tuple[Any, ...
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("text", STATEMENTS)
-def test_plans_by_set_agree_with_plans_by_series(
+def test_multi_device_plans_match_series_by_series_plans_for_0_12_clients(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with reference_plans():
@@ -73,7 +73,9 @@ def test_plans_by_set_agree_with_plans_by_series(
 
 
 @pytest.mark.parametrize("chunk", [7, 1_000])
-def test_last_reads_all_its_items_together(tmp_path: Path, chunk: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_query_reads_each_device_once_for_all_items(
+    tmp_path: Path, chunk: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     database = FleetDatabase(tmp_path, seed=2, devices=0, named=[f"root.a.d{number}" for number in range(30)])
     text = "SELECT LAST b, flag, a, b FROM root.a.d2*, root.a.*"
     with reference_plans():
@@ -87,26 +89,26 @@ def test_last_reads_all_its_items_together(tmp_path: Path, chunk: int, monkeypat
 
 
 @given(st.sets(st.from_regex(r"[ab]([-./ é\n]?[ab]){0,2}", fullmatch=True), max_size=5))
-def test_devices_interleave_if_their_paths_can(names: set[str]) -> None:
+def test_interleaves_detects_devices_whose_series_paths_sort_out_of_device_order(names: set[str]) -> None:
     devices, numbers = sorted(names), np.zeros(len(names), np.int64)
     expected = any(after < f"{before}/" for before, after in pairwise(devices))
     assert interleaves(Fleet(devices, numbers, numbers, [], frozenset())) == expected
 
 
 @pytest.mark.parametrize("pattern", ["d.**", "d.**.a", "d.ab.**", "d.ab.**.a", "d1.**.a", "d1.a.**", "**.a", "**.d.a"])
-def test_only_subtrees_without_matches_are_skipped(database: FleetDatabase, pattern: str) -> None:
+def test_is_empty_subtree_is_true_only_for_patterns_without_matches(database: FleetDatabase, pattern: str) -> None:
     tree, pattern = database.trees["root.a"], f"root.a.z.{pattern}"
     is_empty = not tree.select_sets(Glob.parse(pattern))
     assert is_empty_subtree(tree, pattern) == (is_empty and not pattern.endswith(".d.a"))
 
 
-def test_a_series_that_two_items_match_counts_once(database: FleetDatabase) -> None:
+def test_group_by_level_counts_a_series_matched_by_two_items_once(database: FleetDatabase) -> None:
     both = result(database, "SELECT count(a), count(a*) FROM root.a.* GROUP BY LEVEL = 1")
     with reference_plans():
         assert both == result(database, "SELECT count(a) FROM root.a.* GROUP BY LEVEL = 1")
 
 
-def test_a_literal_must_fit_the_series_of_every_device(database: FleetDatabase) -> None:
+def test_filter_literal_is_type_checked_against_every_device(database: FleetDatabase) -> None:
     with pytest.raises(CallerError, match="For input string"):
         database.query("SELECT c FROM root WHERE n > 1.5 ALIGN BY DEVICE")
 
@@ -124,7 +126,9 @@ def test_a_literal_must_fit_the_series_of_every_device(database: FleetDatabase) 
         ("SELECT LAST * FROM root.a.*, root.b.missing", False),
     ],
 )
-def test_every_device_must_be_readable(database: FleetDatabase, text: str, allowed: bool) -> None:
+def test_0_12_query_needs_the_read_privilege_on_every_matched_device(
+    database: FleetDatabase, text: str, allowed: bool
+) -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     for path in ("root.a", "root.b.north"):
@@ -132,14 +136,14 @@ def test_every_device_must_be_readable(database: FleetDatabase, text: str, allow
     statement = database.parse(text)
     privileges = QueryPrivileges(auth, "user", V0_12, statement)
 
-    def answer(request: Any) -> Any:
+    def respond(request: Any) -> Any:
         response = database.answer(request)
         for path in privileges.result_paths(request, response):
             privileges.require(path)
         return response
 
     with nullcontext() if allowed else pytest.raises(CallerError, match="No permissions"):
-        drive(prepare(statement, QueryContext()), answer)
+        drive(prepare(statement, QueryContext()), respond)
 
 
 def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> None:
@@ -147,5 +151,5 @@ def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> No
     series = database.select("root.a.*.a")
     privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
     assert privileges.request_paths(ask.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [
-        one.path for one in series
+        info.path for info in series
     ]

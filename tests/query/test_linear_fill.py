@@ -9,11 +9,11 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.operators.fill import interpolate_nulls
 
 
-def test_a_gap_between_equal_times_takes_the_previous_value() -> None:
+def test_linear_fill_between_equal_timestamps_uses_the_previous_value() -> None:
     column = Column.of(DataType.INT32, [4, None, 8, None, 12])
     assert interpolate_nulls(np.array([5, 5, 5, 6, 7]), column).tolist() == [4, 4, 8, 10, 12]
 
 
-def test_a_gap_outside_the_times_of_its_neighbors_stays_null() -> None:
+def test_linear_fill_leaves_a_null_outside_the_time_range_of_its_neighbors() -> None:
     column = Column.of(DataType.DOUBLE, [10.0, None, None, None, 20.0])
     assert interpolate_nulls(np.array([5, 9, 1, 6, 7]), column).tolist() == [10.0, None, None, 15.0, 20.0]

@@ -21,23 +21,23 @@ lists = some.lists(
 
 @settings(deadline=None)
 @given(lists, some.data())
-def test_texts_are_taken_as_a_list_is(texts: list[bytes], draw: Any) -> None:
+def test_text_column_indexing_and_equality_match_a_list(texts: list[bytes], draw: Any) -> None:
     column = TextColumn.of([b"before", *texts, b"behind"])[1:-1]
-    places = draw.draw(some.lists(some.sampled_from(range(len(texts))), max_size=20)) if texts else []
+    indexes = draw.draw(some.lists(some.sampled_from(range(len(texts))), max_size=20)) if texts else []
     kept = draw.draw(some.lists(some.booleans(), min_size=len(texts), max_size=len(texts)))
-    assert column[np.array(places, np.int64)].tolist() == [texts[at] for at in places]
-    assert column[np.array(kept, np.bool_)].tolist() == [one for one, keep in zip(texts, kept, strict=True) if keep]
+    assert column[np.array(indexes, np.int64)].tolist() == [texts[index] for index in indexes]
+    assert column[np.array(kept, np.bool_)].tolist() == [cell for cell, keep in zip(texts, kept, strict=True) if keep]
     assert column[::-1].tolist() == texts[::-1]
     for text in [*texts[:3], b"", b"a" * (LONG_STRING_BYTES + 1)]:
-        assert column.equal_to(text).tolist() == [one == text for one in texts]
+        assert column.equal_to(text).tolist() == [cell == text for cell in texts]
 
 
 @settings(deadline=None, max_examples=40)
 @given(
     some.lists(some.sampled_from([0, 1, 500_000, 3_000_000, 5_000_000]), min_size=1, max_size=12), some.integers(1, 5)
 )
-def test_batches_hold_bounded_bytes_and_all_rows(sizes: list[int], batch_rows: int) -> None:
-    texts = [bytes([65 + at]) * size for at, size in enumerate(sizes)]
+def test_split_batches_limits_bytes_per_batch_and_keeps_all_rows(sizes: list[int], batch_rows: int) -> None:
+    texts = [bytes([65 + index]) * size for index, size in enumerate(sizes)]
     rows = RowBatch(np.arange(len(texts)), [Column(DataType.TEXT, TextColumn.of(texts))])
     parts = list(split_batches(rows, batch_rows))
     assert all(0 < len(part) <= batch_rows for part in parts)

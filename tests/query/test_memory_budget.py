@@ -12,7 +12,7 @@ from iotdb_cluster.query.budget import MemoryAccount, NodeBudget
 LIMITS = SimpleNamespace(query_memory_bytes=64 * MIB, node_query_memory_bytes=96 * MIB)
 
 
-def test_an_error_thrown_into_steps_on_a_worker_reaches_the_waiting_coroutine():
+def test_error_in_a_query_step_on_a_worker_thread_reaches_the_caller():
     async def run():
         steps = (request for request in ("read",))
         next(steps)

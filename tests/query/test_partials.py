@@ -96,11 +96,11 @@ def windows(draw: Any) -> list[tuple[int, int]]:
 @pytest.mark.parametrize("kind", list(NUMBERS))
 @settings(max_examples=60, deadline=None)
 @given(data=some.data())
-def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None:
+def test_merged_partial_aggregates_match_plain_python(kind: DataType, data: Any) -> None:
     points = sorted(data.draw(some.dictionaries(some.integers(-60, 60), NUMBERS[kind], max_size=40)).items())
     bounds = data.draw(windows())
     cut = data.draw(some.integers(0, len(points)))
-    starts, ends = (np.array([bound[at] for bound in bounds], np.int64) for at in (0, 1))
+    starts, ends = (np.array([bound[index] for bound in bounds], np.int64) for index in (0, 1))
     parts = []
     collector = StateCollector()
     for half in (points[:cut], points[cut:]):
@@ -113,21 +113,21 @@ def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None
     whole = partials.merge(parts)
     turned = partials.merge(parts[::-1])
     for function in FUNCTIONS:
-        want = [
+        wanted = [
             expected(function, [(time, value) for time, value in points if low <= time <= high]) for low, high in bounds
         ]
         for state in (whole, turned, gathered):
-            got = finish(function, state).tolist()
+            actual = finish(function, state).tolist()
             if function == "avg":
-                assert [value is None for value in want] == [value is None for value in got]
-                pairs = [(a, b) for a, b in zip(want, got, strict=True) if a is not None]
+                assert [value is None for value in wanted] == [value is None for value in actual]
+                pairs = [(a, b) for a, b in zip(wanted, actual, strict=True) if a is not None]
                 assert all(math.isclose(a, b, rel_tol=1e-15, abs_tol=1e280) for a, b in pairs)
             elif function in ("sum", "sum_or_zero"):
-                assert [value is None for value in want] == [value is None for value in got]
-                for (low, high), total in zip(bounds, got, strict=True):
+                assert [value is None for value in wanted] == [value is None for value in actual]
+                for (low, high), total in zip(bounds, actual, strict=True):
                     assert total is None or is_sum_of(total, [value for time, value in points if low <= time <= high])
             else:
-                assert all(map(same, want, got)), (function, want, got)
+                assert all(map(same, wanted, actual)), (function, wanted, actual)
 
 
 @settings(max_examples=40, deadline=None)
@@ -136,28 +136,28 @@ def test_states_of_points_are_those_of_python(kind: DataType, data: Any) -> None
     windows(),
     some.integers(1, 4),
 )
-def test_pieces_of_windows_reduce_to_windows(
+def test_partial_window_states_reduce_to_the_aggregates_of_whole_windows(
     cells: dict[int, str | None], bounds: list[tuple[int, int]], length: int
 ) -> None:
     points = sorted(cells.items())
     times = np.array([time for time, _ in points], np.int64)
     column = Column.of(DataType.TEXT, [value for _, value in points])
     pieces = [
-        (at, low, min(low + length - 1, bound[1]))
-        for at, bound in enumerate(bounds)
+        (index, low, min(low + length - 1, bound[1]))
+        for index, bound in enumerate(bounds)
         for low in range(bound[0], bound[1] + 1, length)
     ]
-    owner, lows, highs = (np.array([piece[at] for piece in pieces], np.int64) for at in range(3))
+    owner, lows, highs = (np.array([piece[index] for piece in pieces], np.int64) for index in range(3))
     state = partials.reduce_windows(
         partials.of_points(times, column, lows, highs, Needs.ENDS), owner, len(bounds)
     )  # fmt: skip
-    for at, (low, high) in enumerate(bounds):
+    for index, (low, high) in enumerate(bounds):
         inside = [(t, v.encode()) for t, v in points if low <= t <= high and v is not None]
         for function in ("count", "first_value", "last_value", "min_time", "max_time"):
-            assert finish(function, state).tolist()[at] == expected(function, inside)
+            assert finish(function, state).tolist()[index] == expected(function, inside)
 
 
-def test_nan_is_the_greatest_value_and_the_least_only_when_alone() -> None:
+def test_max_returns_nan_but_min_ignores_it_unless_all_values_are_nan() -> None:
     times = np.arange(4)
     column = Column.of(DataType.DOUBLE, [1.0, math.nan, -2.0, math.nan])
     starts, ends = np.array([0, 3]), np.array([2, 3])
@@ -168,12 +168,12 @@ def test_nan_is_the_greatest_value_and_the_least_only_when_alone() -> None:
     assert all(map(math.isnan, finish("extreme", state).tolist()))
 
 
-def test_extreme_prefers_the_positive_of_equal_magnitudes_and_knows_the_lowest_integer() -> None:
+def test_extreme_prefers_positive_on_ties_and_handles_the_minimum_integer() -> None:
     times = np.arange(2)
-    one = (np.array([0]), np.array([1]))
-    for cells, want in (([-5, 5], 5), ([-(1 << 31), (1 << 31) - 1], -(1 << 31)), ([-3, -4], -4)):
-        state = partials.of_points(times, Column.of(DataType.INT32, cells), *one, Needs.EXTREMES)
-        assert finish("extreme", state).tolist() == [want]
+    window = (np.array([0]), np.array([1]))
+    for cells, wanted in (([-5, 5], 5), ([-(1 << 31), (1 << 31) - 1], -(1 << 31)), ([-3, -4], -4)):
+        state = partials.of_points(times, Column.of(DataType.INT32, cells), *window, Needs.EXTREMES)
+        assert finish("extreme", state).tolist() == [wanted]
 
 
 def test_infinite_sums_stay_infinite() -> None:
@@ -200,7 +200,7 @@ def test_sums_of_long_windows_have_no_rounding_error(kind: DataType, bits: int) 
 @pytest.mark.parametrize("gap", [0, 7])
 @pytest.mark.parametrize("width", [10, 400])
 @pytest.mark.parametrize("scale", [1, 1 << 53])
-def test_rows_are_cut_at_window_edges(gap: int, width: int, scale: int) -> None:
+def test_device_rows_are_segmented_at_window_boundaries(gap: int, width: int, scale: int) -> None:
     regular = np.arange(-1_000, 990)
     by_device = [regular[::2], regular[5::7], regular[:1], regular[abs(regular) > 700], regular[regular**2 % 11 < 4]]
     times, starts = np.concatenate(by_device) * scale, np.arange(-1_000, 1_000, width) * scale

@@ -18,13 +18,13 @@ from iotdb_cluster.query.aggregation.windows import FixedWindows, MonthWindows, 
 from iotdb_cluster.query.devices.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.sql.ast.show import ShowSystem
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 
 @pytest.fixture
-def filled() -> Naive:
+def filled() -> NaiveDatabase:
     """Return a database in which six series have points at the times 0, 10, ..., 990."""
-    database = Naive(batch_rows=10, interval=300)
+    database = NaiveDatabase(batch_rows=10, interval=300)
     for path, kind in [
         ("root.sg.d1.i", DataType.INT32),
         ("root.sg.d1.f", DataType.FLOAT),
@@ -35,12 +35,12 @@ def filled() -> Naive:
     ]:
         database.create(path, kind)
         for time in range(0, 1000, 10):
-            made = {DataType.TEXT: b"x", DataType.BOOLEAN: True}
-            database.put(path, time, made.get(kind, time // 10))
+            constants = {DataType.TEXT: b"x", DataType.BOOLEAN: True}
+            database.put(path, time, constants.get(kind, time // 10))
     return database
 
 
-ANSWERS = {
+EXPECTED_ERRORS = {
     "SELECT i, count(i) FROM root.sg.d1": (401, ""),
     "SELECT count(i) FROM root.sg.d1 ALIGN BY DEVICE": None,
     "SELECT count(i) FROM root.sg.d1 GROUP BY LEVEL = 1 ALIGN BY DEVICE": (411, "group by level does not support"),
@@ -74,21 +74,21 @@ ANSWERS = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("text", sorted(ANSWERS))
-def test_refusals(filled: Naive, text: str) -> None:
-    want = ANSWERS[text]
-    if want is None:
+@pytest.mark.parametrize("text", sorted(EXPECTED_ERRORS))
+def test_invalid_0_12_query_fails_with_the_expected_code_and_message(filled: NaiveDatabase, text: str) -> None:
+    expected = EXPECTED_ERRORS[text]
+    if expected is None:
         filled.query(text)
         return
     with pytest.raises(CallerError) as caught:
         filled.query(text)
-    assert caught.value.code == want[0]
-    assert want[1] in caught.value.message
+    assert caught.value.code == expected[0]
+    assert expected[1] in caught.value.message
     assert not filled.streams
 
 
-def test_too_many_series() -> None:
-    database = Naive()
+def test_query_over_too_many_series_is_rejected_unless_slimit_narrows_it() -> None:
+    database = NaiveDatabase()
     for number in range(1002):
         database.create(f"root.sg.d.s{number}", DataType.INT32)
     with pytest.raises(CallerError, match="Too many paths in one query!"):
@@ -97,7 +97,7 @@ def test_too_many_series() -> None:
     assert plan.header.columns == ("root.sg.d.s998", "root.sg.d.s999")
 
 
-def test_headers(filled: Naive) -> None:
+def test_result_header_describes_the_columns_of_each_query_form(filled: NaiveDatabase) -> None:
     raw = filled.prepare("SELECT i, f, i FROM root.sg.d1").header
     assert (raw.columns, raw.physical) == (("root.sg.d1.i", "root.sg.d1.f", "root.sg.d1.i"), (0, 1, 0))
     assert raw.name_index == {"root.sg.d1.i": 0, "root.sg.d1.f": 1}
@@ -119,15 +119,15 @@ def test_headers(filled: Naive) -> None:
     assert len(functions) == 36
 
 
-def test_a_constant_column_repeats_its_text(filled: Naive) -> None:
+def test_a_constant_column_repeats_its_text(filled: NaiveDatabase) -> None:
     _, rows = filled.query("SELECT i, 'c' FROM root.sg.d1 LIMIT 2 ALIGN BY DEVICE")
     assert rows.columns[2].tolist() == [b"'c'", b"'c'"]
 
 
-def test_limits_reach_what_is_asked(filled: Naive) -> None:
+def test_limit_and_offset_are_pushed_into_read_requests(filled: NaiveDatabase) -> None:
     filled.query("SELECT count(i) FROM root.sg.d1 GROUP BY ([0, 100000000000), 1ms) LIMIT 3 OFFSET 5")
-    (asked,) = [request for request in filled.requests if isinstance(request, ask.Aggregate)]
-    assert asked.starts.tolist() == [5, 6, 7]
+    (aggregate,) = [request for request in filled.requests if isinstance(request, ask.Aggregate)]
+    assert aggregate.starts.tolist() == [5, 6, 7]
     plan, rows = filled.query("SELECT i FROM root.sg.d1 WHERE time > 5 LIMIT 4")
     assert len(rows) == 4
     # With a value filter, four matching rows may be far apart.
@@ -138,25 +138,25 @@ def test_limits_reach_what_is_asked(filled: Naive) -> None:
     assert plan.ended
 
 
-def test_conditions_on_time_bound_the_scan(filled: Naive) -> None:
+def test_conditions_on_time_bound_the_scan(filled: NaiveDatabase) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time >= 100 and (time < 200 or time > 900) and f > 3")
     scans = [request for request in filled.requests if isinstance(request, ask.Scan)]
     assert [scan.span for scan in scans] == [(100, 199), (901, (1 << 63) - 1)]
-    assert [one.name for one in scans[0].parts[0].measurements] == ["i", "f"]
+    assert [item.name for item in scans[0].parts[0].measurements] == ["i", "f"]
 
 
-def test_impossible_conditions_read_nothing(filled: Naive) -> None:
+def test_impossible_conditions_read_nothing(filled: NaiveDatabase) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time > 5 and time < 3")
     filled.query("SELECT count(i) FROM root.sg.d1 WHERE time > 5 and time < 3")
     assert {type(request) for request in filled.requests} == {ask.MatchSeries}
 
 
-def test_a_failed_request_leaves_nothing_open(filled: Naive) -> None:
+def test_failed_read_request_leaves_no_cursor_open(filled: NaiveDatabase) -> None:
     for text in ("SELECT i FROM root.sg.* WHERE i > 3", "SELECT count(i) FROM root.sg.* WHERE i > 3"):
         plan = filled.prepare(text)
         pulls = 0
 
-        def answer(request: Any) -> Any:
+        def respond(request: Any) -> Any:
             nonlocal pulls
             pulls += isinstance(request, ask.Pull)
             if pulls == 3 and isinstance(request, ask.Pull):
@@ -164,12 +164,12 @@ def test_a_failed_request_leaves_nothing_open(filled: Naive) -> None:
             return filled.answer(request)
 
         with pytest.raises(CallerError, match="gone"):
-            drive(plan.fetch(1000), answer)
+            drive(plan.fetch(1000), respond)
         drive(plan.close(), filled.answer)
         assert not filled.streams
 
 
-def test_a_query_given_up_half_way_is_closed(filled: Naive) -> None:
+def test_closing_an_abandoned_query_closes_its_cursors(filled: NaiveDatabase) -> None:
     for text in ("SELECT i FROM root.sg.*", "SELECT count(i) FROM root.sg.* WHERE i > 3"):
         plan = filled.prepare(text)
         steps = plan.fetch(1000)
@@ -183,7 +183,7 @@ def test_a_query_given_up_half_way_is_closed(filled: Naive) -> None:
         assert len(filled.fetch(plan, 5)) == 0
 
 
-def test_the_end_is_known_before_it_is_fetched(filled: Naive) -> None:
+def test_look_ahead_detects_the_end_of_a_result_without_another_fetch(filled: NaiveDatabase) -> None:
     """A result that exactly fills a response needs no second response."""
     for text, fetched, ended in (
         ("SELECT i FROM root.sg.d1 LIMIT 20", 20, True),
@@ -193,16 +193,16 @@ def test_the_end_is_known_before_it_is_fetched(filled: Naive) -> None:
         ("SELECT i FROM root.sg.d1", 100, True),
     ):
         plan = filled.prepare(text)
-        some = filled.fetch(plan, fetched)
+        head = filled.fetch(plan, fetched)
         drive(plan.look_ahead(), filled.answer)
         assert plan.ended == ended, (text, fetched)
         rest = filled.fetch(plan, 1000)
-        assert np.concatenate([some.times, rest.times]).tolist() == filled.query(text)[1].times.tolist()
+        assert np.concatenate([head.times, rest.times]).tolist() == filled.query(text)[1].times.tolist()
         drive(plan.close(), filled.answer)
         assert not filled.streams
 
 
-def test_what_the_ttl_hides(filled: Naive) -> None:
+def test_ttl_hides_expired_points_from_every_query_form(filled: NaiveDatabase) -> None:
     for path, info in filled.series.items():
         filled.series[path] = replace(info, visible_from=500)
     assert filled.query("SELECT i FROM root.sg.d1")[1].times.tolist() == list(range(500, 1000, 10))
@@ -218,51 +218,51 @@ def test_what_the_ttl_hides(filled: Naive) -> None:
     assert filled.query("SELECT count(i) FROM root.sg.d1 GROUP BY ([0, 20), 10ms)")[1].columns[0].tolist() == [0, 0]
 
 
-def test_latest_series_come_first(filled: Naive) -> None:
+def test_show_latest_timeseries_lists_the_newest_series_first(filled: NaiveDatabase) -> None:
     filled.put("root.sg.d2.i", 5000, 1)
     rows = filled.query("SHOW LATEST TIMESERIES LIMIT 1")[1]
     assert rows.columns[0].tolist() == [b"root.sg.d2.i"]
 
 
-def at(*parts: int, zone: Any = UTC) -> int:
+def epoch_ms(*parts: int, zone: Any = UTC) -> int:
     return int(datetime(*parts, tzinfo=zone).timestamp() * 1000)
 
 
-def test_the_process_list_has_the_unit_of_the_timestamps() -> None:
+def test_query_processlist_times_use_the_timestamp_precision() -> None:
     for precision, begun in (("ms", 5), ("us", 5_000), ("ns", 5_000_000)):
         context = QueryContext(precision=precision)
         plan = drive(prepare(ShowSystem("query processlist"), context), lambda _: [ask.RunningQuery(5, 1, "SELECT")])
         assert drive(plan.fetch(9), lambda _: None).times.tolist() == [begun]
 
 
-def test_months_keep_the_day_where_they_can() -> None:
-    begin = at(2023, 1, 31)
+def test_add_months_keeps_the_day_or_clamps_it_to_the_month_end() -> None:
+    begin = epoch_ms(2023, 1, 31)
     assert [add_months(begin, k, UTC) for k in range(4)] == [
-        begin, at(2023, 2, 28), at(2023, 3, 31), at(2023, 4, 30),
+        begin, epoch_ms(2023, 2, 28), epoch_ms(2023, 3, 31), epoch_ms(2023, 4, 30),
     ]  # fmt: skip
-    assert add_months(at(2024, 3, 31), -1, UTC) == at(2024, 2, 29)
+    assert add_months(epoch_ms(2024, 3, 31), -1, UTC) == epoch_ms(2024, 2, 29)
     with pytest.raises(CallerError):
-        add_months(at(9999, 12, 1), 1, UTC)
+        add_months(epoch_ms(9999, 12, 1), 1, UTC)
     for precision, per_ms in (("us", 1_000), ("ns", 1_000_000)):
-        for time in (begin, at(1969, 1, 31)):
+        for time in (begin, epoch_ms(1969, 1, 31)):
             later = add_months(time, 1, UTC) * per_ms + 7
             assert add_months(time * per_ms + 7, 1, UTC, precision) == later
 
 
-def test_month_windows_follow_the_zone() -> None:
+def test_month_windows_follow_the_time_zone() -> None:
     berlin = ZoneInfo("Europe/Berlin")
-    start, end = at(2023, 1, 1, zone=berlin), at(2023, 12, 31, zone=berlin)
+    start, end = epoch_ms(2023, 1, 1, zone=berlin), epoch_ms(2023, 12, 31, zone=berlin)
     windows = MonthWindows(start, end, (1, 0), (1, 0), False, berlin)
     assert len(windows) == 12
     starts, ends, times = windows.slice(2, 12)
-    assert starts.tolist() == [at(2023, month, 1, zone=berlin) for month in range(3, 13)]
+    assert starts.tolist() == [epoch_ms(2023, month, 1, zone=berlin) for month in range(3, 13)]
     assert ends.tolist() == [*(low - 1 for low in starts.tolist()[1:]), end - 1]
     assert times.tolist() == starts.tolist()
     ten_days = MonthWindows(start, end, (0, 864_000_000), (1, 0), False, UTC).slice(0, 2)
     assert (ten_days[1] - ten_days[0]).tolist() == [863_999_999] * 2
 
 
-def test_windows_at_the_ends_of_time() -> None:
+def test_windows_over_the_full_int64_range_do_not_overflow() -> None:
     low, high = -(1 << 63), (1 << 63) - 1
     windows = FixedWindows(low, high, 1 << 62, 1 << 62, False)
     starts, ends, _ = windows.slice(0, 10)
@@ -270,7 +270,7 @@ def test_windows_at_the_ends_of_time() -> None:
     assert ends.tolist() == [-(1 << 62) - 1, -1, (1 << 62) - 1, high - 1]
 
 
-def test_damaged_bytes_are_refused(filled: Naive) -> None:
+def test_corrupt_query_requests_and_responses_are_rejected(filled: NaiveDatabase) -> None:
     (series,) = filled.answer(ask.MatchSeries(("root.sg.d1",)))
     requests = [
         ask.Aggregate(state_parts(series[:1], [ask.Needs.SUM]), True, np.array([0]), np.array([5])),
@@ -279,18 +279,18 @@ def test_damaged_bytes_are_refused(filled: Naive) -> None:
     ]
     for request in requests:
         sent = codec.encode_request(request)
-        for damaged in (
+        for corrupt in (
             sent[:-1],
             b"",
             sent.replace(type(request).__name__.lower().encode(), b"N" * len(type(request).__name__)),
         ):
             with pytest.raises(CorruptData):
-                codec.decode_request(damaged)
+                codec.decode_request(corrupt)
     with pytest.raises(CorruptData):
         codec.decode_response(ask.Pull((1,)), codec.encode_response(requests[0], filled.answer(requests[0])))
 
 
-def test_statements_that_are_planned_elsewhere(filled: Naive) -> None:
+def test_query_planner_rejects_list_user_statements(filled: NaiveDatabase) -> None:
     assert is_planned(filled.parse("SHOW VERSION"))
     listing = filled.parse("LIST USER")
     assert not is_planned(listing)

@@ -17,16 +17,16 @@ from iotdb_cluster.query.requests import MatchSeries
 from iotdb_cluster.sql import ParseContext, parse
 from tests.query.engine import table
 from tests.query.fleet_database import FleetDatabase
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 from tests.query.test_into import Database
 
 
 @pytest.fixture
-def database() -> Naive:
-    made = Database()
-    made.create("root.p.d.v", DataType.INT32)
-    made.points["root.p.d.v"] = {10: 1, 20: 2, 30: 3}
-    return made
+def database() -> NaiveDatabase:
+    database = Database()
+    database.create("root.p.d.v", DataType.INT32)
+    database.points["root.p.d.v"] = {10: 1, 20: 2, 30: 3}
+    return database
 
 
 @pytest.mark.parametrize(
@@ -42,17 +42,19 @@ def database() -> Naive:
         ("time, v FROM root.p.d LIMIT 1", [(10, 1)]),
     ],
 )
-def test_newer_syntax_of_0_13_follows_the_current_rules(database: Naive, text: str, rows: list[Any]) -> None:
+def test_0_13_query_with_newer_syntax_uses_current_semantics(
+    database: NaiveDatabase, text: str, rows: list[Any]
+) -> None:
     assert table(database, f"SELECT {text}", V0_13) == rows
 
 
-def test_older_syntax_of_0_13_follows_the_older_rules(database: Naive) -> None:
+def test_0_13_query_with_0_12_syntax_keeps_strict_literal_types(database: NaiveDatabase) -> None:
     with pytest.raises(CallerError, match="For input string"):
         table(database, "SELECT abs(v) FROM root.p.d WHERE v > 2.5", V0_13)
 
 
 @pytest.mark.parametrize(("prefix", "checked"), [("root.p.**", []), ("root.p.*", ["root.p.*.v"])])
-def test_newer_syntax_of_0_13_leaves_out_unreadable_series(prefix: str, checked: list[str]) -> None:
+def test_0_13_query_with_double_wildcard_skips_the_pattern_privilege_check(prefix: str, checked: list[str]) -> None:
     privileges = QueryPrivileges(AuthState(), "user", V0_13, parse(f"SELECT v FROM {prefix}", ParseContext(), V0_13))
     assert list(privileges.result_paths(MatchSeries((f"{prefix}.v",), exact=True), [[]])) == checked
 
@@ -72,7 +74,9 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
         ("NON_ZERO_COUNT(a, 'min'='1.5') FROM root.**", "NON_ZERO_COUNT(a) FROM root.**"),
     ],
 )
-def test_newer_checks_do_not_stop_a_stored_query(fleet: FleetDatabase, refused: str, same: str) -> None:
+def test_stored_query_bypasses_validation_added_after_its_release(
+    fleet: FleetDatabase, refused: str, same: str
+) -> None:
     def run(text: str, *, stored: bool) -> list[Any]:
         query = structs.replace(parse(f"SELECT {text} ALIGN BY DEVICE", ParseContext(), V1_0), stored=stored)
         plan = drive(prepare(query, QueryContext(dialect=V1_0)), fleet.answer)
@@ -95,5 +99,5 @@ def test_newer_checks_do_not_stop_a_stored_query(fleet: FleetDatabase, refused: 
         (r"SELECT t FROM root.d WHERE t = 'c:\' OR t = 'it''s'", V1_0),
     ],
 )
-def test_strings_and_names_of_0_13(text: str, same_as: Dialect) -> None:
+def test_0_13_parser_accepts_both_old_and_new_quoting(text: str, same_as: Dialect) -> None:
     assert parse(text, ParseContext(), V0_13) == parse(text, ParseContext(), same_as)

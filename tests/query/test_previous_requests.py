@@ -34,7 +34,7 @@ def database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
         ("SELECT * FROM root WHERE time = 151 FILL(DOUBLE[linear], TEXT[previous])", V0_12),
     ],
 )
-def test_results_are_unchanged(
+def test_previous_release_request_format_gives_the_same_query_results(
     database: FleetDatabase, text: str, dialect: Dialect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with reference_plans():
@@ -58,6 +58,6 @@ def test_results_are_unchanged(
 
 
 @pytest.mark.parametrize("head", [["Unknown"], ["Last", 5], ["Aggregate", [], []], ["latest"], []])
-def test_invalid_requests_are_refused(head: list[Any]) -> None:
+def test_malformed_request_in_the_previous_format_is_rejected(head: list[Any]) -> None:
     with pytest.raises(CorruptData):
         point_requests.decode_request(pack(head))

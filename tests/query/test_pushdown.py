@@ -14,7 +14,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.requests import Aggregate, PointRequest, Scan
 from tests.query.engine import table
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 METERS, TIMES = 6, range(0, 2_000, 10)
 
@@ -24,8 +24,8 @@ def amps(meter: int, time: int) -> float:
 
 
 @pytest.fixture
-def grid() -> Naive:
-    database = Naive(batch_rows=1_000, wire=True)
+def grid() -> NaiveDatabase:
+    database = NaiveDatabase(batch_rows=1_000, wire=True)
     for meter in range(METERS):
         for name, factor in (("amps", 1), ("volts", 3)):
             path = database.create(f"root.grid.m{meter}.{name}", DataType.DOUBLE).path
@@ -33,13 +33,15 @@ def grid() -> Naive:
     return database
 
 
-def spans(database: Naive) -> list[tuple[int, int]]:
+def spans(database: NaiveDatabase) -> list[tuple[int, int]]:
     return [request.span for request in database.requests if isinstance(request, Scan | Aggregate)]
 
 
 @pytest.mark.parametrize("pushes", [True, False])
 @pytest.mark.parametrize(("source", "align"), [("m0", ""), ("*", "ALIGN BY DEVICE")])
-def test_expressions_are_aggregated_at_data_groups_that_can(grid: Naive, source: str, align: str, pushes: bool) -> None:
+def test_expression_aggregates_are_pushed_down_only_if_data_groups_support_it(
+    grid: NaiveDatabase, source: str, align: str, pushes: bool
+) -> None:
     text = f"SELECT sum(volts * amps) FROM root.grid.{source} WHERE amps > 3 {align}"
     assert [row[-1] for row in table(grid, text, pushes_expressions=pushes)] == [
         math.fsum(3 * value * value for time in TIMES if (value := amps(meter, time)) > 3)
@@ -51,13 +53,13 @@ def test_expressions_are_aggregated_at_data_groups_that_can(grid: Naive, source:
 
 
 @pytest.mark.parametrize(("source", "align"), [("m0", ""), ("*", "ALIGN BY DEVICE")])
-def test_a_condition_is_not_evaluated_at_excluded_times(grid: Naive, source: str, align: str) -> None:
+def test_a_condition_is_not_evaluated_at_excluded_times(grid: NaiveDatabase, source: str, align: str) -> None:
     grid.points["root.grid.m0.amps"][500] = 1e30
     text = f"SELECT count(amps) FROM root.grid.{source} WHERE time != 500 AND CAST(amps AS INT32) >= 0 {align}"
     assert [row[-1] for row in table(grid, text)] == [len(TIMES) - 1] * (METERS if align else 1)
 
 
-def test_a_condition_on_another_device_is_not_pushed(grid: Naive) -> None:
+def test_a_condition_on_another_device_is_not_pushed(grid: NaiveDatabase) -> None:
     rows = table(grid, "SELECT sum(m0.amps) FROM root.grid WHERE m1.amps > 3")
     assert rows[0][-1] == math.fsum(amps(0, time) for time in TIMES if amps(1, time) > 3)
 
@@ -74,7 +76,9 @@ def test_a_condition_on_another_device_is_not_pushed(grid: Naive) -> None:
     ],
 )
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
-def test_a_limit_in_time_order_reads_one_end(grid: Naive, text: str, order: str) -> None:
+def test_order_by_time_with_limit_reads_only_one_end_of_the_time_range(
+    grid: NaiveDatabase, text: str, order: str
+) -> None:
     rows = table(grid, f"SELECT {text.format(order)}")
     assert spans(grid)
     assert all(high < 300 if order == "ASC" else low > 1_700 for low, high in spans(grid))
@@ -83,7 +87,7 @@ def test_a_limit_in_time_order_reads_one_end(grid: Naive, text: str, order: str)
     assert rows == table(grid, f"SELECT {head} {align}")[: int(limit)]
 
 
-def test_a_silent_device_does_not_widen_the_scan(grid: Naive) -> None:
+def test_device_without_recent_points_does_not_widen_a_newest_first_scan(grid: NaiveDatabase) -> None:
     grid.points["root.grid.m3.amps"] = {0: 1.0}
     rows = table(grid, f"SELECT amps FROM root.grid.* ORDER BY TIME DESC LIMIT {METERS} ALIGN BY DEVICE")
     assert [row[0] for row in rows] == [1_990] * (METERS - 1) + [1_980]
@@ -91,8 +95,8 @@ def test_a_silent_device_does_not_widen_the_scan(grid: Naive) -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_first_rows_of_irregular_devices(seed: int) -> None:
-    random, database = Random(seed), Naive(wire=True)
+def test_order_by_time_with_limit_is_correct_for_irregular_devices(seed: int) -> None:
+    random, database = Random(seed), NaiveDatabase(wire=True)
     rows: list[tuple[Any, ...]] = []
     for device in ("root.a.d1", "root.a.d2", "root.b.d1", "root.b.d2"):
         database.create(f"{device}.v", DataType.INT32)
@@ -108,11 +112,11 @@ def test_first_rows_of_irregular_devices(seed: int) -> None:
         assert table(database, text) == expected[:limit]
 
 
-def explain(database: Naive, text: str) -> list[str]:
+def explain(database: NaiveDatabase, text: str) -> list[str]:
     return [line.decode() for _, line in table(database, f"EXPLAIN {text}", CURRENT_DIALECT)]
 
 
-def test_explain_shows_the_plan_and_analyze_adds_counters(grid: Naive, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explain_shows_the_plan_and_analyze_adds_counters(grid: NaiveDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
     text = "SELECT avg(volts * amps) FROM root.grid.* WHERE amps > 3 AND time >= 5 ALIGN BY DEVICE"
     plan = explain(grid, text)
     assert plan == [
@@ -140,5 +144,5 @@ def test_explain_shows_the_plan_and_analyze_adds_counters(grid: Naive, monkeypat
         ("LAST * FROM root.grid.*", "- series: 12"),
     ],
 )
-def test_explain_says_where_work_is_done(grid: Naive, text: str, line: str) -> None:
+def test_explain_shows_where_filters_and_aggregates_run(grid: NaiveDatabase, text: str, line: str) -> None:
     assert line in map(str.strip, explain(grid, f"SELECT {text}"))

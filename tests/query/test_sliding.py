@@ -18,7 +18,7 @@ from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V0_12, V1_0
 from tests.query.engine import table
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 DAY_S = 86_400
 DURATIONS = {  # (months, seconds)
@@ -56,8 +56,8 @@ def calendar_windows(start: int, end: int, interval: str, step: str, zone: tzinf
     return windows
 
 
-def test_three_months_every_month() -> None:
-    database = Naive(interval=10**9)
+def test_overlapping_windows_with_a_monthly_step_sum_correctly() -> None:
+    database = NaiveDatabase(interval=10**9)
     database.create("root.m.d.v", DataType.DOUBLE)
     for month, value in enumerate((1, 2, 4, 8), 1):
         database.put("root.m.d.v", int(datetime(2024, month, 15, tzinfo=UTC).timestamp()) * 1000, value)
@@ -68,11 +68,11 @@ def test_three_months_every_month() -> None:
 
 @pytest.mark.parametrize("precision", ["ms", "us", "ns"])
 @pytest.mark.parametrize("zone_name", ["UTC", "Europe/Berlin", "America/Sao_Paulo"])
-def test_calendar_windows(precision: str, zone_name: str) -> None:
+def test_calendar_windows_match_datetime_arithmetic_in_each_time_zone(precision: str, zone_name: str) -> None:
     random, zone, unit = Random(precision + zone_name), ZoneInfo(zone_name), PER_SECOND[precision]
     start = int(datetime(2017, 12, random.choice((1, 29, 30, 31)), tzinfo=zone).timestamp())
     end = start + 500 * DAY_S
-    database = Naive(interval=200 * DAY_S * unit, batch_rows=50)
+    database = NaiveDatabase(interval=200 * DAY_S * unit, batch_rows=50)
     database.create("root.m.d.v", DataType.INT64)
     midnights = (datetime(2017, 11, 20, tzinfo=zone) + timedelta(days) for days in range(560))
     points = {int(day.timestamp()) * unit + random.choice((-1, 0, 1)): random.randrange(1000) for day in midnights}
@@ -130,7 +130,7 @@ DISJOINT = SLIDING | {
 }
 
 
-def random_rows(database: Naive, random: Random) -> dict[int, Row]:
+def random_rows(database: NaiveDatabase, random: Random) -> dict[int, Row]:
     makers = {
         ("i", DataType.INT64): lambda: random.randrange(6),
         ("f", DataType.DOUBLE): lambda: random.randrange(-40, 40) / 4,
@@ -148,11 +148,13 @@ def random_rows(database: Naive, random: Random) -> dict[int, Row]:
 
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("seed", range(8))
-def test_every_aggregation_over_windows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aggregations_over_sliding_and_gapped_windows_match_plain_python(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     random = Random(seed)
     monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", random.choice((7, 10_000)))
     monkeypatch.setattr("iotdb_cluster.query.operators.window_aggregation.FINISH_BYTES", random.choice((0, 1 << 20)))
-    database = Naive(interval=100, batch_rows=random.choice((3, 40)))
+    database = NaiveDatabase(interval=100, batch_rows=random.choice((3, 40)))
     rows = random_rows(database, random)
     for interval, step in ((random.randrange(20, 200), random.randrange(1, 20)), (13, 13), (9, 31), (400, 400)):
         functions = SLIDING if step < interval else DISJOINT
@@ -164,8 +166,8 @@ def test_every_aggregation_over_windows(seed: int, monkeypatch: pytest.MonkeyPat
             assert values == pytest.approx([function(inside) for function in functions.values()]), (text, start)
 
 
-def test_every_aggregation_over_groups_that_span_many_batches() -> None:
-    database = Naive(interval=100, batch_rows=2)
+def test_aggregations_over_sessions_spanning_many_batches_match_plain_python() -> None:
+    database = NaiveDatabase(interval=100, batch_rows=2)
     rows = random_rows(database, Random(1))
     sessions = [[row for time, row in rows.items() if (time < 150) == early] for early in (True, False)]
     expected = [[function(session) for function in DISJOINT.values()] for session in sessions]
@@ -174,8 +176,8 @@ def test_every_aggregation_over_groups_that_span_many_batches() -> None:
         assert [list(row[1:]) for row in result] == [pytest.approx(values) for values in expected[::direction]]
 
 
-def test_a_condition_that_splits_one_window_and_empties_another() -> None:
-    database = Naive()
+def test_window_counts_are_correct_if_a_time_filter_splits_or_empties_windows() -> None:
+    database = NaiveDatabase()
     database.create("root.s.d.v", DataType.INT64)
     database.points["root.s.d.v"] = dict.fromkeys(range(20), 1)
     text = "SELECT count(v) FROM root.s.d WHERE time < 3 OR (time > 5 AND time < 10) GROUP BY ([0, 20), 10ms)"
@@ -183,7 +185,7 @@ def test_a_condition_that_splits_one_window_and_empties_another() -> None:
 
 
 def test_many_aggregations_by_device_return_every_window() -> None:
-    database = Naive(interval=100_000)
+    database = NaiveDatabase(interval=100_000)
     for index in range(11):
         database.create(f"root.s.d.v{index}", DataType.INT64)
         database.put(f"root.s.d.v{index}", 9_999, 1)
@@ -192,8 +194,8 @@ def test_many_aggregations_by_device_return_every_window() -> None:
     assert rows[-1] == (9_999, b"root.s.d", *[1] * 11)
 
 
-def test_variation_puts_nan_in_a_group_of_its_own() -> None:
-    database = Naive()
+def test_group_by_variation_puts_nan_in_its_own_group() -> None:
+    database = NaiveDatabase()
     database.create("root.s.d.v", DataType.DOUBLE)
     database.points["root.s.d.v"] = dict(enumerate((1.0, 1.5, float("nan"), 2.0, 2.5)))
     assert table(database, "SELECT count(v) FROM root.s.d GROUP BY VARIATION(v, 1)") == [(0, 2), (2, 1), (3, 2)]

@@ -12,14 +12,14 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V0_13
 from iotdb_cluster.query.budget import MemoryAccount
 from tests.query.engine import table
-from tests.query.naive_database import Naive
+from tests.query.naive_database import NaiveDatabase
 
 Rows = list[tuple[Any, ...]]
 
 
-def sparse(seed: int) -> Naive:
+def sparse(seed: int) -> NaiveDatabase:
     """Return a database of two devices whose series have long gaps, start late or end early."""
-    random, database = Random(seed), Naive(interval=70, batch_rows=4)
+    random, database = Random(seed), NaiveDatabase(interval=70, batch_rows=4)
     for device in ("d1", "d2"):
         for name, times in {"a": range(200), "b": range(60, 200), "c": range(90), "e": range(200)}.items():
             database.create(f"root.f.{device}.{name}", DataType.DOUBLE)
@@ -55,7 +55,9 @@ def naive_fill(rows: Rows, linear: bool) -> Rows:
         ("SELECT a, b, c FROM root.f.d1", "ALIGN BY DEVICE"),
     ],
 )
-def test_linear_fill(monkeypatch: pytest.MonkeyPatch, buffered: int, select: str, suffix: str) -> None:
+def test_linear_fill_is_correct_for_any_buffer_size(
+    monkeypatch: pytest.MonkeyPatch, buffered: int, select: str, suffix: str
+) -> None:
     monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
     monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
     database = sparse(buffered)
@@ -65,7 +67,9 @@ def test_linear_fill(monkeypatch: pytest.MonkeyPatch, buffered: int, select: str
 
 
 @pytest.mark.parametrize("buffered", [1, 1 << 25])
-def test_fill_until_last(monkeypatch: pytest.MonkeyPatch, buffered: int) -> None:
+def test_previous_until_last_fill_is_correct_for_any_buffer_size(
+    monkeypatch: pytest.MonkeyPatch, buffered: int
+) -> None:
     monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
     monkeypatch.setattr("iotdb_cluster.query.operators.states.WINDOWS_MAX", 5)
     database, select = sparse(1), "SELECT last_value(*) FROM root.f.d1 GROUP BY ([0, 200), 3ms)"
@@ -83,7 +87,7 @@ def test_order_by_with_a_limit_is_a_stable_top_k(limit: int) -> None:
 
 
 @pytest.mark.parametrize("order", ["time", "time DESC", "time DESC, device DESC", "a"])
-def test_order_by_device_with_a_limit(order: str) -> None:
+def test_ordered_align_by_device_with_limit_returns_a_slice_of_the_full_result(order: str) -> None:
     database, select = sparse(5), f"SELECT a, b FROM root.f.* ORDER BY {order}"
     assert (
         table(database, f"{select} LIMIT 9 OFFSET 3 ALIGN BY DEVICE")
@@ -97,8 +101,8 @@ def m4(points: Rows) -> Rows:
 
 
 @pytest.mark.parametrize("batch_rows", [1, 4, 1000])
-def test_series_functions(batch_rows: int) -> None:
-    random, database = Random(3), Naive(batch_rows=batch_rows)
+def test_series_functions_are_correct_for_any_batch_size(batch_rows: int) -> None:
+    random, database = Random(3), NaiveDatabase(batch_rows=batch_rows)
     points = [(time, random.choice((0, 0, 0, 1, 5))) for time in sorted(random.sample(range(3, 300), 100))]
     database.create("root.f.d.v", DataType.INT64)
     database.points["root.f.d.v"] = dict(points)
@@ -123,7 +127,7 @@ def test_series_functions(batch_rows: int) -> None:
 
 
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
-def test_a_scan_without_spare_memory(monkeypatch: pytest.MonkeyPatch, order: str) -> None:
+def test_scan_returns_all_rows_without_spare_memory(monkeypatch: pytest.MonkeyPatch, order: str) -> None:
     monkeypatch.setattr(MemoryAccount, "has_spare", lambda *_: False)
     monkeypatch.setattr("iotdb_cluster.query.shard_reads.device_batches.COPIED_BYTES", 150)
     monkeypatch.setattr("iotdb_cluster.query.operators.joining.JOINED_CELLS_MAX", 24)

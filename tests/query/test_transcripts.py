@@ -31,7 +31,7 @@ QUERIES = {
     ],
     ids=["tiny", "wire", "whole"],
 )
-def test_answers_are_as_written(name: str, settings: dict[str, Any]) -> None:
+def test_query_results_match_recorded_iotdb_transcripts(name: str, settings: dict[str, Any]) -> None:
     checked, bad = run_transcript(FACTS / f"{name}.transcript", **settings)
     assert not bad, "\n".join(bad)
     assert checked == QUERIES[name]

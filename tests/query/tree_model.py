@@ -58,7 +58,7 @@ class Call:
     more: Any = None
 
 
-def joined(text: str, kind: str, parts: list[Node], value: Callable[[Row], Any], judge: Any = None) -> Node:
+def compose(text: str, kind: str, parts: list[Node], value: Callable[[Row], Any], judge: Any = None) -> Node:
     reads = frozenset(name for part in parts for name in part.reads)
     return Node(text, kind, value, reads, tuple(call for part in parts for call in part.calls), judge)
 
@@ -70,7 +70,7 @@ def strict(text: str, kind: str, parts: list[Node], compute: Callable[..., Any])
         cells = [part.value(row) for part in parts]
         return None if any(cell is None for cell in cells) else compute(*cells)
 
-    return joined(text, kind, parts, value)
+    return compose(text, kind, parts, value)
 
 
 # --- expressions ------------------------------------------------------------------------------------------------------
@@ -110,7 +110,7 @@ def compare(op: str, a: Node, b: Node) -> Node:
     return strict(f"{a.text} {op} {b.text}", "BOOLEAN", [a, b], compute)
 
 
-def both(word: str, a: Node, b: Node) -> Node:
+def logical(word: str, a: Node, b: Node) -> Node:
     """Build an AND or OR expression with three-valued logic."""
     decisive = word == "OR"
 
@@ -127,15 +127,15 @@ def both(word: str, a: Node, b: Node) -> Node:
             return None
         return frozenset().union(*filter(None, sides))
 
-    return replace(joined(f"({a.text} {word} {b.text})", "BOOLEAN", [a, b], value, judge), prune=prune)
+    return replace(compose(f"({a.text} {word} {b.text})", "BOOLEAN", [a, b], value, judge), prune=prune)
 
 
-def opposite(a: Node) -> Node:
+def negation(a: Node) -> Node:
     def value(row: Row) -> Any:
         cell = a.value(row)
         return None if cell is None else not cell
 
-    node = joined(f"NOT ({a.text})", "BOOLEAN", [a], value, lambda has, outcome: a.never(has, not outcome))
+    node = compose(f"NOT ({a.text})", "BOOLEAN", [a], value, lambda has, outcome: a.never(has, not outcome))
     return replace(node, prune=lambda has, outcome: a.needs(has, not outcome))
 
 
@@ -157,7 +157,7 @@ def matches(a: Node, word: str, pattern: str) -> Node:
 
 def is_null(a: Node, negated: bool) -> Node:
     text = f"{a.text} IS {'NOT ' if negated else ''}NULL"
-    node = joined(
+    node = compose(
         text, "BOOLEAN", [a], lambda row: (a.value(row) is None) != negated,
         lambda has, outcome: not a.reads <= has and outcome == negated,
     )  # fmt: skip
@@ -173,10 +173,10 @@ def case(when: Node, then: Node, otherwise: Node | None) -> Node:
         chosen = then if when.value(row) is True else otherwise
         return None if chosen is None else chosen.value(row)
 
-    return joined(text, kind, parts, value)
+    return compose(text, kind, parts, value)
 
 
-def of_number(name: str, a: Node) -> Node:
+def numeric_function(name: str, a: Node) -> Node:
     """Build a call of a numeric function with one argument."""
     compute: Callable[[Any], Any] = {
         "ABS": abs, "CEIL": math.ceil, "FLOOR": math.floor, "SIGN": lambda x: (x > 0) - (x < 0),
@@ -198,8 +198,8 @@ def cast(a: Node, kind: str) -> Node:
 
 
 # --- aggregations -----------------------------------------------------------------------------------------------------
-OF_NUMBERS = ("sum", "avg", "extreme", "min_value", "max_value", "stddev", "stddev_pop", "variance", "var_pop")
-OF_ANY = ("count", "min_time", "max_time", "first_value", "last_value", "time_duration")
+NUMERIC_AGGREGATES = ("sum", "avg", "extreme", "min_value", "max_value", "stddev", "stddev_pop", "variance", "var_pop")
+GENERIC_AGGREGATES = ("count", "min_time", "max_time", "first_value", "last_value", "time_duration")
 COUNTS = ("count", "count_if", "min_time", "max_time", "time_duration")
 
 
@@ -212,7 +212,7 @@ def aggregation(function: str, argument: Node, more: Any = None) -> Node:
     return Node(f"{function}({argument.text}{second})", kind, lambda row: row[call.sql], reads, (call,))
 
 
-def folded(call: Call, rows: list[Row]) -> Any:
+def fold(call: Call, rows: list[Row]) -> Any:
     """Compute an aggregate over rows that are sorted by time."""
     points = [(row["time"], cell) for row in rows if (cell := call.argument.value(row)) is not None]
     if call.function == "count_if":
@@ -265,7 +265,7 @@ def slides(grouping: ByTime | ByRows) -> bool:
     return group is not None and group.step is not None and group.step[1] < group.interval[1]
 
 
-def is_whole(node: Node) -> bool:
+def needs_disjoint_windows(node: Node) -> bool:
     """Return whether an expression has an aggregate that overlapping windows do not support."""
     return any(call.function in ("time_duration", "count_if") for call in node.calls)
 
@@ -284,15 +284,15 @@ class ByRows:
         return frozenset() if self.key is None else self.key.reads
 
     def groups(self, rows: list[Row], from_newest: bool) -> list[Group]:
-        found: list[list[Row]] = []
+        grouped: list[list[Row]] = []
         for row in reversed(rows) if from_newest else rows:
             if self.key is not None and self.key.value(row) is None:
                 continue
-            if found and self.belongs(found[-1], row):
-                found[-1].append(row)
+            if grouped and self.belongs(grouped[-1], row):
+                grouped[-1].append(row)
             else:
-                found.append([row])
-        kept = [group[::-1] if from_newest else group for group in found if self.keeps(group)]
+                grouped.append([row])
+        kept = [group[::-1] if from_newest else group for group in grouped if self.keeps(group)]
         return [(group[0]["time"], group[-1]["time"], group) for group in (kept[::-1] if from_newest else kept)]
 
 
@@ -381,8 +381,11 @@ class Query:
         text += "" if self.having is None else f" HAVING {self.having.sql}"
         text += "" if self.fill is None else f" FILL({self.fill.sql})"
         if self.order:
-            keys = [(key if isinstance(key, str) else key.sql, " DESC" if down else "") for key, down in self.order]
-            text += f" ORDER BY {', '.join(key + down for key, down in keys)}"
+            keys = [
+                (key if isinstance(key, str) else key.sql, " DESC" if descending else "")
+                for key, descending in self.order
+            ]
+            text += f" ORDER BY {', '.join(key + descending for key, descending in keys)}"
         text += "" if self.limit is None else f" LIMIT {self.limit}" + (f" OFFSET {self.offset}" if self.offset else "")
         return text + (" ALIGN BY DEVICE" if self.by_device else "")
 
@@ -405,41 +408,41 @@ class Tree:
         self.tags: dict[str, str] = {}  # series path -> value of the tag k
 
     def put(self, path: str, time: int, value: Any) -> None:
-        one = self.series[path]
-        one.points[time] = float32(value) if one.kind == "FLOAT" else value
+        stored = self.series[path]
+        stored.points[time] = float32(value) if stored.kind == "FLOAT" else value
 
     def devices(self, source: str) -> dict[str, dict[str, Series]]:
         """Return the series, by device and measurement, for a FROM path that is a device or ends with `.**`."""
-        found: dict[str, dict[str, Series]] = {}
+        grouped: dict[str, dict[str, Series]] = {}
         for path in sorted(self.series):
-            one = self.series[path]
-            if one.device == source or (source.endswith(".**") and path.startswith(source[:-2])):
-                found.setdefault(one.device, {})[one.name] = one
-        return dict(sorted(found.items()))
+            stored = self.series[path]
+            if stored.device == source or (source.endswith(".**") and path.startswith(source[:-2])):
+                grouped.setdefault(stored.device, {})[stored.name] = stored
+        return dict(sorted(grouped.items()))
 
-    def answer(self, query: Query) -> list[str]:
+    def evaluate(self, query: Query) -> list[str]:
         devices = self.devices(query.source)
         if query.by_device:
             return self.by_device(query, devices)
         ((device, own),) = devices.items()
         return side_by_side(query, device, own)
 
-    def wide(self, query: Query, each: Callable[[str, str], Node]) -> list[str]:
+    def wide(self, query: Query, expression: Callable[[str, str], Node]) -> list[str]:
         """Evaluate a query with one column per series of all devices. `expression(path, type)` builds each column."""
-        own = {one.path: one for device in self.devices(query.source).values() for one in device.values()}
+        own = {stored.path: stored for device in self.devices(query.source).values() for stored in device.values()}
         names = [item.node.sql.rpartition("(")[2].rstrip(")") for item in query.items]
-        items = [Item(each(path, own[path].kind)) for name in names for path in own if path.endswith(f".{name}")]
+        items = [Item(expression(path, own[path].kind)) for name in names for path in own if path.endswith(f".{name}")]
         return side_by_side(replace(query, items=items), None, own) if items else ["Time:INT64"]
 
     def by_device(self, query: Query, devices: dict[str, dict[str, Series]]) -> list[str]:
         rows, had = [], set()
         for device, own in devices.items():
-            there = [item for item in query.items if item.node.reads <= own.keys()]
-            had |= {id(item) for item in there}
-            if there and not lacks(query.where, own):
+            present = [item for item in query.items if item.node.reads <= own.keys()]
+            had |= {id(item) for item in present}
+            if present and not lacks(query.where, own):
                 rows += [{**row, "device": device, "own": own} for row in rows_of(query, own)]
         items = [item for item in query.items if id(item) in had]
-        table = finished(query, rows, [Node("", "TEXT", lambda row: row["device"]), *(item.node for item in items)])
+        table = build_table(query, rows, [Node("", "TEXT", lambda row: row["device"]), *(item.node for item in items)])
         header = ["Device:TEXT", *(f"{item.shown(None)}:{item.node.kind}" for item in items)]
         if query.aggregated and query.grouping is None:
             return lines_of(header, [row[1:] for row in table])
@@ -448,7 +451,7 @@ class Tree:
 
 def side_by_side(query: Query, device: str | None, own: dict[str, Series]) -> list[str]:
     header = [f"{item.shown(device)}:{item.node.kind}" for item in query.items]
-    table = finished(query, rows_of(query, own), [item.node for item in query.items])
+    table = build_table(query, rows_of(query, own), [item.node for item in query.items])
     if query.ends:
         header.insert(0, "__endTime:INT64")
     if query.aggregated and query.grouping is None:
@@ -479,18 +482,18 @@ def rows_of(query: Query, own: dict[str, Series]) -> list[Row]:
     from_newest = ("TIME", True) in query.order
     groups = [(0, 0, rows)] if query.grouping is None else query.grouping.groups(rows, from_newest)
     calls = [call for node in nodes for call in node.calls]
-    made = [{"time": shown, "end": end, **{c.sql: folded(c, part) for c in calls}} for shown, end, part in groups]
-    return [row for row in made if query.having is None or query.having.value(row) is True]
+    aggregated = [{"time": shown, "end": end, **{c.sql: fold(c, part) for c in calls}} for shown, end, part in groups]
+    return [row for row in aggregated if query.having is None or query.having.value(row) is True]
 
 
-def finished(query: Query, rows: list[Row], nodes: list[Node]) -> list[list[Any]]:
+def build_table(query: Query, rows: list[Row], nodes: list[Node]) -> list[list[Any]]:
     """Build the result table from rows, applying ORDER BY, FILL, OFFSET and LIMIT."""
-    for key, down in reversed(query.order):
+    for key, descending in reversed(query.order):
         if isinstance(key, str):
-            rows = sorted(rows, key=itemgetter(key.lower()), reverse=down)
+            rows = sorted(rows, key=itemgetter(key.lower()), reverse=descending)
         else:
-            some = [row for row in rows if key.value(row) is not None]
-            rows = sorted(some, key=key.value, reverse=down) + [row for row in rows if key.value(row) is None]
+            non_null = [row for row in rows if key.value(row) is not None]
+            rows = sorted(non_null, key=key.value, reverse=descending) + [row for row in rows if key.value(row) is None]
     own = [row.get("own") for row in rows]
     table = []
     for row, has in zip(rows, own, strict=True):
@@ -504,30 +507,30 @@ def finished(query: Query, rows: list[Row], nodes: list[Node]) -> list[list[Any]
 
 
 def fill(how: Fill, kinds: list[str], table: list[list[Any]]) -> None:
-    for at, kind in enumerate(kinds):
+    for index, kind in enumerate(kinds):
         if how.linear:
-            drawn(table, at, kind)
+            interpolate(table, index, kind)
             continue
-        known: tuple[int, Any] | None = None
+        previous: tuple[int, Any] | None = None
         for row in table:
-            if row[at] is not None:
-                known = (row[0], row[at])
+            if row[index] is not None:
+                previous = (row[0], row[index])
             elif how.value is not None:
-                row[at] = filled_with(how.value, kind)
-            elif known is not None and (how.bound is None or abs(row[0] - known[0]) <= how.bound):
-                row[at] = known[1]
+                row[index] = fill_constant(how.value, kind)
+            elif previous is not None and (how.bound is None or abs(row[0] - previous[0]) <= how.bound):
+                row[index] = previous[1]
 
 
-def drawn(table: list[list[Any]], at: int, kind: str) -> None:
+def interpolate(table: list[list[Any]], index: int, kind: str) -> None:
     """Fill the nulls of one column by linear interpolation."""
-    there = [number for number, row in enumerate(table) if row[at] is not None]
-    for low, high in pairwise(there) if kind in ("FLOAT", "DOUBLE") else ():
-        (t0, v0), (t1, v1) = (table[low][0], table[low][at]), (table[high][0], table[high][at])
+    present = [number for number, row in enumerate(table) if row[index] is not None]
+    for low, high in pairwise(present) if kind in ("FLOAT", "DOUBLE") else ():
+        (t0, v0), (t1, v1) = (table[low][0], table[low][index]), (table[high][0], table[high][index])
         for row in table[low + 1 : high]:
-            row[at] = v0 + (v1 - v0) * (row[0] - t0) / (t1 - t0)
+            row[index] = v0 + (v1 - v0) * (row[0] - t0) / (t1 - t0)
 
 
-def filled_with(value: Any, kind: str) -> Any:
+def fill_constant(value: Any, kind: str) -> Any:
     """Convert a FILL constant to a column's type, or return None if it does not fit."""
     if kind == "TEXT":
         return value if isinstance(value, str) else str(value).lower()
@@ -539,10 +542,12 @@ def filled_with(value: Any, kind: str) -> Any:
 
 
 # --- other forms ------------------------------------------------------------------------------------------------------
-def last(tree: Tree, source: str, names: list[str], after: int | None, down: bool | None) -> tuple[str, list[str]]:
+def last(
+    tree: Tree, source: str, names: list[str], after: int | None, descending: bool | None
+) -> tuple[str, list[str]]:
     """Return a SELECT LAST statement and its result. `descending` is the order by series, or None for no order."""
     text = f"SELECT LAST {', '.join(names)} FROM {source}" + ("" if after is None else f" WHERE time >= {after}")
-    text += "" if down is None else f" ORDER BY TIMESERIES{' DESC' if down else ''}"
+    text += "" if descending is None else f" ORDER BY TIMESERIES{' DESC' if descending else ''}"
     rows = []
     for device, own in tree.devices(source).items():
         for name in dict.fromkeys(names):
@@ -551,32 +556,32 @@ def last(tree: Tree, source: str, names: list[str], after: int | None, down: boo
                 cell = own[name].points[time]
                 shown = cell if isinstance(cell, str) else str(cell).lower()
                 rows.append([time, f"{device}.{name}", shown, own[name].kind])
-    if down is not None:
-        rows.sort(key=lambda row: row[1], reverse=down)
+    if descending is not None:
+        rows.sort(key=lambda row: row[1], reverse=descending)
     return text, lines_of(["Time:INT64", "Timeseries:TEXT", "Value:TEXT", "DataType:TEXT"], rows)
 
 
-def merged(tree: Tree, source: str, calls: list[tuple[str, str]], level: int | None) -> tuple[str, list[str]]:
+def grouped_query(tree: Tree, source: str, calls: list[tuple[str, str]], level: int | None) -> tuple[str, list[str]]:
     """Return a statement with GROUP BY LEVEL or TAGS(k) and its result. `calls` are (function, measurement) pairs."""
     text = f"SELECT {', '.join(f'{function}({name})' for function, name in calls)} FROM {source}"
     text += " GROUP BY TAGS(k)" if level is None else f" GROUP BY LEVEL = {level}"
     cells: dict[str, dict[str, Any]] = {}  # by label, or "" for levels; then by column
-    for at, (function, name) in enumerate(calls):
+    for index, (function, name) in enumerate(calls):
         parts: dict[tuple[str, str], list[Series]] = {}
         for device, own in tree.devices(source).items():
             if name in own:
-                nodes = [node if place in (0, level) else "*" for place, node in enumerate(device.split("."))]
+                nodes = [node if depth in (0, level) else "*" for depth, node in enumerate(device.split("."))]
                 label = tree.tags.get(own[name].path, "NULL") if level is None else ""
                 shown = name if level is None else ".".join([*nodes, name])
                 parts.setdefault((label, shown), []).append(own[name])
         for (label, shown), members in parts.items():
             node = aggregation(function, series(name, members[0].kind))
             points = sorted(
-                ((time, cell) for one in members for time, cell in one.points.items()), key=lambda point: point[0]
+                ((time, cell) for stored in members for time, cell in stored.points.items()), key=lambda point: point[0]
             )
             rows = [{"time": time, name: cell} for time, cell in points]
-            column = f"{at} {function}({shown}):{node.kind}"
-            cells.setdefault(label, {})[column] = folded(node.calls[0], rows)
+            column = f"{index} {function}({shown}):{node.kind}"
+            cells.setdefault(label, {})[column] = fold(node.calls[0], rows)
     columns = sorted({column for own_cells in cells.values() for column in own_cells}, key=lambda c: int(c.split()[0]))
     header = [column.split(" ", 1)[1] for column in columns]
     rows_out = [[label, *(own_cells.get(column) for column in columns)] for label, own_cells in cells.items()]

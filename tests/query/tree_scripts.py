@@ -11,12 +11,12 @@ from tests.query.model import NUMBERS, PER_SECOND, GroupBy, Series
 from tests.query.tree_model import Item, Node, Query, Tree
 
 KINDS = {"s0": "INT32", "s1": "INT64", "s2": "DOUBLE", "s3": "FLOAT", "s4": "BOOLEAN", "s5": "TEXT", "s6": "INT32"}
-TEXTS = ("a", "b", "ab", "x y", "12", "温度")
+STRINGS = ("a", "b", "ab", "x y", "12", "温度")
 COMPARED = ("=", "!=", "<", "<=", ">", ">=")
 
 
 @dataclass
-class Question:
+class QueryCase:
     """A query with its expected result. `peer` is False if IoTDB 2.0.1 is known to return a wrong result."""
 
     sql: str
@@ -61,150 +61,150 @@ class TreeScript:
         for device, own in self.tree.devices(f"{self.group}.**").items():
             names = self.random.sample(sorted(own), self.random.randint(1, len(own)))
             rows = []
-            for time in sorted({self.instant() for _ in range(self.random.randint(1, 12))}):
+            for time in sorted({self.random_time() for _ in range(self.random.randint(1, 12))}):
                 cells = [None if self.chance(0.25) else self.cell(KINDS[name]) for name in names]
                 if all(cell is None for cell in cells):
                     continue
                 for name, cell in zip(names, cells, strict=True):
                     if cell is not None:
                         self.tree.put(f"{device}.{name}", time, cell)
-                texts = ["null" if cell is None else tree.constant(cell).text for cell in cells]
-                rows.append(f"({time}, {', '.join(texts)})")
+                literals = ["null" if cell is None else tree.constant(cell).text for cell in cells]
+                rows.append(f"({time}, {', '.join(literals)})")
             if rows:
                 statements.append(f"INSERT INTO {device}(time, {', '.join(names)}) VALUES {', '.join(rows)}")
         if self.chance(0.4):
-            one = self.random.choice(list(self.tree.series.values()))
-            low, high = sorted((self.instant(), self.instant()))
-            one.points = {time: cell for time, cell in one.points.items() if not low <= time <= high}
-            statements.append(f"DELETE FROM {one.path} WHERE time >= {low} AND time <= {high}")
+            series = self.random.choice(list(self.tree.series.values()))
+            low, high = sorted((self.random_time(), self.random_time()))
+            series.points = {time: cell for time, cell in series.points.items() if not low <= time <= high}
+            statements.append(f"DELETE FROM {series.path} WHERE time >= {low} AND time <= {high}")
         return statements
 
     def end(self) -> list[str]:
         return [f"DROP DATABASE {self.group}"]
 
-    def instant(self) -> int:
+    def random_time(self) -> int:
         return self.random.choice([0, 0, 0, self.week]) + self.random.randint(0, 60)
 
     def cell(self, kind: str) -> Any:
         if kind == "BOOLEAN":
             return self.chance(0.5)
         if kind == "TEXT":
-            return self.random.choice(TEXTS)
+            return self.random.choice(STRINGS)
         return self.random.randint(-9, 9) if kind.startswith("INT") else self.random.randint(-36, 36) / 4
 
     # --- expressions --------------------------------------------------------------------------------------------------
-    def of(self, names: list[str], *kinds: str) -> Node | None:
+    def series_of_type(self, names: list[str], *kinds: str) -> Node | None:
         """Return a random series of one of the given types, or None if there is none."""
-        some = [name for name in names if KINDS[name] in kinds]
-        return tree.series(name := self.random.choice(some), KINDS[name]) if some else None
+        candidates = [name for name in names if KINDS[name] in kinds]
+        return tree.series(name := self.random.choice(candidates), KINDS[name]) if candidates else None
 
     def number(self, names: list[str], depth: int = 1) -> Node | None:
-        one = self.of(names, *NUMBERS)
-        if one is None or depth == 0 or self.chance(0.3):
-            return one
-        other = self.number(names, depth - 1) or one
+        series = self.series_of_type(names, *NUMBERS)
+        if series is None or depth == 0 or self.chance(0.3):
+            return series
+        other = self.number(names, depth - 1) or series
         value = tree.constant(self.random.choice([2, 4, 0.5]))
-        when = self.test(names, depth - 1)
+        when = self.condition(names, depth - 1)
         return self.random.choice(
             [
-                tree.arithmetic(self.random.choice("+-*"), one, other),
-                tree.arithmetic(self.random.choice("+-*/%"), one, value),
-                tree.minus(one),
-                tree.of_number(self.random.choice(["ABS", "CEIL", "FLOOR", "SIGN"]), one),
-                tree.cast(one, self.random.choice(["INT32", "INT64", "DOUBLE"])),
-                one if when is None else tree.case(when, one, self.random.choice([None, other, value])),
+                tree.arithmetic(self.random.choice("+-*"), series, other),
+                tree.arithmetic(self.random.choice("+-*/%"), series, value),
+                tree.minus(series),
+                tree.numeric_function(self.random.choice(["ABS", "CEIL", "FLOOR", "SIGN"]), series),
+                tree.cast(series, self.random.choice(["INT32", "INT64", "DOUBLE"])),
+                series if when is None else tree.case(when, series, self.random.choice([None, other, value])),
             ]
         )
 
-    def test(self, names: list[str], depth: int = 1) -> Node | None:
+    def condition(self, names: list[str], depth: int = 1) -> Node | None:
         """Return a random condition on the named series."""
-        one = self.of(names, *KINDS.values())
-        if one is None:
+        series = self.series_of_type(names, *KINDS.values())
+        if series is None:
             return None
         if depth and self.chance(0.35):
-            a, b = self.test(names, depth - 1) or one, self.test(names, depth - 1) or one
-            return tree.both(self.random.choice(["AND", "OR"]), a, b)
+            a, b = self.condition(names, depth - 1) or series, self.condition(names, depth - 1) or series
+            return tree.logical(self.random.choice(["AND", "OR"]), a, b)
         if self.chance(0.15):
-            return tree.is_null(one, self.chance(0.5))
-        if one.kind == "BOOLEAN":
-            return tree.compare(self.random.choice(["=", "!="]), one, tree.constant(self.chance(0.5)))
-        value = self.cell(one.kind)
-        if one.kind == "TEXT" and self.chance(0.5):
+            return tree.is_null(series, self.chance(0.5))
+        if series.kind == "BOOLEAN":
+            return tree.compare(self.random.choice(["=", "!="]), series, tree.constant(self.chance(0.5)))
+        value = self.cell(series.kind)
+        if series.kind == "TEXT" and self.chance(0.5):
             how = self.random.choice([("LIKE", "a%"), ("LIKE", "%b"), ("LIKE", "_"), ("REGEXP", "^[a-z]+$")])
-            return tree.matches(one, *how)
+            return tree.matches(series, *how)
         if self.chance(0.2):
-            return tree.member(one, [value, self.cell(one.kind)], self.chance(0.4))
-        if one.kind != "TEXT" and self.chance(0.2):
-            return tree.between(one, *sorted((value, self.cell(one.kind))), self.chance(0.3))
-        return tree.compare(self.random.choice(COMPARED), one, tree.constant(value))
+            return tree.member(series, [value, self.cell(series.kind)], self.chance(0.4))
+        if series.kind != "TEXT" and self.chance(0.2):
+            return tree.between(series, *sorted((value, self.cell(series.kind))), self.chance(0.3))
+        return tree.compare(self.random.choice(COMPARED), series, tree.constant(value))
 
-    def time_test(self) -> Node:
-        low, high = sorted((self.instant(), self.instant()))
+    def time_condition(self) -> Node:
+        low, high = sorted((self.random_time(), self.random_time()))
         after = tree.compare(self.random.choice([">", ">="]), tree.TIME, tree.constant(low))
         before = tree.compare(self.random.choice(["<", "<="]), tree.TIME, tree.constant(high))
-        return self.random.choice([after, before, tree.both("AND", after, before)])
+        return self.random.choice([after, before, tree.logical("AND", after, before)])
 
     def where(self, names: list[str]) -> Node | None:
         shape = self.random.random()
         if shape < 0.4:
             return None
         if shape < 0.6:
-            return self.time_test()
-        test = self.test(names)
+            return self.time_condition()
+        test = self.condition(names)
         if test is None or shape < 0.8:
             return test
         if shape < 0.9:
-            return tree.both("AND", test, self.time_test())
+            return tree.logical("AND", test, self.time_condition())
         self.peer = False
-        return tree.opposite(test) if shape < 0.95 else tree.both("OR", test, self.time_test())
+        return tree.negation(test) if shape < 0.95 else tree.logical("OR", test, self.time_condition())
 
     def aggregation(self, names: list[str]) -> Node:
-        one = self.of(names, *KINDS.values()) or tree.series("s0", "INT32")
-        number = self.number(names) if self.chance(0.2) else self.of(names, *NUMBERS)
-        test = self.test(names, 0)
+        series = self.series_of_type(names, *KINDS.values()) or tree.series("s0", "INT32")
+        number = self.number(names) if self.chance(0.2) else self.series_of_type(names, *NUMBERS)
+        test = self.condition(names, 0)
         if test is not None and self.chance(0.1):
             return tree.aggregation("count_if", test, self.random.randint(1, 3))
-        key = self.of(names, "INT32", "INT64")
+        key = self.series_of_type(names, "INT32", "INT64")
         if key is not None and self.chance(0.07):
-            return tree.aggregation(self.random.choice(["max_by", "min_by"]), one, key)
+            return tree.aggregation(self.random.choice(["max_by", "min_by"]), series, key)
         if number is not None and self.chance(0.7):
-            return tree.aggregation(self.random.choice(tree.OF_NUMBERS), number)
-        return tree.aggregation(self.random.choice(tree.OF_ANY), one)
+            return tree.aggregation(self.random.choice(tree.NUMERIC_AGGREGATES), number)
+        return tree.aggregation(self.random.choice(tree.GENERIC_AGGREGATES), series)
 
     # --- queries ------------------------------------------------------------------------------------------------------
-    def ask(self) -> Question:
+    def next_case(self) -> QueryCase:
         self.peer = True
         shape = self.random.random()
         every = f"{self.group}.**"
         if shape < 0.08:
             names = self.random.sample(sorted(KINDS), self.random.randint(1, 4))
-            after, down = self.random.choice([None, self.instant()]), self.random.choice([None, True, False])
-            return Question(*tree.last(self.tree, every, names, after, down), unordered=down is None)
+            after, descending = self.random.choice([None, self.random_time()]), self.random.choice([None, True, False])
+            return QueryCase(*tree.last(self.tree, every, names, after, descending), unordered=descending is None)
         if shape < 0.2:
-            names = sorted({one.name for one in self.tree.series.values() if one.kind in NUMBERS})
+            names = sorted({series.name for series in self.tree.series.values() if series.kind in NUMBERS})
             if names:
                 functions = ("count", "sum", "avg", "max_value")
                 calls = [
                     (self.random.choice(functions), name) for name in self.random.sample(names, min(2, len(names)))
                 ]
                 level = self.random.choice([None, 1, 2])
-                return Question(*tree.merged(self.tree, every, calls, level), unordered=True)
+                return QueryCase(*tree.grouped_query(self.tree, every, calls, level), unordered=True)
         if shape < 0.3:
             return self.wide()
         query = self.query(by_device=shape > 0.75)
-        return Question(query.sql, self.tree.answer(query), peer=self.peer)
+        return QueryCase(query.sql, self.tree.evaluate(query), peer=self.peer)
 
-    def wide(self) -> Question:
+    def wide(self) -> QueryCase:
         """Return a random query with one column per series of all devices."""
         function = self.random.choice([None, None, "count", "last_value", "max_time"])
 
-        def each(name: str, kind: str) -> Node:
-            one = tree.series(name, kind)
-            return one if function is None else tree.aggregation(function, one)
+        def expression(name: str, kind: str) -> Node:
+            series = tree.series(name, kind)
+            return series if function is None else tree.aggregation(function, series)
 
-        names = self.random.sample(sorted({one.name for one in self.tree.series.values()}), 2)
-        query = Query(f"{self.group}.**", [Item(each(name, KINDS[name])) for name in names])
-        query.where = self.time_test() if self.chance(0.4) else None
+        names = self.random.sample(sorted({series.name for series in self.tree.series.values()}), 2)
+        query = Query(f"{self.group}.**", [Item(expression(name, KINDS[name])) for name in names])
+        query.where = self.time_condition() if self.chance(0.4) else None
         if function is not None and self.chance(0.7):
             query.grouping = (
                 tree.by_session(self.random.randint(1, 20), self.unit) if self.chance(0.3) else self.windows()
@@ -212,7 +212,7 @@ class TreeScript:
         if function is None or query.grouping is not None:
             query.order = [("TIME", True)] if self.chance(0.3) else []
             query.limit = self.random.choice([None, None, 5])
-        return Question(query.sql, self.tree.wide(query, each))
+        return QueryCase(query.sql, self.tree.wide(query, expression))
 
     def query(self, by_device: bool) -> Query:
         devices = self.tree.devices(f"{self.group}.**")
@@ -222,38 +222,38 @@ class TreeScript:
         common = [name for name in names if not by_device or all(name in own for own in devices.values())]
         query.where = self.where(names)
         if self.chance(0.5):
-            self.aggregated(query, names, common)
+            self.add_aggregates(query, names, common)
         else:
-            query.items = [self.item(names, at) for at in range(self.random.randint(1, 4))]
+            query.items = [self.item(names, index) for index in range(self.random.randint(1, 4))]
             if self.chance(0.15):
                 query.items.append(
                     Item(query.items[0].node) if query.items[0].alias is None else Item(self.plain(names))
                 )
-        self.tail(query, common)
+        self.add_final_clauses(query, common)
         return query
 
     def plain(self, names: list[str]) -> Node:
         name = self.random.choice(names)
         return tree.series(name, KINDS[name])
 
-    def item(self, names: list[str], at: int) -> Item:
-        made = self.random.choice([self.number, self.test])(names, 2) if self.chance(0.5) else None
-        if made is None or not made.text.strip("@").isalnum():
-            return Item(self.plain(names)) if made is None else Item(made, f"e{at}")
-        return Item(made)
+    def item(self, names: list[str], index: int) -> Item:
+        node = self.random.choice([self.number, self.condition])(names, 2) if self.chance(0.5) else None
+        if node is None or not node.text.strip("@").isalnum():
+            return Item(self.plain(names)) if node is None else Item(node, f"e{index}")
+        return Item(node)
 
-    def aggregated(self, query: Query, names: list[str], common: list[str]) -> None:
-        for at in range(self.random.randint(1, 3)):
+    def add_aggregates(self, query: Query, names: list[str], common: list[str]) -> None:
+        for index in range(self.random.randint(1, 3)):
             node = self.aggregation(names)
             if self.chance(0.15):
                 node = tree.compare(">", node, tree.constant(1)) if node.kind in NUMBERS else node
             simple = node.text.count("(") == 1 and " " not in node.text and "-" not in node.text
-            query.items.append(Item(node, None if simple else f"e{at}"))
+            query.items.append(Item(node, None if simple else f"e{index}"))
         if common and self.chance(0.65):
             query.grouping = self.grouping(common)
             query.ends = not query.by_device and self.chance(0.3)
             if tree.slides(query.grouping):  # such windows have fewer aggregations
-                query.items = [item for item in query.items if not tree.is_whole(item.node)] or [
+                query.items = [item for item in query.items if not tree.needs_disjoint_windows(item.node)] or [
                     Item(tree.aggregation("count", self.plain(names)))
                 ]
         if common and self.chance(0.2):
@@ -263,7 +263,7 @@ class TreeScript:
             )
 
     def windows(self) -> tree.ByTime:
-        start, length = self.instant(), self.random.randint(1, 20)
+        start, length = self.random_time(), self.random.randint(1, 20)
         step = (0, self.random.randint(1, 30)) if self.chance(0.4) else None
         # The last few overlapping left-open windows would have the same timestamp.
         left_open = self.chance(0.3) and (step is None or step[1] >= length)
@@ -272,7 +272,7 @@ class TreeScript:
     def grouping(self, names: list[str]) -> Any:
         if self.chance(0.5):
             return self.windows()
-        key, test = self.plain(names), self.test(names, 0)
+        key, test = self.plain(names), self.condition(names, 0)
         shape = self.random.randrange(4)
         if shape == 0:
             return tree.by_variation(key, self.random.choice([0, 2, 5]))
@@ -282,7 +282,7 @@ class TreeScript:
             self.random.randint(1, 20), self.unit
         )  # fmt: skip
 
-    def tail(self, query: Query, common: list[str]) -> None:
+    def add_final_clauses(self, query: Query, common: list[str]) -> None:
         """Add random FILL and LIMIT clauses, and an ORDER BY clause without ties."""
         timed = not query.aggregated or query.grouping is not None
         shape = self.random.random()

@@ -12,5 +12,5 @@ def harness(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build etcd's Raft test harness, or skip the test if that is not possible."""
     try:
         return oracle.find_oracle(None, tmp_path_factory.mktemp("oracle"))
-    except oracle.Missing as exception:
+    except oracle.OracleUnavailable as exception:
         pytest.skip(f"the core is NOT compared with etcd's here: {exception}")

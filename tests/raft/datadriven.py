@@ -17,7 +17,7 @@ SEPARATOR = "----"
 LOG_LINE = re.compile(r"^\s*(DEBUG|INFO|WARN|ERROR|FATAL) .*\n?", re.MULTILINE)
 
 
-class Malformed(Exception):
+class ScriptSyntaxError(Exception):
     """A test file has a syntax error. The message names the line."""
 
 
@@ -43,7 +43,7 @@ class Case:
     line: str  # the directive, as one line
     input: str
     expected: str
-    given: str  # the directive and its input, verbatim
+    source: str  # the directive and its input, verbatim
 
     @property
     def directive(self) -> Directive:
@@ -51,8 +51,8 @@ class Case:
 
     def render(self, output: str) -> str:
         if re.search(r"^\s*$", output, re.MULTILINE) and output:
-            return f"{self.before}{self.given}{SEPARATOR}\n{SEPARATOR}\n{output}\n{SEPARATOR}\n{SEPARATOR}\n"
-        return f"{self.before}{self.given}{SEPARATOR}\n{output}\n"
+            return f"{self.before}{self.source}{SEPARATOR}\n{SEPARATOR}\n{output}\n{SEPARATOR}\n{SEPARATOR}\n"
+        return f"{self.before}{self.source}{SEPARATOR}\n{output}\n"
 
 
 @dataclass
@@ -68,8 +68,8 @@ class Script:
 
     def setting(self, name: str, default: int) -> int:
         """Return the number in the script's `# name: number` comment, or `default`."""
-        found = re.search(rf"^# {name}: (\d+)$", self.text, re.MULTILINE)
-        return int(found[1]) if found else default
+        match = re.search(rf"^# {name}: (\d+)$", self.text, re.MULTILINE)
+        return int(match[1]) if match else default
 
 
 def script_paths(directory: Path) -> list[Path]:
@@ -85,35 +85,35 @@ def parse_directive(line: str, text: str = "") -> Directive:
 
 
 def _arguments(rest: str, line: str) -> Iterator[tuple[str, list[str]]]:
-    at = 0
-    while at < len(rest):
-        if rest[at].isspace():
-            at += 1
+    offset = 0
+    while offset < len(rest):
+        if rest[offset].isspace():
+            offset += 1
             continue
-        found = re.compile(r"[^\s=]+").match(rest, at)
-        if found is None:
-            raise Malformed(f"an argument without a name: {line}")
-        at = found.end()
-        if at == len(rest) or rest[at] != "=":
-            yield found[0], []
-        elif rest[at + 1 : at + 2] == "(":
-            end = _closing(rest, at + 1, line)
-            yield found[0], _split(rest[at + 2 : end])
-            at = end + 1
+        match = re.compile(r"[^\s=]+").match(rest, offset)
+        if match is None:
+            raise ScriptSyntaxError(f"an argument without a name: {line}")
+        offset = match.end()
+        if offset == len(rest) or rest[offset] != "=":
+            yield match[0], []
+        elif rest[offset + 1 : offset + 2] == "(":
+            end = _closing_parenthesis(rest, offset + 1, line)
+            yield match[0], _split(rest[offset + 2 : end])
+            offset = end + 1
         else:
-            word = re.compile(r"\S*").match(rest, at + 1)
-            yield found[0], [word[0] if word else ""]
-            at = word.end() if word else at + 1
+            word = re.compile(r"\S*").match(rest, offset + 1)
+            yield match[0], [word[0] if word else ""]
+            offset = word.end() if word else offset + 1
 
 
-def _closing(text: str, at: int, line: str) -> int:
+def _closing_parenthesis(text: str, offset: int, line: str) -> int:
     """Return the position of the parenthesis that closes the one at `offset`."""
     depth = 0
-    for position in range(at, len(text)):
+    for position in range(offset, len(text)):
         depth += {"(": 1, ")": -1}.get(text[position], 0)
         if not depth:
             return position
-    raise Malformed(f"a parenthesis is not closed: {line}")
+    raise ScriptSyntaxError(f"a parenthesis is not closed: {line}")
 
 
 def _split(text: str) -> list[str]:
@@ -135,44 +135,44 @@ def parse_script(text: str) -> Script:
     lines = text.splitlines()
     cases = []
     before: list[str] = []
-    at = 0
-    while at < len(lines):
-        line = lines[at]
+    offset = 0
+    while offset < len(lines):
+        line = lines[offset]
         if not line.strip() or line.lstrip().startswith("#"):
             before.append(line + "\n")
-            at += 1
+            offset += 1
             continue
-        begin = at
-        at += 1
-        while line.endswith("\\") and at < len(lines):
-            line = line[:-1].rstrip() + " " + lines[at].strip()
-            at += 1
-        first = at
-        while at < len(lines) and lines[at] != SEPARATOR:
-            at += 1
-        if at == len(lines):
-            raise Malformed(f"line {begin + 1}: no {SEPARATOR} behind {line}")
-        given = "\n".join(lines[first:at]).strip()
-        expected, following = _expected(lines, at + 1)
-        cases.append(Case("".join(before), line.strip(), given, expected, "\n".join(lines[begin:at]) + "\n"))
+        begin = offset
+        offset += 1
+        while line.endswith("\\") and offset < len(lines):
+            line = line[:-1].rstrip() + " " + lines[offset].strip()
+            offset += 1
+        first = offset
+        while offset < len(lines) and lines[offset] != SEPARATOR:
+            offset += 1
+        if offset == len(lines):
+            raise ScriptSyntaxError(f"line {begin + 1}: no {SEPARATOR} behind {line}")
+        input_text = "\n".join(lines[first:offset]).strip()
+        expected, following = _read_expected(lines, offset + 1)
+        cases.append(Case("".join(before), line.strip(), input_text, expected, "\n".join(lines[begin:offset]) + "\n"))
         before = []
-        at = following
+        offset = following
     return Script(cases, "".join(before), text)
 
 
-def _expected(lines: list[str], at: int) -> tuple[str, int]:
+def _read_expected(lines: list[str], offset: int) -> tuple[str, int]:
     """Return the expected output that starts at line `offset`, and the index of the line after it."""
-    if lines[at : at + 1] != [SEPARATOR]:
-        end = at
+    if lines[offset : offset + 1] != [SEPARATOR]:
+        end = offset
         while end < len(lines) and lines[end].strip():
             end += 1
-        return "\n".join(lines[at:end]), end
-    for end in range(at + 1, len(lines) - 1):
+        return "\n".join(lines[offset:end]), end
+    for end in range(offset + 1, len(lines) - 1):
         if lines[end] == lines[end + 1] == SEPARATOR:
             if lines[end + 2 : end + 3] not in ([], [""]):
-                raise Malformed(f"line {end + 3}: an empty line must follow the closing {SEPARATOR}")
-            return "\n".join(lines[at + 1 : end]), end + 2
-    raise Malformed(f"line {at + 1}: the block of text is not closed by two lines {SEPARATOR}")
+                raise ScriptSyntaxError(f"line {end + 3}: an empty line must follow the closing {SEPARATOR}")
+            return "\n".join(lines[offset + 1 : end]), end + 2
+    raise ScriptSyntaxError(f"line {offset + 1}: the block of text is not closed by two lines {SEPARATOR}")
 
 
 def without_log_lines(text: str) -> str:

@@ -44,12 +44,12 @@ def quoted(payload: bytes) -> str:
 
 def describe_entries(entries: Entries) -> list[str]:
     lines = []
-    for at, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
+    for offset, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
         if kind == EntryType.NORMAL:
             text = quoted(payload)
         else:
             text = " ".join(f"{LETTERS[change.type]}{change.node}" for change in decode_conf_change(payload).changes)
-        lines.append(f"{term}/{entries.first + at if term else 0} {KIND_NAMES[kind]} {text}".rstrip())
+        lines.append(f"{term}/{entries.first + offset if term else 0} {KIND_NAMES[kind]} {text}".rstrip())
     return lines
 
 

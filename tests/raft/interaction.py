@@ -63,8 +63,8 @@ from tests.raft.memory_log import MemoryLog
 
 __all__ = [
     "SCRIPTS",
-    "Endless",
     "Environment",
+    "StabilizeTimeout",
     "commands",
     "difference",
     "main",
@@ -82,11 +82,11 @@ ROUNDS_MAX = 500  # of one `stabilize`
 LEVELS = ("debug", "info", "warn", "error", "fatal", "none")
 
 
-class Refused(Exception):
+class DirectiveError(Exception):
     """The harness rejects a directive. The message becomes part of the output."""
 
 
-class Endless(Exception):
+class StabilizeTimeout(Exception):
     """The `stabilize` command did not reach a fixed point."""
 
 
@@ -94,20 +94,20 @@ def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
     changes = []
     for word in text.split():
         if len(word) < 2:
-            raise Refused(f"unknown token {word}")
+            raise DirectiveError(f"unknown token {word}")
         if word[0] not in CHANGE_LETTERS:
-            raise Refused(f"unknown input: {word}")
+            raise DirectiveError(f"unknown input: {word}")
         changes.append(ConfChangeSingle(CHANGE_LETTERS[word[0]], int(word[1:])))
     return tuple(changes)
 
 
-def flag(text: str) -> bool:
+def parse_bool(text: str) -> bool:
     """Parse a boolean like Go's strconv.ParseBool."""
     if text in ("1", "t", "T", "TRUE", "true", "True"):
         return True
     if text in ("0", "f", "F", "FALSE", "false", "False"):
         return False
-    raise Refused(f'strconv.ParseBool: parsing "{text}": invalid syntax')
+    raise DirectiveError(f'strconv.ParseBool: parsing "{text}": invalid syntax')
 
 
 # --- the environment --------------------------------------------------------------------------------------------------
@@ -137,20 +137,20 @@ class Node:
             self.log.append(entries)
             return
         if entries:
-            raise Refused("can't apply snapshot and entries at the same time")
+            raise DirectiveError("can't apply snapshot and entries at the same time")
         try:
             self.log.install(snapshot)
         except Compacted:
-            raise Refused("requested index is older than the existing snapshot") from None
+            raise DirectiveError("requested index is older than the existing snapshot") from None
 
     def apply(self, entries: Entries) -> None:
-        for at, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
+        for offset, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
             last = self.log.history[-1]
             state, update = last.conf_state, payload
             if kind != EntryType.NORMAL:
                 change = decode_conf_change(payload)
                 state, update = self.raw.apply_conf_change(change), change.context
-            self.log.history.append(RaftSnapshot(entries.first + at, term, state, last.data + update))
+            self.log.history.append(RaftSnapshot(entries.first + offset, term, state, last.data + update))
 
 
 class Environment:
@@ -170,11 +170,11 @@ class Environment:
         handler = getattr(self, "do_" + directive.command.replace("-", "_"), None)
         try:
             if handler is None:
-                raise Refused("unknown command")
+                raise DirectiveError("unknown command")
             handler(directive)
         except ProposalDropped:
             error = "raft proposal dropped"
-        except Refused as exception:
+        except DirectiveError as exception:
             error = str(exception)
         except InvariantViolation:
             return "panic"
@@ -200,14 +200,14 @@ class Environment:
 
     def do_add_nodes(self, directive: Directive) -> None:
         def switch(key: str) -> bool:
-            return flag(directive.values(key)[-1]) if directive.values(key) else False
+            return parse_bool(directive.values(key)[-1]) if directive.values(key) else False
 
         def number(key: str, default: int) -> int:
             return int((directive.values(key) or [str(default)])[-1])
 
         for option in directive.values("read-only"):
             if option not in ("safe", "lease-based"):
-                raise Refused(f"invalid read-only option {quoted(option.encode())}")
+                raise DirectiveError(f"invalid read-only option {quoted(option.encode())}")
         members = ConfState(tuple(map(int, directive.values("voters"))), tuple(map(int, directive.values("learners"))))
         index = number("index", 0)
         content = "".join(directive.values("content")).encode()
@@ -216,7 +216,7 @@ class Environment:
             log = HarnessLog()
             if first != RaftSnapshot():
                 if index <= 1:
-                    raise Refused("index must be specified as > 1 due to bootstrap")
+                    raise DirectiveError("index must be specified as > 1 due to bootstrap")
                 first = RaftSnapshot(index, 1, members, content)
                 log.install(first)
             log.history.append(first)
@@ -241,13 +241,13 @@ class Environment:
                 committed_bytes_per_ready_max=number("max-committed-size-per-ready", NO_LIMIT),
             )
             if config.lease_reads and not config.check_quorum:
-                raise Refused("CheckQuorum must be enabled when ReadOnlyOption is ReadOnlyLeaseBased")
+                raise DirectiveError("CheckQuorum must be enabled when ReadOnlyOption is ReadOnlyLeaseBased")
             self.nodes.append(Node(RawNode(config), log, config))
 
     def do_log_level(self, directive: Directive) -> None:
         name = directive.arguments[0][0].lower()
         if name not in LEVELS:
-            raise Refused("log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]")
+            raise DirectiveError("log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]")
         self.level = LEVELS.index(name)
 
     # --- input ----------------------------------------------------------------------------------------------------
@@ -267,16 +267,16 @@ class Environment:
         for key, values in directive.arguments[1:]:
             for value in values:
                 if key == "v1":
-                    single = flag(value)
+                    single = parse_bool(value)
                 elif key != "transition":
-                    raise Refused(f"unknown command {key}")
+                    raise DirectiveError(f"unknown command {key}")
                 elif value not in names:
-                    raise Refused(f"unknown transition {value}")
+                    raise DirectiveError(f"unknown transition {value}")
                 else:
                     transition = value
         changes = parse_changes(directive.input)
         if single and (len(changes) > 1 or transition != "auto"):
-            raise Refused("v1 conf change can only have one operation and no transition")
+            raise DirectiveError("v1 conf change can only have one operation and no transition")
         kind = EntryType.CONF_CHANGE_SINGLE if single else EntryType.CONF_CHANGE
         self.node(directive).raw.propose_conf_change(ConfChange(changes, names[transition]), kind)
 
@@ -302,7 +302,7 @@ class Environment:
 
     def do_report_unreachable(self, directive: Directive) -> None:
         if len(directive.ids) != 2:
-            raise Refused("must specify exactly two node indexes: node on which to report, and reported node")
+            raise DirectiveError("must specify exactly two node indexes: node on which to report, and reported node")
         self.node(directive).raw.report_unreachable(directive.ids[1])
 
     def do_send_snapshot(self, directive: Directive) -> None:
@@ -316,7 +316,7 @@ class Environment:
         try:
             self.node(directive).log.compact(directive.ids[1])
         except Compacted:
-            raise Refused("requested index is unavailable due to compaction") from None
+            raise DirectiveError("requested index is unavailable due to compaction") from None
         self.do_raft_log(directive)
 
     # --- inspection ---------------------------------------------------------------------------------------------------
@@ -342,15 +342,15 @@ class Environment:
 
     # --- work -----------------------------------------------------------------------------------------------------
     def do_process_ready(self, directive: Directive) -> None:
-        self._each(directive, "handling Ready", self._process_ready)
+        self._for_each_node(directive, "handling Ready", self._process_ready)
 
     def do_process_append_thread(self, directive: Directive) -> None:
-        self._each(directive, "processing append thread", self._process_append)
+        self._for_each_node(directive, "processing append thread", self._process_append)
 
     def do_process_apply_thread(self, directive: Directive) -> None:
-        self._each(directive, "processing apply thread", self._process_apply)
+        self._for_each_node(directive, "processing apply thread", self._process_apply)
 
-    def _each(self, directive: Directive, title: str, action: Callable[[int], None]) -> None:
+    def _for_each_node(self, directive: Directive, title: str, action: Callable[[int], None]) -> None:
         if len(directive.ids) == 1:
             action(directive.ids[0])
             return
@@ -420,7 +420,7 @@ class Environment:
         if not sum(self._deliver(number, drop, only) for number, drop in recipients):
             self.write("no messages\n")
 
-    def _mail(self, number: int, drop: bool, only: MessageType | None) -> list[Message]:
+    def _messages_to(self, number: int, drop: bool, only: MessageType | None) -> list[Message]:
         def is_local(message: Message) -> bool:
             return message.source == message.to or message.source >= LOCAL_APPLY or message.to >= LOCAL_APPLY
 
@@ -431,10 +431,10 @@ class Environment:
         ]
 
     def _deliver(self, number: int, drop: bool, only: MessageType | None) -> int:
-        mail = self._mail(number, drop, only)
-        taken = {id(message) for message in mail}
+        messages = self._messages_to(number, drop, only)
+        taken = {id(message) for message in messages}
         self.messages = [message for message in self.messages if id(message) not in taken]
-        for message in mail:
+        for message in messages:
             self.write(("dropped: " if drop else "") + describe_message(message) + "\n")
             if drop:
                 continue
@@ -448,7 +448,7 @@ class Environment:
                 self.write("raft proposal dropped\n")
             except UnknownPeer:
                 self.write("raft: cannot step as peer not found\n")
-        return len(mail)
+        return len(messages)
 
     def do_stabilize(self, directive: Directive) -> None:
         level = self.level
@@ -459,7 +459,7 @@ class Environment:
         while self._round(numbers):
             rounds += 1
             if rounds > ROUNDS_MAX:
-                raise Endless(f"no end after {rounds} rounds")
+                raise StabilizeTimeout(f"no end after {rounds} rounds")
         # The level applies only to this directive, and output at the level "none" is discarded.
         if self.quiet:
             self.out = []
@@ -479,7 +479,7 @@ class Environment:
             if self.nodes[number - 1].raw.has_ready():
                 under(number, "handling Ready", lambda n=number: self._process_ready(n))
         for number in numbers:
-            if self._mail(number, False, None):
+            if self._messages_to(number, False, None):
                 under(number, "receiving messages", lambda n=number: self._deliver(n, False, None))
         for work, title, action in (
             ("append_work", "processing append thread", self._process_append),

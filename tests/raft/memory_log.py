@@ -37,12 +37,12 @@ class MemoryLog:
         return self._before[0] + len(self._terms)
 
     def term(self, index: int) -> int:
-        at = index - self._before[0]
-        if at < 0:
+        offset = index - self._before[0]
+        if offset < 0:
             raise Compacted(index)
-        if at > len(self._terms):
+        if offset > len(self._terms):
             raise Unavailable(index)
-        return self._terms[at - 1] if at else self._before[1]
+        return self._terms[offset - 1] if offset else self._before[1]
 
     def entries(self, low: int, high: int, bytes_max: int) -> Entries:
         if low <= self._before[0]:
@@ -68,11 +68,11 @@ class MemoryLog:
         if not entries.terms or entries.last < self.first_index():
             return
         entries = entries.slice(max(entries.first, self.first_index()), entries.last + 1)
-        at = entries.first - self.first_index()
-        check(at <= len(self._terms), "entries from %d leave a gap behind %d", entries.first, self.last_index())
-        self._terms[at:] = entries.terms
-        self._kinds[at:] = entries.kinds
-        self._data[at:] = entries.data
+        offset = entries.first - self.first_index()
+        check(offset <= len(self._terms), "entries from %d leave a gap behind %d", entries.first, self.last_index())
+        self._terms[offset:] = entries.terms
+        self._kinds[offset:] = entries.kinds
+        self._data[offset:] = entries.data
 
     def compact(self, index: int) -> None:
         """Discard the entries up to `index`. Raise Compacted if they are already gone."""

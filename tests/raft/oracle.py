@@ -40,7 +40,7 @@ from tests.raft.random_script import random_script, reset
 
 SOURCES = Path(__file__).parent / "oracle_go"
 BUILD_SECONDS_MAX = 600
-ANSWER_SECONDS_MAX = 120  # for one chunk
+HARNESS_SECONDS_MAX = 120  # for one chunk
 STEPS = 60  # directives of one script
 CHUNK = 20_000  # directives in memory at once
 COVERED_FROM = 20_000  # a run of this many directives must use every command
@@ -50,7 +50,7 @@ SHOWN_MAX = 3
 FORWARDED_TWICE = re.compile(r"MsgTransferLeader Term:[1-9]")
 
 
-class Missing(Exception):
+class OracleUnavailable(Exception):
     """etcd's harness is not available on this machine."""
 
 
@@ -62,42 +62,42 @@ def find_oracle(directory: Path | None, scratch: Path) -> Path:
         if (source / name).is_file():
             return source / name
     if shutil.which("go") is None:
-        raise Missing("Go is not installed, so etcd's harness cannot be built")
+        raise OracleUnavailable("Go is not installed, so etcd's harness cannot be built")
     for path in source.iterdir():
         if path.suffix in (".go", ".mod", ".sum"):
             (scratch / path.name).write_bytes(path.read_bytes())
-    done = subprocess.run(
+    process = subprocess.run(
         ["go", "build", "-o", "oracle", "."], cwd=scratch, capture_output=True, text=True, timeout=BUILD_SECONDS_MAX
     )
-    if done.returncode:
-        raise Missing(f"etcd's harness cannot be built: {done.stderr.strip()[-500:]}")
+    if process.returncode:
+        raise OracleUnavailable(f"etcd's harness cannot be built: {process.stderr.strip()[-500:]}")
     return scratch / "oracle"
 
 
 def module_directory() -> Path:
     """Return the directory of etcd's Raft module in Go's module cache, which includes its test files."""
-    found = subprocess.run(["go", "env", "GOMODCACHE"], capture_output=True, text=True, check=True).stdout.strip()
+    cache = subprocess.run(["go", "env", "GOMODCACHE"], capture_output=True, text=True, check=True).stdout.strip()
     version = re.search(r"go\.etcd\.io/raft/v3 (\S+)", (SOURCES / "go.mod").read_text())
     if version is None:
-        raise Missing("the raft module is not named in go.mod")
-    return Path(found, f"go.etcd.io/raft/v3@{version[1]}")
+        raise OracleUnavailable("the raft module is not named in go.mod")
+    return Path(cache, f"go.etcd.io/raft/v3@{version[1]}")
 
 
-def ask(oracle: Path, lines: list[str]) -> list[str]:
+def run_harness(oracle: Path, lines: list[str]) -> list[str]:
     """Run directives through etcd's harness and return the output of each one except `reset`, without log lines.
 
     The list is shorter if the harness exits early.
     """
-    done = subprocess.run(
-        [oracle], input="\n".join(lines) + "\n", capture_output=True, text=True, timeout=ANSWER_SECONDS_MAX
+    process = subprocess.run(
+        [oracle], input="\n".join(lines) + "\n", capture_output=True, text=True, timeout=HARNESS_SECONDS_MAX
     )
-    texts = []
-    at = 0
-    output = done.stdout
+    outputs = []
+    position = 0
+    output = process.stdout
     directives = [line for line in lines if not line.startswith("reset")]
     for number, line in enumerate(directives):
         head = f"{line}\n----\n"
-        begin = output.find(head, at)
+        begin = output.find(head, position)
         if begin < 0:
             break
         begin += len(head)
@@ -105,20 +105,20 @@ def ask(oracle: Path, lines: list[str]) -> list[str]:
         ends = [output.find(f"\n\n{mark}", begin - 1) for mark in ([f"{following}\n----\n", "=== reset"])]
         ends = [end for end in ends if end >= 0]
         end = min(ends) if following is not None and ends else len(output)
-        texts.append(without_log_lines(output[begin:end].rstrip("\n")))
-        at = end
-    return texts
+        outputs.append(without_log_lines(output[begin:end].rstrip("\n")))
+        position = end
+    return outputs
 
 
 def sets_timeouts(oracle: Path) -> bool:
     """Return whether the harness can set election timeouts, which needs a hook from etcd's own tests."""
     lines = ["reset", "add-nodes 1 voters=(1) index=2", "set-randomized-election-timeout 1 timeout=5", "raft-state"]
-    return len(ask(oracle, lines)) == 3 and "panic" not in ask(oracle, lines)
+    return len(run_harness(oracle, lines)) == 3 and "panic" not in run_harness(oracle, lines)
 
 
 # --- comparing --------------------------------------------------------------------------------------------------------
 @dataclass
-class Figures:
+class ComparisonCounts:
     """The counters of a comparison with etcd."""
 
     directives: int = 0
@@ -132,7 +132,7 @@ class Figures:
     differences: int = 0
     commands: Counter[str] = field(default_factory=Counter)
 
-    def add(self, other: Figures) -> None:
+    def add(self, other: ComparisonCounts) -> None:
         for name, value in vars(other).items():
             setattr(self, name, getattr(self, name) + value)
 
@@ -150,7 +150,7 @@ def compare(
     seconds_max: float = float("inf"),
     part: int = 0,
     parts: int = 1,
-) -> Figures:
+) -> ComparisonCounts:
     """Compare at least `total` random directives with etcd, stopping after `seconds_max`, and return the counters.
 
     `part` and `parts` select every n-th script of the seed, so that several processes can share a run.
@@ -159,58 +159,58 @@ def compare(
     leader.is_valid_change = lambda *_: True
     timeouts = sets_timeouts(oracle)
     end = time.monotonic() + seconds_max
-    figures = Figures()
+    figures = ComparisonCounts()
     while figures.directives < total and time.monotonic() < end:
         chunk: list[list[tuple[str, str]]] = []
         while sum(map(len, chunk)) < min(CHUNK, total - figures.directives):
             name = f"{seed}/{(figures.scripts + len(chunk)) * parts + part}"
             chunk.append(list(random_script(Random(name), steps, timeouts)))
-        for script, theirs in zip(chunk, _answers(oracle, chunk), strict=True):
-            _compare_script(figures, script, theirs)
+        for script, expected in zip(chunk, _etcd_outputs(oracle, chunk), strict=True):
+            _compare_script(figures, script, expected)
             figures.scripts += 1
     return figures
 
 
-def _compare_script(figures: Figures, script: list[tuple[str, str]], theirs: list[str]) -> None:
-    for at, ((line, ours), other) in enumerate(zip(script, theirs, strict=True)):
+def _compare_script(figures: ComparisonCounts, script: list[tuple[str, str]], expected: list[str]) -> None:
+    for position, ((line, actual), other) in enumerate(zip(script, expected, strict=True)):
         if line.startswith("reset"):
             continue
         figures.directives += 1
         figures.commands[line.split()[0]] += 1
-        figures.lines += ours.count("\n") + 1
-        figures.elections += ours.count("State:StateLeader")
-        figures.snapshots += ours.count("Snapshot Index:")
-        figures.changes += ours.count(" EntryConfChange")
-        if ours == other:
-            figures.panics += ours == "panic"
+        figures.lines += actual.count("\n") + 1
+        figures.elections += actual.count("State:StateLeader")
+        figures.snapshots += actual.count("Snapshot Index:")
+        figures.changes += actual.count(" EntryConfChange")
+        if actual == other:
+            figures.panics += actual == "panic"
             continue
-        lines = [line for line, _ in script[: at + 1]]
-        if other == "panic" and FORWARDED_TWICE.search(_aloud(lines)):
+        lines = [line for line, _ in script[: position + 1]]
+        if other == "panic" and FORWARDED_TWICE.search(_verbose_output(lines)):
             figures.known += 1
             return
         figures.differences += 1
         if figures.differences <= SHOWN_MAX:
-            _show(figures.scripts, lines, other, ours)
+            _show(figures.scripts, lines, other, actual)
         return
 
 
-def _answers(oracle: Path, scripts: list[list[tuple[str, str]]]) -> list[list[str]]:
+def _etcd_outputs(oracle: Path, scripts: list[list[tuple[str, str]]]) -> list[list[str]]:
     """Return etcd's output for each directive of each script. A crash counts as `panic` and restarts the harness."""
-    answers: list[list[str]] = []
-    while len(answers) < len(scripts):
-        rest = scripts[len(answers) :]
-        texts = iter(ask(oracle, [line for script in rest for line, _ in script]))
+    results: list[list[str]] = []
+    while len(results) < len(scripts):
+        rest = scripts[len(results) :]
+        outputs = iter(run_harness(oracle, [line for script in rest for line, _ in script]))
         for script in rest:
-            mine: list[str] = []
+            script_outputs: list[str] = []
             for line, _ in script:
-                text = "" if line.startswith("reset") else next(texts, None)
+                text = "" if line.startswith("reset") else next(outputs, None)
                 if text is None:
                     break
-                mine.append(text)
-            answers.append(mine + ["panic"] * (len(script) - len(mine)))
-            if len(mine) < len(script):
+                script_outputs.append(text)
+            results.append(script_outputs + ["panic"] * (len(script) - len(script_outputs)))
+            if len(script_outputs) < len(script):
                 break
-    return answers
+    return results
 
 
 def replay(lines: list[str]) -> Iterator[str]:
@@ -221,20 +221,20 @@ def replay(lines: list[str]) -> Iterator[str]:
             environment = Environment(int(line.partition("=")[2] or 1))
             yield ""
             continue
-        directive, _, given = line.partition("|")
-        yield environment.handle(parse_directive(directive, given))
+        directive, _, input_text = line.partition("|")
+        yield environment.handle(parse_directive(directive, input_text))
 
 
-def _aloud(lines: list[str]) -> str:
+def _verbose_output(lines: list[str]) -> str:
     """Return this core's output for the last directive, including what `log-level` would hide."""
-    heard = [line.split(" log-level=")[0] for line in lines if not line.startswith("log-level")]
-    return list(replay(heard))[-1] if heard else ""
+    verbose = [line.split(" log-level=")[0] for line in lines if not line.startswith("log-level")]
+    return list(replay(verbose))[-1] if verbose else ""
 
 
-def _show(number: int, script: list[str], theirs: str, ours: str) -> None:
+def _show(number: int, script: list[str], expected: str, actual: str) -> None:
     print(f"script {number}, directive {len(script) - 1}:")
     print("\n".join(f"    {line}" for line in script))
-    print("\n".join(difflib.unified_diff(theirs.splitlines(), ours.splitlines(), "etcd", "this core", lineterm="")))
+    print("\n".join(difflib.unified_diff(expected.splitlines(), actual.splitlines(), "etcd", "this core", lineterm="")))
 
 
 # --- recording --------------------------------------------------------------------------------------------------------
@@ -248,10 +248,10 @@ def record(oracle: Path, paths: list[Path]) -> int:
         written += 1
         lines = [reset(script.setting("heartbeat-tick", 1))]
         lines.extend(case.line + (f"|{case.input}" if case.input else "") for case in script.cases)
-        outputs = ask(oracle, lines)
+        outputs = run_harness(oracle, lines)
         if len(outputs) != len(script.cases) or "panic" in outputs:
-            at = outputs.index("panic") if "panic" in outputs else len(outputs)
-            raise SystemExit(f"{path.name}: the harness stopped at {script.cases[at].line!r}")
+            position = outputs.index("panic") if "panic" in outputs else len(outputs)
+            raise SystemExit(f"{path.name}: the harness stopped at {script.cases[position].line!r}")
         path.write_text(render_script(script, outputs))
     return written
 
@@ -260,8 +260,8 @@ def commit() -> str:
     if shutil.which("git") is None:
         return "unknown"
     command = ["git", "describe", "--always", "--dirty", "--abbrev=12"]
-    done = subprocess.run(command, cwd=SOURCES, capture_output=True, text=True, check=False)
-    return done.stdout.strip() or "unknown"
+    process = subprocess.run(command, cwd=SOURCES, capture_output=True, text=True, check=False)
+    return process.stdout.strip() or "unknown"
 
 
 def main() -> int:
@@ -279,7 +279,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as scratch:
         try:
             oracle = find_oracle(options.oracle, Path(scratch))
-        except Missing as exception:
+        except OracleUnavailable as exception:
             print(f"skipped: {exception}")
             print(json.dumps({**result, "skipped": str(exception)}))
             return 2
@@ -292,15 +292,15 @@ def main() -> int:
             f"at most {seconds_max} s",
             flush=True,
         )
-        figures = Figures()
+        figures = ComparisonCounts()
         share = -(-options.n // options.jobs)
         with ProcessPoolExecutor(options.jobs) as pool:
             running = [
                 pool.submit(compare, oracle, options.seed, share, options.steps, seconds_max, part, options.jobs)
                 for part in range(options.jobs)
             ]
-            for one in running:
-                figures.add(one.result())
+            for future in running:
+                figures.add(future.result())
         missing = figures.missing(sets_timeouts(oracle)) if options.n >= COVERED_FROM else []
     result["ok"] = not figures.differences and not missing and figures.directives >= options.n
     counts = {name: value for name, value in vars(figures).items() if name != "commands"}

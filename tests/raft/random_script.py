@@ -11,7 +11,7 @@ from random import Random
 
 from tests.raft.datadriven import parse_directive
 from tests.raft.describe import MESSAGE_TYPES
-from tests.raft.interaction import ELECTION_TICK, Endless, Environment
+from tests.raft.interaction import ELECTION_TICK, Environment, StabilizeTimeout
 
 OPTIONS = (
     "",
@@ -45,10 +45,10 @@ def random_script(random: Random, steps: int, timeouts: bool = False) -> Iterato
     heartbeat_tick = random.choice((1, 1, 1, 400)) if timeouts else 1
     yield reset(heartbeat_tick), ""
     environment = Environment(heartbeat_tick)
-    choose = _Choice(random, environment, timeouts, changes=random.random() < 0.5)
+    choose = _DirectiveChooser(random, environment, timeouts, changes=random.random() < 0.5)
     number = 0
     lines = choose.opening()
-    last = [*choose.silence_ends(), "stabilize", "raft-state"]
+    last = [*choose.enable_output(), "stabilize", "raft-state"]
     last += [f"raft-log {node}" for node in range(1, choose.total + 1)]
     while number < len(lines) + steps + len(last):
         if number < len(lines):
@@ -59,17 +59,17 @@ def random_script(random: Random, steps: int, timeouts: bool = False) -> Iterato
             taken = [last[number - len(lines) - steps]]
         number += 1
         for line in taken:
-            directive, _, given = line.partition("|")
+            directive, _, input_text = line.partition("|")
             try:
-                text = environment.handle(parse_directive(directive, given))
-            except Endless:
+                text = environment.handle(parse_directive(directive, input_text))
+            except StabilizeTimeout:
                 return  # the harness would hang
             yield line, text
             if text == "panic":
                 return
 
 
-class _Choice:
+class _DirectiveChooser:
     def __init__(self, random: Random, environment: Environment, timeouts: bool, changes: bool) -> None:
         self.random = random
         self.environment = environment
@@ -92,25 +92,25 @@ class _Choice:
             lines += ["campaign 1", "stabilize log-level=none"]
         return lines
 
-    def silence_ends(self) -> list[str]:
+    def enable_output(self) -> list[str]:
         return ["log-level debug"]
 
     def directives(self, step: int) -> list[str]:
         """Return the next random directive, preceded by any setup that it needs."""
         random = self.random
         if self.environment.quiet and random.random() < 0.5:
-            return self.silence_ends()
-        words = self._words(step)
-        line = random.choices(list(words), list(words.values()))[0]
+            return self.enable_output()
+        weights = self._weighted_directives(step)
+        line = random.choices(list(weights), list(weights.values()))[0]
         if line.startswith("tick-"):
             return [*self._timeout(line), line]
         return [line]
 
-    def _words(self, step: int) -> dict[str, int]:
+    def _weighted_directives(self, step: int) -> dict[str, int]:
         random = self.random
         a, b = random.randint(1, self.total), random.randint(1, self.total)
         node = self.environment.nodes[a - 1]
-        words = {
+        weights = {
             f"campaign {a}": 9,
             f"propose {a} p{step}": 20,
             f"deliver-msgs {a}": 15,
@@ -131,27 +131,27 @@ class _Choice:
         if node.raw.applied >= node.log.first_index():
             # Often compact everything, so that a lagging follower needs a snapshot.
             index = random.choice((node.raw.applied, random.randint(node.log.first_index(), node.raw.applied)))
-            words[f"compact {a} {index}"] = 15 if node.raw.is_leader else 4
+            weights[f"compact {a} {index}"] = 15 if node.raw.is_leader else 4
         if a != b:
-            words[f"stabilize {a} {b}"] = 9
-            words[f"process-ready {a} {b}"] = 3
-            words[f"deliver-msgs {a} drop=({b})"] = 2
-            words[f"report-unreachable {a} {b}"] = 2
-            words[f"transfer-leadership from={a} to={b}"] = 3
+            weights[f"stabilize {a} {b}"] = 9
+            weights[f"process-ready {a} {b}"] = 3
+            weights[f"deliver-msgs {a} drop=({b})"] = 2
+            weights[f"report-unreachable {a} {b}"] = 2
+            weights[f"transfer-leadership from={a} to={b}"] = 3
             if node.raw.term:  # the harness would send a message that no replica sends
-                words[f"send-snapshot {a} {b}"] = 1
+                weights[f"send-snapshot {a} {b}"] = 1
         if "async" in self.options:
-            words[f"process-append-thread {a}"] = 8
-            words[f"process-apply-thread {a}"] = 6
+            weights[f"process-append-thread {a}"] = 8
+            weights[f"process-apply-thread {a}"] = 6
             if a != b:
-                words[f"process-append-thread {a} {b}"] = 2
-                words[f"process-apply-thread {a} {b}"] = 2
+                weights[f"process-append-thread {a} {b}"] = 2
+                weights[f"process-apply-thread {a} {b}"] = 2
         if self.changes:
-            words[self._change(a)] = 10
+            weights[self._change(a)] = 10
         # With a short heartbeat interval, a leader's ticks would produce too much output.
         if self.timeouts and (not node.raw.is_leader or self.environment.heartbeat_tick > 1):
-            words[f"tick-election {a}"] = 5
-        return words
+            weights[f"tick-election {a}"] = 5
+        return weights
 
     def _timeout(self, line: str) -> list[str]:
         """Return a directive that fixes the election timeout, if the ticks of `line` could reach it."""

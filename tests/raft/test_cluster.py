@@ -200,8 +200,8 @@ class Cluster:
         raw = replica.raw
         ready = raw.ready()
         for state in ready.read_states:
-            floor, asker = self.reads[state.context]
-            assert asker == replica.id
+            floor, requester = self.reads[state.context]
+            assert requester == replica.id
             assert state.index >= floor, "a read is older than what was applied before it"
             self.reads_done += 1
         if not replica.asynchronous:
@@ -253,8 +253,8 @@ class Cluster:
         replica.log.append(entries)
 
     def apply(self, replica: Replica, entries: Entries) -> None:
-        for at, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
-            index = entries.first + at
+        for offset, (term, kind, payload) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True)):
+            index = entries.first + offset
             if index <= len(replica.machine):
                 continue  # came with a snapshot that overtook this work
             assert index == len(replica.machine) + 1
@@ -280,8 +280,8 @@ class Cluster:
     def deliver(self) -> None:
         if not self.network:
             return
-        at = self.random.randrange(min(len(self.network), 8 if self.faulty else 1))
-        message = self.network.pop(at)
+        offset = self.random.randrange(min(len(self.network), 8 if self.faulty else 1))
+        message = self.network.pop(offset)
         target = self.replicas[message.to]
         arrived = target.up
         if arrived:
@@ -358,7 +358,9 @@ def _mark(replica: Replica, mark: bytes) -> None:
 @pytest.mark.parametrize("changes", [False, True], ids=["fixed", "changing"])
 @pytest.mark.parametrize("asynchronous", [False, True], ids=["sync", "async"])
 @pytest.mark.parametrize("seed", range(8))
-def test_safety_and_liveness(seed: int, asynchronous: bool, changes: bool) -> None:
+def test_raft_group_stays_safe_under_faults_and_commits_after_they_stop(
+    seed: int, asynchronous: bool, changes: bool
+) -> None:
     cluster = Cluster(seed, asynchronous=asynchronous, changes=changes)
     for step in range(6000):
         cluster.step()
@@ -369,7 +371,7 @@ def test_safety_and_liveness(seed: int, asynchronous: bool, changes: bool) -> No
     assert cluster.applied_max > 20
 
 
-def test_the_runs_meet_what_they_are_for() -> None:
+def test_random_raft_runs_include_reads_snapshots_elections_and_restarts() -> None:
     runs = [Cluster(seed, asynchronous=True, changes=True) for seed in range(2)]
     for cluster in runs:
         for _ in range(6000):
@@ -380,7 +382,7 @@ def test_the_runs_meet_what_they_are_for() -> None:
     assert sum(cluster.restarts for cluster in runs) > 10
 
 
-def test_the_same_seed_gives_the_same_run() -> None:
+def test_random_raft_run_is_deterministic_for_a_seed() -> None:
     runs = []
     for _ in range(2):
         cluster = Cluster(3, asynchronous=True, changes=True)

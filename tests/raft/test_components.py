@@ -58,7 +58,9 @@ def naive_vote(ids: tuple[int, ...], cast: dict[int, bool]) -> VoteResult:
 
 @settings(deadline=None)
 @given(voters, voters, acks)
-def test_committed_index(a: tuple[int, ...], b: tuple[int, ...], acked: dict[int, int]) -> None:
+def test_quorum_commit_index_matches_a_naive_computation(
+    a: tuple[int, ...], b: tuple[int, ...], acked: dict[int, int]
+) -> None:
     assert committed_index(a, acked) == naive_committed(a, acked)
     assert joint_committed_index(a, b, acked) == min(naive_committed(a, acked), naive_committed(b, acked))
     assert joint_committed_index(a, a, acked) == committed_index(a, acked)
@@ -66,7 +68,7 @@ def test_committed_index(a: tuple[int, ...], b: tuple[int, ...], acked: dict[int
 
 @settings(deadline=None)
 @given(voters, voters, votes)
-def test_vote_result(a: tuple[int, ...], b: tuple[int, ...], cast: dict[int, bool]) -> None:
+def test_vote_result_matches_a_naive_computation(a: tuple[int, ...], b: tuple[int, ...], cast: dict[int, bool]) -> None:
     assert vote_result(a, cast) is naive_vote(a, cast)
     both = {naive_vote(a, cast), naive_vote(b, cast)}
     if VoteResult.LOST in both:
@@ -80,57 +82,57 @@ def test_vote_result(a: tuple[int, ...], b: tuple[int, ...], cast: dict[int, boo
 # --- window and progress ----------------------------------------------------------------------------------------------
 @settings(deadline=None)
 @given(st.integers(1, 5), st.integers(0, 50), st.lists(st.tuples(st.booleans(), st.integers(0, 30)), max_size=60))
-def test_window(messages_max: int, bytes_max: int, steps: list[tuple[bool, int]]) -> None:
+def test_inflight_window_matches_a_list_model(messages_max: int, bytes_max: int, steps: list[tuple[bool, int]]) -> None:
     window = Inflights(messages_max, bytes_max)
-    twin: list[tuple[int, int]] = []
+    model: list[tuple[int, int]] = []
     index = 0
     for add, number in steps:
-        full = len(twin) == messages_max or (bytes_max > 0 and sum(size for _, size in twin) >= bytes_max)
+        full = len(model) == messages_max or (bytes_max > 0 and sum(size for _, size in model) >= bytes_max)
         assert window.full == full
         if not add:
             window.free_to(number)
-            twin = [(i, size) for i, size in twin if i > number]
+            model = [(i, size) for i, size in model if i > number]
         elif full:
             with pytest.raises(InvariantViolation):
                 window.add(index + 1, number)
         else:
             index += 1
             window.add(index, number)
-            twin.append((index, number))
-        assert len(window) == len(twin)
-        assert window.bytes == sum(size for _, size in twin)
+            model.append((index, number))
+        assert len(window) == len(model)
+        assert window.bytes == sum(size for _, size in model)
 
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 6), st.integers(0, 15), st.integers(0, 15)), max_size=60))
-def test_progress_invariants(steps: list[tuple[int, int, int]]) -> None:
+def test_follower_progress_keeps_its_invariants_under_random_updates(steps: list[tuple[int, int, int]]) -> None:
     progress = Progress(0, 1, Inflights(3, 40))
     matched = 0
-    for what, a, b in steps:
-        if what == 0:
+    for operation, a, b in steps:
+        if operation == 0:
             updated = progress.maybe_update(a)
             assert updated == (a > matched)
             matched = max(matched, a)
             progress.inflights.free_to(a)
-        elif what == 1:
+        elif operation == 1:
             before = progress.next
             if progress.maybe_decrease(a, b):
                 assert progress.next <= max(before, matched + 1)
-        elif what == 2 and not progress.is_paused:
+        elif operation == 2 and not progress.is_paused:
             progress.sent_entries(a % 3, b)
             assert progress.is_paused or progress.state is ProgressState.REPLICATE or a % 3 == 0
-        elif what == 3:
+        elif operation == 3:
             progress.become_replicate()
             assert progress.next == matched + 1
             assert not progress.is_paused
-        elif what == 4:
+        elif operation == 4:
             pending = progress.pending_snapshot
             progress.become_probe()
             assert progress.next == max(matched, pending) + 1
-        elif what == 5 and a > matched:
+        elif operation == 5 and a > matched:
             progress.become_snapshot(a)
             assert progress.is_paused
-        elif what == 6:
+        elif operation == 6:
             progress.sent_commit = min(a, progress.next - 1)
         assert progress.match == matched
         assert progress.match < progress.next
@@ -146,8 +148,9 @@ class Pair:
     def __init__(self, leader: list[int], follower: list[int], compacted: int) -> None:
         self.leader, self.follower, self.compacted = leader, follower, compacted
         self.progress = Progress(0, len(leader) + 1, Inflights(2, 40))
-        self.mail: list[tuple[str, int, list[int]]] = []  # to the follower: previous index and entries, or a snapshot
-        self.answers: list[tuple[bool, int, int]] = []  # accepted, index, hint
+        # to the follower: previous index and entries, or a snapshot
+        self.messages: list[tuple[str, int, list[int]]] = []
+        self.responses: list[tuple[bool, int, int]] = []  # accepted, index, hint
         self.acknowledged = 0
 
     def agreed(self) -> int:
@@ -162,28 +165,28 @@ class Pair:
         previous = progress.next - 1
         if previous < self.compacted:
             progress.become_snapshot(self.compacted)
-            self.mail.append(("snapshot", self.compacted, self.leader[: self.compacted]))
+            self.messages.append(("snapshot", self.compacted, self.leader[: self.compacted]))
             return
         entries = self.leader[previous : previous + 2]
         progress.sent_entries(len(entries), 15 * len(entries))
-        self.mail.append(("append", previous, entries))
+        self.messages.append(("append", previous, entries))
 
-    def receive(self, at: int, keep: bool) -> None:
-        kind, index, entries = self.mail[at] if keep else self.mail.pop(at)
+    def receive(self, position: int, keep: bool) -> None:
+        kind, index, entries = self.messages[position] if keep else self.messages.pop(position)
         if kind == "snapshot":
             if self.agreed() < index:
                 self.follower = list(entries)
-            self.answers.append((True, max(index, self.acknowledged), 0))
+            self.responses.append((True, max(index, self.acknowledged), 0))
         elif index <= len(self.follower) and self.follower[:index] == self.leader[:index]:
             end = index + len(entries)
             if self.follower[index:end] != entries:
                 self.follower[index:] = entries
-            self.answers.append((True, end, 0))
+            self.responses.append((True, end, 0))
         else:
-            self.answers.append((False, index, min(index - 1, len(self.follower))))
+            self.responses.append((False, index, min(index - 1, len(self.follower))))
 
-    def answer(self, at: int) -> None:
-        accepted, index, hint = self.answers.pop(at)
+    def handle_response(self, position: int) -> None:
+        accepted, index, hint = self.responses.pop(position)
         progress = self.progress
         if not accepted:
             if progress.maybe_decrease(index, hint) and progress.state is ProgressState.REPLICATE:
@@ -221,7 +224,9 @@ terms = st.lists(st.integers(1, 3), max_size=8).map(sorted)
 
 @settings(deadline=None, max_examples=200)
 @given(terms, terms, st.data())
-def test_progress_brings_a_follower_up(leader: list[int], follower: list[int], data: st.DataObject) -> None:
+def test_follower_catches_up_despite_lost_late_and_duplicated_messages(
+    leader: list[int], follower: list[int], data: st.DataObject
+) -> None:
     """`match` never exceeds what the follower has, and finally reaches the end of the leader's log."""
     # Log matching: after their first difference, two logs never have the same term at an index.
     cut = next((i for i, (a, b) in enumerate(zip(leader, follower, strict=False)) if a != b), None)
@@ -229,33 +234,33 @@ def test_progress_brings_a_follower_up(leader: list[int], follower: list[int], d
         follower = [*follower[:cut], *(term + 10 for term in follower[cut:])]
     pair = Pair(leader, follower, data.draw(st.integers(0, len(leader))))
     for _ in range(data.draw(st.integers(0, 25))):
-        what = data.draw(
+        operation = data.draw(
             st.sampled_from(("send", "send", "receive", "double", "answer", "lose", "unreachable", "beat"))
         )
-        if what == "send":
+        if operation == "send":
             pair.send()
-        elif what in ("receive", "double") and pair.mail:
-            pair.receive(data.draw(st.integers(0, len(pair.mail) - 1)), what == "double")
-        elif what == "answer" and pair.answers:
-            pair.answer(data.draw(st.integers(0, len(pair.answers) - 1)))
-        elif what == "lose" and pair.mail:
-            pair.mail.pop()
-        elif what == "unreachable" and pair.progress.state is ProgressState.REPLICATE:
+        elif operation in ("receive", "double") and pair.messages:
+            pair.receive(data.draw(st.integers(0, len(pair.messages) - 1)), operation == "double")
+        elif operation == "answer" and pair.responses:
+            pair.handle_response(data.draw(st.integers(0, len(pair.responses) - 1)))
+        elif operation == "lose" and pair.messages:
+            pair.messages.pop()
+        elif operation == "unreachable" and pair.progress.state is ProgressState.REPLICATE:
             pair.progress.become_probe()
-        elif what == "beat":
+        elif operation == "beat":
             pair.heal()
         pair.check()
     for _ in range(60):
         if pair.progress.match == len(leader):
             break
-        pair.mail.clear()
-        pair.answers.clear()
+        pair.messages.clear()
+        pair.responses.clear()
         pair.heal()
         pair.progress.become_probe()
         pair.send()
-        if pair.mail:
+        if pair.messages:
             pair.receive(0, False)
-            pair.answer(0)
+            pair.handle_response(0)
         pair.check()
     assert pair.progress.match == len(leader)
     assert pair.follower[: len(leader)] == leader
@@ -272,22 +277,22 @@ conf_changes = st.builds(ConfChange, st.lists(singles, max_size=4).map(tuple), s
 
 def naive_targets(configuration: Configuration, change: ConfChange) -> tuple[set[int], set[int]]:
     """Return the expected (voters, learners) after a change has left its joint phase."""
-    in_the_end, students = set(configuration.incoming), {*configuration.learners, *configuration.learners_next}
+    final_voters, learners = set(configuration.incoming), {*configuration.learners, *configuration.learners_next}
     for kind, node in change.changes:
         if not node or kind is ConfChangeType.UPDATE_NODE:
             continue
-        in_the_end.discard(node) if kind is not ConfChangeType.ADD_NODE else in_the_end.add(node)
-        students.add(node) if kind is ConfChangeType.ADD_LEARNER else students.discard(node)
-    return in_the_end, students
+        final_voters.discard(node) if kind is not ConfChangeType.ADD_NODE else final_voters.add(node)
+        learners.add(node) if kind is ConfChangeType.ADD_LEARNER else learners.discard(node)
+    return final_voters, learners
 
 
 @settings(deadline=None)
 @given(st.lists(conf_changes, max_size=15))
-def test_configurations(steps: list[ConfChange]) -> None:
+def test_configuration_changes_match_a_set_model(steps: list[ConfChange]) -> None:
     members = RaftMembers(Configuration((1,)), {1: new_progress(False)})
     for change in steps:
         before = members
-        copy = (before.configuration, {node: one.learner for node, one in before.progress.items()})
+        copy = (before.configuration, {node: progress.learner for node, progress in before.progress.items()})
         goal = naive_targets(before.configuration, change)
         try:
             members = apply_change(before, change, new_progress)
@@ -297,7 +302,7 @@ def test_configurations(steps: list[ConfChange]) -> None:
             too_many = len(goal[0] ^ set(before.configuration.incoming)) > 1 and not change.enters_joint
             assert wrong_phase or not goal[0] or too_many
             members = before
-        assert copy == (before.configuration, {node: one.learner for node, one in before.progress.items()})
+        assert copy == (before.configuration, {node: progress.learner for node, progress in before.progress.items()})
         now = members.configuration
         if members is not before:
             assert (set(now.incoming), {*now.learners, *now.learners_next}) == goal
@@ -305,7 +310,7 @@ def test_configurations(steps: list[ConfChange]) -> None:
             assert set(now.outgoing) == (set(before.configuration.incoming) if now.joint else set())
         assert set(members.progress) == {*now.voters, *now.learners, *now.learners_next}
         assert list(members.progress) == sorted(members.progress)
-        assert {node for node, one in members.progress.items() if one.learner} == set(now.learners)
+        assert {node for node, progress in members.progress.items() if progress.learner} == set(now.learners)
         again = restore(now.conf_state(), new_progress)
         assert again.configuration == now
         assert list(again.progress) == list(members.progress)
@@ -321,7 +326,7 @@ def majorities(configuration: Configuration) -> list[set[int]]:
 
 @settings(deadline=None, max_examples=60)
 @given(st.lists(conf_changes, max_size=8))
-def test_majorities_before_and_after_a_change_overlap(steps: list[ConfChange]) -> None:
+def test_quorums_before_and_after_a_configuration_change_overlap(steps: list[ConfChange]) -> None:
     """The overlap ensures that a new quorum has every entry that an old one committed."""
     members = RaftMembers(Configuration((1, 2, 3)), {node: new_progress(False) for node in (1, 2, 3)})
     for change in steps:
@@ -342,7 +347,7 @@ def run_of(first: int, terms: list[int], size: int = 1) -> Entries:
 
 @settings(deadline=None)
 @given(st.lists(st.integers(0, 30), min_size=1, max_size=12), st.integers(0, 200))
-def test_entries_limit(sizes: list[int], bytes_max: int) -> None:
+def test_entries_limit_returns_the_longest_prefix_within_the_byte_limit(sizes: list[int], bytes_max: int) -> None:
     entries = Entries(5, [1] * len(sizes), [0] * len(sizes), [bytes(size) for size in sizes])
     head = entries.limit(bytes_max)
     fits = [n for n in range(1, len(sizes) + 1) if sum(sizes[:n]) + n * ENTRY_OVERHEAD_BYTES <= bytes_max]
@@ -354,55 +359,55 @@ def test_entries_limit(sizes: list[int], bytes_max: int) -> None:
 @pytest.mark.slow(seconds=3)
 @settings(deadline=None)
 @given(st.data())
-def test_log_against_a_list(data: st.DataObject) -> None:
+def test_raft_log_matches_a_list_model(data: st.DataObject) -> None:
     """The operations are appends from several leaders, delayed disk writes, commits and compactions."""
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
-    twin: list[int] = []
-    gone = 0
+    model: list[int] = []
+    compacted = 0
     term = 1
     handed: list[Entries] = []
     for _ in range(data.draw(st.integers(1, 25))):
-        what = data.draw(st.sampled_from(("append", "append", "take", "write", "commit", "compact")))
-        if what == "append":
-            at = data.draw(st.integers(log.committed, len(twin)))
+        operation = data.draw(st.sampled_from(("append", "append", "take", "write", "commit", "compact")))
+        if operation == "append":
+            position = data.draw(st.integers(log.committed, len(model)))
             if data.draw(st.booleans()):
-                terms = twin[at : at + data.draw(st.integers(0, 4))]  # repeated
+                terms = model[position : position + data.draw(st.integers(0, 4))]  # repeated
             else:
                 # A leader never overwrites its own entries, so a different entry at an index has a higher term.
-                term += 1 if at < len(twin) else data.draw(st.integers(0, 1))
+                term += 1 if position < len(model) else data.draw(st.integers(0, 1))
                 terms = [term] * data.draw(st.integers(0, 4))
-            agreed = log.maybe_append(twin[at - 1] if at else 0, at, run_of(at + 1, terms), 0)
-            assert agreed == at + len(terms)
-            if twin[at : at + len(terms)] != terms:
-                twin[at:] = terms
-        elif what == "take":
+            agreed = log.maybe_append(model[position - 1] if position else 0, position, run_of(position + 1, terms), 0)
+            assert agreed == position + len(terms)
+            if model[position : position + len(terms)] != terms:
+                model[position:] = terms
+        elif operation == "take":
             taken = log.next_unstable()
             log.accept_unstable()
             if taken:
                 handed.append(taken)
-        elif what == "write" and handed:
+        elif operation == "write" and handed:
             written = handed.pop(0)
             stable.append(written)
             log.stable_to(written.terms[-1], written.last)
-        elif what == "commit" and twin:
-            log.commit_to(data.draw(st.integers(0, len(twin))))
-        elif what == "compact" and min(log.committed, log.offset - 1) > gone:
-            gone = data.draw(st.integers(gone + 1, min(log.committed, log.offset - 1)))
-            stable.compact(gone)
-        assert log.last_index == len(twin)
-        assert log.first_index == gone + 1
-        for index in range(gone + 1, len(twin) + 1):
-            assert log.term(index) == twin[index - 1]
-        assert log.entries(gone + 1, NO_LIMIT).terms == twin[gone:]
+        elif operation == "commit" and model:
+            log.commit_to(data.draw(st.integers(0, len(model))))
+        elif operation == "compact" and min(log.committed, log.offset - 1) > compacted:
+            compacted = data.draw(st.integers(compacted + 1, min(log.committed, log.offset - 1)))
+            stable.compact(compacted)
+        assert log.last_index == len(model)
+        assert log.first_index == compacted + 1
+        for index in range(compacted + 1, len(model) + 1):
+            assert log.term(index) == model[index - 1]
+        assert log.entries(compacted + 1, NO_LIMIT).terms == model[compacted:]
         with pytest.raises(Unavailable):
-            log.term(len(twin) + 1)
-        if gone:
+            log.term(len(model) + 1)
+        if compacted:
             with pytest.raises(Compacted):
-                log.slice(gone, len(twin) + 1, NO_LIMIT)
+                log.slice(compacted, len(model) + 1, NO_LIMIT)
 
 
-def test_log_refuses_what_contradicts_a_committed_entry() -> None:
+def test_log_rejects_operations_that_conflict_with_the_commit_index() -> None:
     log = RaftLog(MemoryLog(), NO_LIMIT, NO_LIMIT)
     log.maybe_append(0, 0, run_of(1, [1, 1]), 2)
     with pytest.raises(InvariantViolation):
@@ -414,7 +419,7 @@ def test_log_refuses_what_contradicts_a_committed_entry() -> None:
 
 
 @pytest.mark.parametrize("fast_path", [False, True], ids=["a run", "lone entries"])
-def test_log_hands_out_a_bounded_number_of_entries_to_apply(fast_path: bool) -> None:
+def test_log_returns_committed_entries_in_bounded_batches(fast_path: bool) -> None:
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, 3)
     for index in range(1, 9):
@@ -440,7 +445,7 @@ class Payload(bytearray):
     """A payload that supports weak references."""
 
 
-def test_log_keeps_no_lone_entries_that_are_applied() -> None:
+def test_log_releases_fast_path_entries_once_applied() -> None:
     """An idle group holds no payloads, even if a `Ready` delivered them together with other entries."""
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
@@ -459,13 +464,13 @@ def test_log_keeps_no_lone_entries_that_are_applied() -> None:
         assert sorted(payloads) == list(range(commit + 1, 7))
 
 
-def test_log_reads_across_the_edge_within_the_limit() -> None:
+def test_log_read_across_stable_and_unstable_entries_respects_the_byte_limit() -> None:
     stable = MemoryLog()
     stable.append(run_of(1, [1, 1, 1]))
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
     log.append_own(2, [0, 0], [b"x", b"y"])
-    one = 1 + ENTRY_OVERHEAD_BYTES
+    entry_bytes = 1 + ENTRY_OVERHEAD_BYTES
     for count in range(1, 6):
-        assert len(log.entries(1, count * one)) == count
-        assert len(log.entries(1, count * one + one - 1)) == count
+        assert len(log.entries(1, count * entry_bytes)) == count
+        assert len(log.entries(1, count * entry_bytes + entry_bytes - 1)) == count
     assert log.entries(1, 0).terms == [1]

@@ -63,19 +63,19 @@ class Replica:
         self.out: list[Message] = []
         self.applied: list[bytes] = []
         self.reads: list[Any] = []
-        self.works = 0
-        self.news: dict[int, int] = {}  # member -> commit index to announce
+        self.fast_steps = 0
+        self.commit_notices: dict[int, int] = {}  # member -> commit index to announce
 
     def step(self, message: Message) -> object:
         message = replace(message)
         try:
-            if not (self.fast and self._lone_step(message)):
+            if not (self.fast and self._fast_step(message)):
                 self.raw.step(message)
         except (ProposalDropped, UnknownPeer) as error:
             return type(error)
         return None
 
-    def _lone_step(self, message: Message) -> bool:
+    def _fast_step(self, message: Message) -> bool:
         raw, entries = self.raw, message.entries
         source, term, index = message.source, message.term, message.index
         if message.type is MessageType.APP_RESP and not message.reject:
@@ -84,32 +84,32 @@ class Replica:
         elif message.type is MessageType.APP and entries.terms == [term] and entries.kinds == [EntryType.NORMAL]:
             outcome = index + 1 == entries.first and raw.fast_append(source, message.log_term, message.commit, entries)
             if outcome:
-                self.fast_path.append(partial(self._lone_synced, entries, term, source))
+                self.fast_path.append(partial(self._fast_synced, entries, term, source))
         else:
             return False
-        self.works += bool(outcome)
+        self.fast_steps += bool(outcome)
         return bool(outcome)
 
     def _outcome(self, outcome: int, source: int) -> None:
         if outcome == COMMITTED:
-            self.news.update(dict.fromkeys(self.raw.other_members, self.raw.commit))
+            self.commit_notices.update(dict.fromkeys(self.raw.other_members, self.raw.commit))
         elif outcome == NOTICE:
-            self.news[source] = self.raw.commit
+            self.commit_notices[source] = self.raw.commit
 
     def propose(self, payload: bytes) -> object:
         try:
             if self.fast and (taken := self.raw.fast_propose(payload)) is not None:
-                return self._lone_propose(*taken)
+                return self._fast_propose(*taken)
             return self.raw.propose([payload])
         except ProposalDropped:
             return ProposalDropped
 
-    def _lone_propose(self, one: Entries, log_term: int, commit: int) -> object:
-        raw, term, index = self.raw, self.raw.term, one.first
-        self.works += 1
+    def _fast_propose(self, entry: Entries, log_term: int, commit: int) -> object:
+        raw, term, index = self.raw, self.raw.term, entry.first
+        self.fast_steps += 1
         for member in raw.other_members:
-            self.out.append(Message(MessageType.APP, member, raw.id, term, log_term, index - 1, commit, entries=one))
-        self.fast_path.append(partial(self._lone_synced, one, term, 0))
+            self.out.append(Message(MessageType.APP, member, raw.id, term, log_term, index - 1, commit, entries=entry))
+        self.fast_path.append(partial(self._fast_synced, entry, term, 0))
         return term, index
 
     def turn(self) -> None:
@@ -122,11 +122,11 @@ class Replica:
                 self._apply(entries)
                 raw.fast_applied(entries)
         self.out.extend(
-            Message(MessageType.APP, to, raw.id, raw.term, commit=commit) for to, commit in self.news.items()
+            Message(MessageType.APP, to, raw.id, raw.term, commit=commit) for to, commit in self.commit_notices.items()
         )
-        self.news = {}
+        self.commit_notices = {}
 
-    def _lone_synced(self, entries: Entries, term: int, leader: int) -> None:
+    def _fast_synced(self, entries: Entries, term: int, leader: int) -> None:
         self.log.append(entries)
         self._outcome(self.raw.fast_durable(term, entries.last), self.raw.id)
         if leader:
@@ -167,22 +167,22 @@ class Replica:
         for done in writing:
             done()
 
-    def said(self) -> tuple[object, ...]:
+    def drain_outbox(self) -> tuple[object, ...]:
         """Drain the outbox and return its messages in a form that is equal for both paths."""
         out, self.out = self.out, []
-        news: dict[int, int] = {}
+        commit_notices: dict[int, int] = {}
         acks: dict[tuple[int, int], int] = {}
         others: Counter[str] = Counter()
-        for one in out:
-            if one.type is MessageType.APP and not one.entries.terms:
-                news[one.to] = max(news.get(one.to, 0), one.commit)
-            elif one.type is MessageType.APP_RESP and not one.reject:
-                key = (one.to, one.term)
-                acks[key] = max(acks.get(key, 0), one.index)
+        for message in out:
+            if message.type is MessageType.APP and not message.entries.terms:
+                commit_notices[message.to] = max(commit_notices.get(message.to, 0), message.commit)
+            elif message.type is MessageType.APP_RESP and not message.reject:
+                key = (message.to, message.term)
+                acks[key] = max(acks.get(key, 0), message.index)
             else:
-                entries = one.entries
-                others[f"{one} {entries.first} {entries.terms} {entries.kinds} {entries.data}"] += 1
-        return news, acks, others
+                entries = message.entries
+                others[f"{message} {entries.first} {entries.terms} {entries.kinds} {entries.data}"] += 1
+        return commit_notices, acks, others
 
     def state(self) -> tuple[object, ...]:
         raw, log = self.raw, self.log
@@ -207,7 +207,7 @@ class Twins:
         self.plain.turn()
         self.fast.turn()
         sent = list(self.plain.out)
-        assert self.plain.said() == self.fast.said()
+        assert self.plain.drain_outbox() == self.fast.drain_outbox()
         assert self.plain.state() == self.fast.state()
         return sent
 
@@ -224,7 +224,7 @@ class Schedule:
         self.proposed = 0
 
     def run(self, events: int) -> None:
-        self.twins[1].both(lambda one: one.raw.campaign())
+        self.twins[1].both(lambda replica: replica.raw.campaign())
         weights = {
             self.deliver: 60,
             self.sync: 20,
@@ -246,36 +246,36 @@ class Schedule:
     def deliver(self, _: Twins) -> None:
         if not self.network:
             return
-        at = 0 if self.random.random() < 0.8 else self.random.randrange(len(self.network))
-        message = self.network.pop(at)
+        position = 0 if self.random.random() < 0.8 else self.random.randrange(len(self.network))
+        message = self.network.pop(position)
         if self.random.random() < self.loss:
             return
         if self.random.random() < 0.03:
             self.network.append(message)
-        self.twins[message.to].both(lambda one: one.step(message))
+        self.twins[message.to].both(lambda replica: replica.step(message))
 
     def sync(self, twins: Twins) -> None:
-        twins.both(lambda one: one.sync())
+        twins.both(lambda replica: replica.sync())
 
     def propose(self, twins: Twins) -> None:
-        leading = [one for one in self.twins.values() if one.plain.raw.is_leader]
+        leading = [replica for replica in self.twins.values() if replica.plain.raw.is_leader]
         twins = self.random.choice(leading) if leading and self.random.random() < 0.9 else twins
         for _ in range(self.random.choice((1, 1, 1, 2, 12))):
             self.proposed += 1
             payload = b"%d" % self.proposed * self.random.choice((1, 1, 20))
-            twins.both(lambda one, payload=payload: one.propose(payload))  # type: ignore[misc]
+            twins.both(lambda replica, payload=payload: replica.propose(payload))  # type: ignore[misc]
 
     def tick(self, twins: Twins) -> None:
         count = self.random.choice((1, 1, 1, 12))
-        twins.both(lambda one: one.raw.tick(count))
+        twins.both(lambda replica: replica.raw.tick(count))
 
     def change(self, twins: Twins) -> None:
         kind = self.random.choice((ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER))
         member = self.random.choice(IDS)
 
-        def propose(one: Replica) -> object:
+        def propose(replica: Replica) -> object:
             try:
-                return one.raw.propose_conf_change(ConfChange((ConfChangeSingle(kind, member),)))
+                return replica.raw.propose_conf_change(ConfChange((ConfChangeSingle(kind, member),)))
             except ProposalDropped:
                 return ProposalDropped
 
@@ -283,11 +283,11 @@ class Schedule:
 
     def transfer(self, twins: Twins) -> None:
         target = self.random.choice(IDS)
-        twins.both(lambda one: one.raw.transfer_leader(target))
+        twins.both(lambda replica: replica.raw.transfer_leader(target))
 
     def read(self, twins: Twins) -> None:
         context = self.random.randbytes(4)
-        twins.both(lambda one: one.raw.read_index(context))
+        twins.both(lambda replica: replica.raw.read_index(context))
 
     def commit_known(self, twins: Twins) -> None:
         """Pass the leader's commit index to a follower, as a notice shared by several groups does."""
@@ -296,14 +296,14 @@ class Schedule:
         if leader is None or leader is twins or not leader.plain.raw.is_leader or leader.plain.raw.term != raw.term:
             return
         commit = min(leader.plain.raw.commit, leader.plain.raw.member_match(twins.number))
-        twins.both(lambda one: one.raw.update_commit(commit))
+        twins.both(lambda replica: replica.raw.update_commit(commit))
 
 
 @pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("seed", range(40))
-def test_lone_entries_are_as_the_ordinary_steps(seed: int) -> None:
+def test_raft_fast_path_behaves_like_the_regular_path(seed: int) -> None:
     schedule = Schedule(seed)
     schedule.run(600)
-    works = sum(twins.fast.works for twins in schedule.twins.values())
-    assert works, "no step went by way of lone entries"
+    fast_steps = sum(twins.fast.fast_steps for twins in schedule.twins.values())
+    assert fast_steps, "no step went by way of lone entries"
     assert any(twins.plain.applied for twins in schedule.twins.values())

@@ -19,13 +19,13 @@ UPSTREAM_TICKS = 3  # election timeout of upstream's own files
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_script(path: Path) -> None:
+def test_raft_script_produces_its_recorded_output(path: Path) -> None:
     script = interaction.parse_script(path.read_text())
     assert script.cases
     assert interaction.difference(script, interaction.run_script(script)) == ""
 
 
-def test_the_scripts_cover_the_format() -> None:
+def test_raft_scripts_use_every_command_and_option() -> None:
     assert len(SCRIPTS) >= 60
     directives = [case.directive for path in SCRIPTS for case in interaction.parse_script(path.read_text()).cases]
     assert {directive.command for directive in directives} - {"juggle", "no-such-command"} == set(
@@ -65,12 +65,12 @@ def test_the_scripts_cover_the_format() -> None:
     assert letters == set("vlru")
 
 
-def test_all_but_a_few_scripts_are_recorded() -> None:
+def test_only_one_raft_script_has_handwritten_output() -> None:
     by_hand = [path.stem for path in SCRIPTS if interaction.parse_script(path.read_text()).by_hand]
     assert by_hand == ["content_travels_in_a_snapshot"]
 
 
-def test_a_script_is_rewritten_to_itself(tmp_path: Path) -> None:
+def test_rewriting_a_passing_script_leaves_it_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "copy.txt"
     original = SCRIPTS[0].read_text()
     path.write_text(original)
@@ -78,7 +78,7 @@ def test_a_script_is_rewritten_to_itself(tmp_path: Path) -> None:
     assert path.read_text() == original
 
 
-def test_a_difference_is_found_and_rewritten(tmp_path: Path) -> None:
+def test_script_runner_detects_and_rewrites_wrong_expected_output(tmp_path: Path) -> None:
     path = tmp_path / "wrong.txt"
     path.write_text(
         "# why\nadd-nodes 1 \\\n  voters=(1) index=2\n----\nINFO some words\nok\n\nraft-state\n----\n1: StateLeader\n"
@@ -91,7 +91,7 @@ def test_a_difference_is_found_and_rewritten(tmp_path: Path) -> None:
     assert rewritten.endswith("raft-state\n----\n1: StateFollower (Voter) Term:0 Lead:0\n")
 
 
-def test_directives_are_parsed() -> None:
+def test_directive_parser_reads_arguments_and_rejects_bad_syntax() -> None:
     directive = datadriven.parse_directive("add-nodes 3 voters=(1, 2,3) learners=(4) prevote=true content= index=2")
     assert directive.command == "add-nodes"
     assert directive.ids == [3]
@@ -102,11 +102,11 @@ def test_directives_are_parsed() -> None:
     assert datadriven.parse_directive("stabilize 1 2 log-level=none").ids == [1, 2]
     assert datadriven.parse_directive("x a=(b, c(d, e), f) g").arguments == [("a", ["b", "c(d, e)", "f"]), ("g", [])]
     for wrong in ("x a=(b", "x =b"):
-        with pytest.raises(datadriven.Malformed):
+        with pytest.raises(datadriven.ScriptSyntaxError):
             datadriven.parse_directive(wrong)
 
 
-def test_files_are_parsed() -> None:
+def test_script_parser_round_trips_files_and_rejects_bad_syntax() -> None:
     text = "# one\n\nx a\nfirst\n\nsecond\n----\n----\nsome\n\ntext\n----\n----\n\ny\n----\nplain\n\n# the end\n"
     script = datadriven.parse_script(text)
     assert [case.directive.command for case in script.cases] == ["x", "y"]
@@ -117,11 +117,11 @@ def test_files_are_parsed() -> None:
         "y\n----\n----\na\n\nb\n----\n----\n\n# the end\n"
     )
     for wrong in ("x\n", "x\n----\n----\nopen\n", "x\n----\n----\na\n----\n----\nb\n"):
-        with pytest.raises(datadriven.Malformed):
+        with pytest.raises(datadriven.ScriptSyntaxError):
             datadriven.parse_script(wrong)
 
 
-def test_copies_of_editors_are_no_scripts(tmp_path: Path) -> None:
+def test_script_listing_ignores_hidden_files_and_editor_backups(tmp_path: Path) -> None:
     for name in ("b.txt", "a.txt", ".c.txt", "#d.txt#", "e.txt~", "#f.txt"):
         (tmp_path / name).write_text("")
     assert [path.name for path in datadriven.script_paths(tmp_path)] == ["a.txt", "b.txt"]
@@ -129,7 +129,7 @@ def test_copies_of_editors_are_no_scripts(tmp_path: Path) -> None:
 
 # --- etcd -------------------------------------------------------------------------------------------------------------
 @pytest.mark.slow(seconds=4)
-def test_against_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_directives_give_the_same_output_as_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """This compares 20,000 directives; `make raft-oracle` runs any number."""
     monkeypatch.setattr(oracle.leader, "is_valid_change", oracle.leader.is_valid_change)  # the program replaces it
     figures = oracle.compare(harness, seed=20, total=20_000, steps=60)
@@ -140,7 +140,7 @@ def test_against_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow(seconds=1)
-def test_the_recorded_text_is_etcds(harness: Path, tmp_path: Path) -> None:
+def test_recorded_script_output_matches_etcd(harness: Path, tmp_path: Path) -> None:
     copies = []
     for path in SCRIPTS:
         copies.append(tmp_path / path.name)
@@ -151,7 +151,7 @@ def test_the_recorded_text_is_etcds(harness: Path, tmp_path: Path) -> None:
 
 @pytest.mark.slow(seconds=1)
 @pytest.mark.usefixtures("harness")
-def test_upstreams_own_files() -> None:
+def test_raft_core_passes_the_interaction_scripts_of_etcd() -> None:
     """The scripts are part of etcd's Go module."""
     paths = sorted((oracle.module_directory() / "testdata").glob("*.txt"))
     assert len(paths) == 28
@@ -161,7 +161,7 @@ def test_upstreams_own_files() -> None:
 
 
 @pytest.mark.slow(seconds=1)
-def test_the_command_says_what_it_will_do_and_ends_with_figures(harness: Path) -> None:
+def test_oracle_command_prints_its_plan_and_a_json_summary(harness: Path) -> None:
     command = [sys.executable, "-m", "tests.raft.oracle", "--n", "300", "--seed", "5", "--oracle", str(harness.parent)]
     done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=True)
     lines = done.stdout.splitlines()
@@ -174,7 +174,7 @@ def test_the_command_says_what_it_will_do_and_ends_with_figures(harness: Path) -
     assert {"seed", "commit", "seconds", "differences"} <= set(figures)
 
 
-def test_without_go_the_command_says_that_nothing_was_compared(tmp_path: Path) -> None:
+def test_oracle_command_fails_with_a_reason_if_go_is_missing(tmp_path: Path) -> None:
     environment = {**os.environ, "PATH": str(tmp_path)}
     done = subprocess.run(
         [sys.executable, "-m", "tests.raft.oracle"],
@@ -190,7 +190,7 @@ def test_without_go_the_command_says_that_nothing_was_compared(tmp_path: Path) -
     assert "Go is not installed" in figures["skipped"]
 
 
-def test_random_scripts_depend_on_the_seed_alone() -> None:
+def test_random_scripts_are_deterministic_for_a_seed() -> None:
     a, b = ([list(oracle.random_script(Random(seed), 60, True)) for seed in range(20)] for _ in range(2))
     assert a == b
     plain = [

@@ -49,13 +49,13 @@ def replica(**settings_: Any) -> tuple[MemoryLog, RawNode]:
 
 
 # --- the log ----------------------------------------------------------------------------------------------------------
-def test_commit_never_goes_beyond_the_log() -> None:
+def test_commit_index_cannot_exceed_the_last_log_index() -> None:
     _, log = log_of(1, 1)
     with pytest.raises(InvariantViolation, match=r"commit 3 is beyond the last index 2"):
         log.commit_to(3)
 
 
-def test_no_committed_entry_is_replaced() -> None:
+def test_committed_entries_cannot_be_replaced() -> None:
     _, log = log_of(1, 1, 1)
     log.commit_to(2)
     with pytest.raises(InvariantViolation, match="entries from 2 replace committed ones, up to 2"):
@@ -65,13 +65,13 @@ def test_no_committed_entry_is_replaced() -> None:
     assert log.maybe_append(1, 2, run_of(3, 2), 0) == 3
 
 
-def test_there_are_no_gaps() -> None:
+def test_log_rejects_an_append_that_leaves_a_gap() -> None:
     _, log = log_of(1, 1)
     with pytest.raises(InvariantViolation, match="leave a gap after 2"):
         log.replace_from(4, run_of(4, 1))
 
 
-def test_applied_stays_behind_commit_and_what_was_handed_out() -> None:
+def test_applied_index_cannot_decrease_or_exceed_the_commit_index() -> None:
     _, log = log_of(1, 1, 1)
     log.commit_to(2)
     with pytest.raises(InvariantViolation, match="applying 3, commit is 2"):
@@ -85,7 +85,7 @@ def test_applied_stays_behind_commit_and_what_was_handed_out() -> None:
             log.applied_to(wrong, 0)
 
 
-def test_applied_stays_behind_the_durable_log() -> None:
+def test_entries_cannot_be_applied_before_they_are_durable() -> None:
     stable, log = log_of(1)
     log.maybe_append(1, 1, run_of(2, 1), 2)
     assert len(log.next_committed(allow_unstable=False)) == 1
@@ -97,7 +97,7 @@ def test_applied_stays_behind_the_durable_log() -> None:
     log.accept_applying(2, 0, False)
 
 
-def test_what_counts_as_durable_was_handed_out_and_is_there() -> None:
+def test_entry_cannot_be_marked_durable_before_it_is_written() -> None:
     stable, log = log_of(1)
     log.append_own(1, [0], [b"x"])
     with pytest.raises(InvariantViolation, match="entry 2 counts as durable, 2 was not handed out"):
@@ -111,7 +111,7 @@ def test_what_counts_as_durable_was_handed_out_and_is_there() -> None:
 
 
 # --- the replica ------------------------------------------------------------------------------------------------------
-def test_the_term_never_decreases() -> None:
+def test_decreasing_term_raises_invariant_violation() -> None:
     _, node = replica()
     node.core.become_follower(5, 0)
     with pytest.raises(InvariantViolation, match="term 4 after 5"):
@@ -123,7 +123,7 @@ def test_the_term_never_decreases() -> None:
         node.ready()
 
 
-def test_one_vote_a_term() -> None:
+def test_second_vote_in_a_term_raises_invariant_violation() -> None:
     _, node = replica()
     node.step(Message(MessageType.VOTE, 1, 2, 1))
     assert node.ready().hard_state == HardState(1, 2, 0)
@@ -144,7 +144,7 @@ def test_the_commit_index_never_decreases() -> None:
 
 
 @pytest.mark.parametrize("kind", [MessageType.APP, MessageType.HEARTBEAT])
-def test_two_leaders_of_one_term(kind: MessageType) -> None:
+def test_follower_detects_two_leaders_in_one_term(kind: MessageType) -> None:
     _, node = replica()
     node.step(Message(MessageType.HEARTBEAT, 1, 2, 4))
     with pytest.raises(InvariantViolation, match="replica 1: term 4 has two leaders, 2 and 3"):
@@ -152,12 +152,12 @@ def test_two_leaders_of_one_term(kind: MessageType) -> None:
     node.step(Message(kind, 1, 3, 5))
     node.forget_leader()
     node.step(Message(kind, 1, 3, 5))
-    _, alone = replica(check_single_leader=False)
-    alone.step(Message(MessageType.HEARTBEAT, 1, 2, 4))
-    alone.step(Message(kind, 1, 3, 4))
+    _, unchecked = replica(check_single_leader=False)
+    unchecked.step(Message(MessageType.HEARTBEAT, 1, 2, 4))
+    unchecked.step(Message(kind, 1, 3, 4))
 
 
-def test_a_leader_meets_another_one_of_its_term() -> None:
+def test_leader_detects_another_leader_in_its_term() -> None:
     log = MemoryLog(ConfState((1,)))
     node = RawNode(Config(1, log, Random(1)))
     node.campaign()
@@ -169,7 +169,7 @@ def test_a_leader_meets_another_one_of_its_term() -> None:
         node.step(Message(MessageType.HEARTBEAT, 1, 2, 1))
 
 
-def test_nobody_acknowledges_more_than_there_is() -> None:
+def test_acknowledgement_beyond_the_log_raises_invariant_violation() -> None:
     _, node = replica(pre_vote=False)
     node.campaign()
     node.ready()
@@ -180,7 +180,7 @@ def test_nobody_acknowledges_more_than_there_is() -> None:
         node.step(Message(MessageType.APP_RESP, 1, 2, 1, index=7))
 
 
-def test_the_window_and_the_progress_hold_their_bounds() -> None:
+def test_sending_during_a_snapshot_or_with_a_full_window_raises_invariant_violation() -> None:
     progress = Progress(4, 5, Inflights(1, 0))
     progress.become_snapshot(9)
     with pytest.raises(InvariantViolation, match="awaits a snapshot"):
@@ -191,7 +191,7 @@ def test_the_window_and_the_progress_hold_their_bounds() -> None:
         progress.sent_entries(1, 1)
 
 
-def test_roles_change_as_they_may() -> None:
+def test_illegal_role_transition_raises_invariant_violation() -> None:
     _, node = replica(pre_vote=False)
     with pytest.raises(InvariantViolation, match="a follower of term 0 becomes leader"):
         node.core.become_leader()
@@ -202,16 +202,16 @@ def test_roles_change_as_they_may() -> None:
             wrong()
 
 
-def test_a_committed_change_fits_the_configuration() -> None:
+def test_applying_an_invalid_configuration_change_raises_invariant_violation() -> None:
     _, node = replica()
-    nobody = tuple(ConfChangeSingle(ConfChangeType.REMOVE_NODE, number) for number in (1, 2, 3))
+    remove_all = tuple(ConfChangeSingle(ConfChangeType.REMOVE_NODE, number) for number in (1, 2, 3))
     with pytest.raises(InvariantViolation, match="the change removes all voters"):
-        node.apply_conf_change(ConfChange(nobody))
+        node.apply_conf_change(ConfChange(remove_all))
     with pytest.raises(InvariantViolation, match="a configuration that is not joint cannot be left"):
         node.apply_conf_change(ConfChange())
 
 
-def test_what_is_read_of_the_log_is_there() -> None:
+def test_reading_missing_log_entries_raises_invariant_violation() -> None:
     stable, log = log_of(1, 1)
     with pytest.raises(InvariantViolation, match=r"log slice \[1, 5\) after 2"):
         log.slice(1, 5, NO_LIMIT)
@@ -222,7 +222,7 @@ def test_what_is_read_of_the_log_is_there() -> None:
 
 # --- starting ---------------------------------------------------------------------------------------------------------
 @st.composite
-def stored(draw: st.DrawFn) -> tuple[MemoryLog, int]:
+def stored_states(draw: st.DrawFn) -> tuple[MemoryLog, int]:
     """Generate a valid stored log and the applied index of its state machine."""
     voters = tuple(draw(st.lists(st.integers(1, 5), unique=True, min_size=1, max_size=5)))
     outgoing = tuple(draw(st.lists(st.integers(1, 5), unique=True, max_size=3)))
@@ -244,8 +244,8 @@ def stored(draw: st.DrawFn) -> tuple[MemoryLog, int]:
 
 
 @settings(deadline=None)
-@given(stored(), st.booleans())
-def test_a_replica_starts_from_what_it_stored(left: tuple[MemoryLog, int], asynchronous: bool) -> None:
+@given(stored_states(), st.booleans())
+def test_a_replica_starts_from_any_valid_stored_state(left: tuple[MemoryLog, int], asynchronous: bool) -> None:
     log, applied = left
     hard = log.hard_state
     node = RawNode(Config(1, log, Random(1), applied=applied, async_storage_writes=asynchronous, pre_vote=False))
@@ -283,21 +283,21 @@ def test_a_replica_starts_from_what_it_stored(left: tuple[MemoryLog, int], async
         (HardState(0, 0, 0), 0, "stored term 0, but entry 3 is of term 1"),
     ],
 )
-def test_what_it_cannot_have_stored_is_refused(hard: HardState, applied: int, message: str) -> None:
+def test_replica_rejects_inconsistent_stored_state_at_startup(hard: HardState, applied: int, message: str) -> None:
     log, _ = log_of(1, 1, 1)
     log.hard_state = hard
     with pytest.raises(InvariantViolation, match=message):
         RawNode(Config(1, log, Random(1), applied=applied))
 
 
-def test_a_state_machine_behind_the_log_is_refused() -> None:
+def test_replica_rejects_an_applied_index_before_the_start_of_its_log() -> None:
     log = MemoryLog()
     log.install(RaftSnapshot(5, 1, VOTERS))
     with pytest.raises(InvariantViolation, match="applied 4 is before the log, which begins after 5"):
         RawNode(Config(1, log, Random(1), applied=4))
 
 
-def test_a_snapshot_and_entries_behind_it_come_in_one_ready() -> None:
+def test_snapshot_and_following_entries_are_written_in_one_batch() -> None:
     """The entries are applied only after both they and the snapshot are durable."""
     log, node = replica(async_storage_writes=True)
     node.step(Message(MessageType.SNAP, 1, 2, 3, snapshot=RaftSnapshot(10, 2, VOTERS, b"state")))

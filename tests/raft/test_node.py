@@ -41,7 +41,7 @@ class Group:
 
     def settle(self) -> None:
         while any(node.has_ready() for node in self.nodes.values()):
-            mail: list[Message] = []
+            messages: list[Message] = []
             for number, node in self.nodes.items():
                 if not node.has_ready():
                     continue
@@ -51,12 +51,14 @@ class Group:
                 self.logs[number].append(ready.entries)
                 self.reads[number].extend(ready.read_states)
                 committed = ready.committed
-                for at, (kind, data) in enumerate(zip(committed.kinds, committed.data, strict=True), committed.first):
+                for index, (kind, data) in enumerate(
+                    zip(committed.kinds, committed.data, strict=True), committed.first
+                ):
                     if kind != EntryType.NORMAL:
-                        self.logs[number].conf_state = node.apply_conf_change(decode_conf_change(data), at)
-                mail.extend(ready.messages)
+                        self.logs[number].conf_state = node.apply_conf_change(decode_conf_change(data), index)
+                messages.extend(ready.messages)
                 node.advance()
-            for message in mail:
+            for message in messages:
                 if not self.cut(message):
                     self.nodes[message.to].step(message)
 
@@ -67,7 +69,7 @@ class Group:
         return self.nodes[number]
 
 
-def test_propose_tells_term_and_index() -> None:
+def test_propose_returns_the_term_and_index_of_the_entry() -> None:
     group = Group(3, disable_proposal_forwarding=True)
     with pytest.raises(ProposalDropped):
         group.nodes[1].propose([b"x"])
@@ -81,7 +83,7 @@ def test_propose_tells_term_and_index() -> None:
         group.nodes[2].propose([b"x"])
 
 
-def test_a_follower_forwards() -> None:
+def test_follower_forwards_a_proposal_to_the_leader() -> None:
     group = Group(3)
     group.elect()
     assert group.nodes[2].propose([b"x"]) is None
@@ -89,7 +91,7 @@ def test_a_follower_forwards() -> None:
     assert group.logs[3].entries(2, 3, 10**6).data == [b"x"]
 
 
-def test_reads_on_leader_and_follower() -> None:
+def test_read_index_returns_the_commit_index_on_leader_and_follower() -> None:
     group = Group(3)
     leader = group.elect()
     leader.propose([b"a"])
@@ -122,7 +124,7 @@ def test_a_cut_off_leader_confirms_no_read() -> None:
 
 
 @pytest.mark.parametrize("voters", [2, 3, 4, 5])
-def test_a_voter_that_asks_for_a_read_confirms_its_leader(voters: int) -> None:
+def test_voter_that_requests_a_read_confirms_its_leader(voters: int) -> None:
     """If the voter and the leader form a majority, no heartbeat is needed."""
     group = Group(voters, requester_confirms_reads=True)
     group.elect()
@@ -132,11 +134,11 @@ def test_a_voter_that_asks_for_a_read_confirms_its_leader(voters: int) -> None:
     assert group.reads[2] == ([ReadState(1, b"read")] if voters <= 3 else [])
 
 
-def test_an_asker_that_has_elected_another_leader_takes_no_answer_of_the_old_one() -> None:
+def test_follower_ignores_a_read_response_from_a_deposed_leader() -> None:
     group = Group(3, requester_confirms_reads=True)
     old = group.elect()
-    asked: list[Message] = []
-    group.cut = lambda message: message.type is MessageType.READ_INDEX and not asked.append(message)
+    requests: list[Message] = []
+    group.cut = lambda message: message.type is MessageType.READ_INDEX and not requests.append(message)
     group.nodes[3].read_index(b"early")
     group.settle()
     group.cut = lambda message: 1 in (message.source, message.to)
@@ -146,14 +148,14 @@ def test_an_asker_that_has_elected_another_leader_takes_no_answer_of_the_old_one
     group.nodes[2].propose([b"newer"])
     group.settle()
     group.cut = lambda message: message.type is not MessageType.READ_INDEX_RESP
-    old.step(asked[0])
+    old.step(requests[0])
     group.settle()
     assert old.is_leader
     assert group.reads[3] == []
 
 
 @pytest.mark.parametrize("term", [2, 3])
-def test_a_promise_outlives_the_term_in_which_it_was_made(term: int) -> None:
+def test_lease_promise_outlives_a_term_change_and_blocks_votes(term: int) -> None:
     """A late pre-vote rejection moves the voter to a term without a leader while its promise still holds."""
     group = Group(3, promise_ms=300)
     leader, voter = group.elect(), group.nodes[2]
@@ -187,7 +189,7 @@ def test_a_read_waits_for_the_first_commit_of_the_term() -> None:
     assert group.reads[1] == [ReadState(1, b"early")]
 
 
-def test_entries_of_older_terms_are_not_committed_by_their_copies() -> None:
+def test_entries_of_older_terms_are_not_committed_by_counting_replicas() -> None:
     """Figure 8 of the Raft paper: earlier entries commit only together with an entry of the leader's own term."""
     group = Group(3, message_bytes_max=1)
     leader = group.elect()
@@ -210,7 +212,7 @@ def test_entries_of_older_terms_are_not_committed_by_their_copies() -> None:
     assert leader.commit == 3
 
 
-def test_the_disks_word_of_an_older_term_does_not_count() -> None:
+def test_disk_acknowledgement_from_an_older_term_is_ignored() -> None:
     """An entry is written, replaced and written again. The first write's completion does not make the third durable."""
     log = MemoryLog(ConfState((1, 2, 3)))
     node = RawNode(Config(1, log, Random(1), async_storage_writes=True))
@@ -222,7 +224,7 @@ def test_the_disks_word_of_an_older_term_does_not_count() -> None:
     log.append(writes[0].entries)
     log.append(writes[1].entries)
     own = [response for response in writes[0].responses if response.type is MessageType.STORAGE_APPEND_RESP]
-    assert [(one.term, one.log_term, one.index) for one in own] == [(1, 1, 1)]
+    assert [(item.term, item.log_term, item.index) for item in own] == [(1, 1, 1)]
     node.step(own[0])
     assert not node.has_ready()
     log.append(writes[2].entries)
@@ -232,7 +234,7 @@ def test_the_disks_word_of_an_older_term_does_not_count() -> None:
     assert node.ready().committed.data == [b"1"]
 
 
-def test_waiting_reads_are_bounded() -> None:
+def test_leader_drops_reads_beyond_the_pending_read_limit() -> None:
     group = Group(3, reads_waiting_max=2)
     leader = group.elect()
     group.cut = lambda message: message.type is MessageType.HEARTBEAT
@@ -250,7 +252,7 @@ def test_waiting_reads_are_bounded() -> None:
         RawNode(Config(1, MemoryLog(ConfState((1,))), Random(1), reads_waiting_max=0))
 
 
-def test_lease_reads_ask_nobody() -> None:
+def test_lease_read_sends_no_messages() -> None:
     group = Group(3, lease_reads=True)
     leader = group.elect()
     leader.read_index(b"x")
@@ -261,14 +263,14 @@ def test_lease_reads_ask_nobody() -> None:
         RawNode(Config(1, MemoryLog(ConfState((1,))), Random(1), lease_reads=True, check_quorum=False))
 
 
-def test_a_group_of_one_reads_at_once() -> None:
+def test_single_member_group_confirms_a_read_immediately() -> None:
     group = Group(1)
     group.elect().read_index(b"x")
     group.settle()
     assert group.reads[1] == [ReadState(1, b"x")]
 
 
-def test_a_group_of_one_that_started_again_reads_nothing_older_than_was_acknowledged() -> None:
+def test_restarted_single_member_group_reads_all_acknowledged_entries() -> None:
     """The stored commit index may lag, so a read must wait for the first commit of the new term."""
     log = MemoryLog(ConfState((1,)))
     log.hard_state = HardState(1, 1, 0)
@@ -289,7 +291,7 @@ def test_a_group_of_one_that_started_again_reads_nothing_older_than_was_acknowle
     assert reads == [ReadState(3, b"first of all")]
 
 
-def test_uncommitted_bytes_are_bounded() -> None:
+def test_leader_drops_proposals_beyond_the_uncommitted_byte_limit() -> None:
     group = Group(3, uncommitted_bytes_max=100)
     leader = group.elect()
     assert leader.propose([bytes(150)]) is not None  # one oversized entry is accepted if none is pending
@@ -317,7 +319,7 @@ def test_append_messages_are_bounded_and_pipelined() -> None:
 
 
 @pytest.mark.parametrize(("size", "messages", "bytes_max"), [(50, 64, 400), (0, 64, 400), (0, 3, 0)])
-def test_who_does_not_answer_gets_a_window_and_no_more(size: int, messages: int, bytes_max: int) -> None:
+def test_unresponsive_follower_gets_at_most_one_window_of_appends(size: int, messages: int, bytes_max: int) -> None:
     """The window limits messages and bytes. Every entry has an overhead, so empty entries are limited too."""
     group = Group(3, message_bytes_max=100, inflight_messages_max=messages, inflight_bytes_max=bytes_max)
     leader = group.elect()
@@ -345,7 +347,7 @@ def test_who_does_not_answer_gets_a_window_and_no_more(size: int, messages: int,
     assert leader.status().progress[3].match == leader.last_index
 
 
-def test_many_ticks_at_once() -> None:
+def test_batched_ticks_trigger_heartbeats_and_elections_on_time() -> None:
     group = Group(3, election_tick=10, heartbeat_tick=2)
     leader = group.elect()
     assert leader.ticks_left == 2
@@ -364,7 +366,7 @@ def test_many_ticks_at_once() -> None:
     assert follower.role is Role.PRE_CANDIDATE
 
 
-def test_a_member_heard_of_elsewhere_keeps_the_leader() -> None:
+def test_external_liveness_report_counts_towards_the_quorum_check() -> None:
     group = Group(3)
     leader = group.elect()
     leader.tick(10)
@@ -375,7 +377,7 @@ def test_a_member_heard_of_elsewhere_keeps_the_leader() -> None:
     assert not leader.is_leader
 
 
-def test_quiet() -> None:
+def test_leader_is_quiet_only_without_pending_proposals_or_reads() -> None:
     group = Group(3)
     leader = group.elect()
     assert leader.quiet
@@ -388,17 +390,17 @@ def test_quiet() -> None:
     assert not leader.quiet
 
 
-def test_status() -> None:
+def test_status_reports_member_progress_only_on_the_leader() -> None:
     group = Group(3)
     leader = group.elect()
     status = leader.status()
     assert status.hard_state == HardState(1, 1, 1)
-    assert {member: one.match for member, one in status.progress.items()} == {1: 1, 2: 1, 3: 1}
+    assert {member: item.match for member, item in status.progress.items()} == {1: 1, 2: 1, 3: 1}
     assert group.nodes[2].status().progress == {}
     assert group.nodes[2].leader == 1
 
 
-def test_strangers_are_refused() -> None:
+def test_step_rejects_unknown_peers_and_local_message_types() -> None:
     node = Group(3).nodes[1]
     with pytest.raises(UnknownPeer):
         node.step(Message(MessageType.APP_RESP, 1, 9, 1))
@@ -407,7 +409,7 @@ def test_strangers_are_refused() -> None:
     node.step(Message(MessageType.APP_RESP, 1, 1, 1))  # its own response is harmless, even after its removal
 
 
-def test_a_change_that_does_not_fit_becomes_an_empty_entry() -> None:
+def test_invalid_configuration_change_becomes_an_empty_entry() -> None:
     group = Group(1)
     leader = group.elect()
     leader.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),)))
@@ -415,7 +417,7 @@ def test_a_change_that_does_not_fit_becomes_an_empty_entry() -> None:
     assert group.logs[1].entries(2, 3, 10**6) == Entries(2, [1], [0], [b""])
 
 
-def test_applied_is_committed_at_the_start() -> None:
+def test_startup_raises_the_commit_index_to_the_applied_index() -> None:
     """The stored commit index may lag behind the state machine."""
     log = MemoryLog(ConfState((1, 2, 3)))
     log.append(Entries(1, [1, 1, 1], [0, 0, 0], [b"a", b"b", b"c"]))
@@ -426,7 +428,7 @@ def test_applied_is_committed_at_the_start() -> None:
         RawNode(Config(1, log, Random(1), applied=4))
 
 
-def test_ready_waits_for_advance() -> None:
+def test_second_ready_call_without_advance_raises_invariant_violation() -> None:
     node = Group(1).nodes[1]
     node.campaign()
     node.ready()
@@ -444,7 +446,7 @@ def test_ready_waits_for_advance() -> None:
         ),
     ],
 )
-def test_who_led_with_its_own_removal_does_not_keep_the_others_from_leading(
+def test_removed_leader_does_not_block_the_next_election(
     before: ConfState, change: tuple[ConfChangeSingle, ...], after: ConfState
 ) -> None:
     """The old leader applied its removal before the others learned of the commit, and it has the longest log."""

@@ -19,7 +19,7 @@ NO_LIMIT = (1 << 64) - 1
 WORDS = {VoteResult.WON: "VoteWon", VoteResult.LOST: "VoteLost", VoteResult.PENDING: "VotePending"}
 
 
-def described(members: RaftMembers) -> str:
+def describe_members(members: RaftMembers) -> str:
     def ids(name: str, nodes: tuple[int, ...]) -> str:
         return f" {name}=({' '.join(map(str, nodes))})" if nodes else ""
 
@@ -36,7 +36,7 @@ def described(members: RaftMembers) -> str:
     return "\n".join([text, *lines])
 
 
-def test_changes_of_the_membership(upstream: Path) -> None:
+def test_configuration_changes_match_the_test_data_of_etcd(upstream: Path) -> None:
     cases = 0
     for path in sorted((upstream / "confchange/testdata").glob("*.txt")):
         members = RaftMembers(Configuration(), {})
@@ -60,29 +60,29 @@ def test_changes_of_the_membership(upstream: Path) -> None:
                 assert not case.expected.startswith("voters="), f"{path.name}: {case.line} {case.input}"
             else:
                 members = changed
-                assert described(members) == case.expected, f"{path.name}: {case.line} {case.input}"
+                assert describe_members(members) == case.expected, f"{path.name}: {case.line} {case.input}"
             cases += 1
     assert cases == 58
 
 
-def test_majorities(upstream: Path) -> None:
+def test_quorum_results_match_the_test_data_of_etcd(upstream: Path) -> None:
     cases = 0
     for path in sorted((upstream / "quorum/testdata").glob("*.txt")):
         for case in interaction.parse_script(path.read_text()).cases:
             directive = case.directive
-            ids = [int(one) for one in directive.values("cfg") if one]
-            joint = [int(one) for one in directive.values("cfgj") if one and one != "zero"]
-            given = directive.values("idx" if directive.command == "committed" else "votes")
-            by_id = dict(zip(dict.fromkeys([*ids, *joint]), given, strict=False))
-            known = {member: word for member, word in by_id.items() if word not in ("", "_")}
+            ids = [int(text) for text in directive.values("cfg") if text]
+            joint = [int(text) for text in directive.values("cfgj") if text and text != "zero"]
+            values = directive.values("idx" if directive.command == "committed" else "votes")
+            by_id = dict(zip(dict.fromkeys([*ids, *joint]), values, strict=False))
+            reported = {member: word for member, word in by_id.items() if word not in ("", "_")}
             if directive.command == "committed":
-                index = joint_committed_index(ids, joint, {member: int(word) for member, word in known.items()})
-                found = "∞" if index == NO_LIMIT else str(index)
+                index = joint_committed_index(ids, joint, {member: int(word) for member, word in reported.items()})
+                actual = "∞" if index == NO_LIMIT else str(index)
             else:
-                votes = {member: word == "y" for member, word in known.items()}
-                found = WORDS[joint_vote_result(ids, joint, votes)]
+                votes = {member: word == "y" for member, word in reported.items()}
+                actual = WORDS[joint_vote_result(ids, joint, votes)]
             expected = case.expected.splitlines()[-1].removeprefix("<empty majority quorum>")
-            assert found == expected, f"{path.name}: {case.line}"
+            assert actual == expected, f"{path.name}: {case.line}"
             cases += 1
     assert cases == 127
 
@@ -90,7 +90,7 @@ def test_majorities(upstream: Path) -> None:
 @pytest.fixture(scope="module")
 def upstream(harness: Path) -> Path:
     """Return the directory of etcd's Raft module."""
-    found = oracle.module_directory()
-    assert re.search(r"raft/v3@v3\.\d+\.\d+$", str(found))
+    directory = oracle.module_directory()
+    assert re.search(r"raft/v3@v3\.\d+\.\d+$", str(directory))
     del harness
-    return found  # type: ignore[no-any-return]
+    return directory  # type: ignore[no-any-return]

@@ -61,14 +61,14 @@ def messages(draw: st.DrawFn) -> Message:
 
 @settings(deadline=None)
 @given(messages())
-def test_round_trip(message: Message) -> None:
+def test_raft_message_survives_encoding_and_decoding(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
     assert decode_message(memoryview(encode_message(message))) == message
 
 
 @settings(deadline=None)
 @given(messages(), st.data())
-def test_cut_and_padded(message: Message, data: st.DataObject) -> None:
+def test_truncated_or_padded_message_is_rejected(message: Message, data: st.DataObject) -> None:
     frame = encode_message(message)
     with pytest.raises(CorruptData):
         decode_message(frame[: data.draw(st.integers(0, len(frame) - 1))])
@@ -78,7 +78,7 @@ def test_cut_and_padded(message: Message, data: st.DataObject) -> None:
 
 @settings(deadline=None)
 @given(messages(), st.data())
-def test_flipped_bytes_give_a_message_or_corrupt_data(message: Message, data: st.DataObject) -> None:
+def test_mutated_message_decodes_exactly_or_raises_corrupt_data(message: Message, data: st.DataObject) -> None:
     frame = bytearray(encode_message(message))
     for _ in range(data.draw(st.integers(1, 4))):
         frame[data.draw(st.integers(0, len(frame) - 1))] = data.draw(st.integers(0, 255))
@@ -91,7 +91,7 @@ def test_flipped_bytes_give_a_message_or_corrupt_data(message: Message, data: st
 
 @settings(deadline=None)
 @given(st.binary(max_size=200))
-def test_noise(noise: bytes) -> None:
+def test_decoding_random_bytes_as_a_message_raises_only_corrupt_data(noise: bytes) -> None:
     for frame in (noise, b"\1\3" + noise):
         try:
             decode_message(frame)
@@ -99,7 +99,7 @@ def test_noise(noise: bytes) -> None:
             continue
 
 
-def test_absurd_counts_cost_nothing() -> None:
+def test_message_with_huge_length_fields_is_rejected() -> None:
     frame = bytearray(encode_message(Message(MessageType.APP, 1, 2, 3)))
     frame[-4:] = struct.pack(">I", 0xFFFFFFFF)
     with pytest.raises(CorruptData):
@@ -109,14 +109,14 @@ def test_absurd_counts_cost_nothing() -> None:
         decode_message(frame)
 
 
-def test_entries_must_follow_the_index() -> None:
+def test_message_whose_entries_do_not_follow_its_index_is_rejected() -> None:
     message = Message(MessageType.APP, 1, 2, 3, index=7, entries=Entries(9, [1], [0], [b""]))
     with pytest.raises(CorruptData):
         decode_message(encode_message(message))
 
 
 @pytest.mark.parametrize("kind", sorted(LOCAL_TYPES))
-def test_local_messages_do_not_travel(kind: int) -> None:
+def test_local_message_types_cannot_be_encoded_or_decoded(kind: int) -> None:
     with pytest.raises(InvariantViolation):
         encode_message(Message(MessageType(kind), 1, 2, 3))
     frame = bytearray(encode_message(Message(MessageType.APP, 1, 2, 3)))
@@ -125,7 +125,7 @@ def test_local_messages_do_not_travel(kind: int) -> None:
         decode_message(frame)
 
 
-def test_only_requests_have_no_term() -> None:
+def test_only_forwarded_requests_may_omit_the_term() -> None:
     decode_message(encode_message(Message(MessageType.READ_INDEX, 1, 2, context=b"x")))
     with pytest.raises(CorruptData):
         decode_message(encode_message(Message(MessageType.SNAP, 1, 2)))
@@ -136,13 +136,13 @@ changes = st.lists(st.builds(ConfChangeSingle, st.sampled_from(ConfChangeType), 
 
 @settings(deadline=None)
 @given(st.builds(ConfChange, changes, st.sampled_from(ConfChangeTransition), st.binary(max_size=9)))
-def test_conf_changes(change: ConfChange) -> None:
+def test_configuration_change_survives_encoding_and_decoding(change: ConfChange) -> None:
     assert decode_conf_change(encode_conf_change(change)) == change
 
 
 @settings(deadline=None)
 @given(st.binary(max_size=40))
-def test_conf_change_noise(noise: bytes) -> None:
+def test_decoding_random_bytes_as_a_configuration_change_raises_only_corrupt_data(noise: bytes) -> None:
     for payload in (noise, b"\1" + noise):
         try:
             decode_conf_change(payload)

@@ -5,7 +5,7 @@
     git worktree remove /tmp/release
 
 This creates `tests/released/COMMIT/` with `data.tar.xz` (the stopped nodes' directories and the queries) and
-`answers.csv` (the results). `test_samples.py` tests every such directory. If a new release stores something new, first
+`results.csv` (the results). `test_samples.py` tests every such directory. If a new release stores something new, first
 add it to this file and to `questions.sql`. Never regenerate an earlier release's directory, because it represents the
 data of that release's users. A wrong result is corrected by hand (d08a80a rounded 2.55 to 2.5, whereas Apache IoTDB
 returns 2.6).
@@ -140,12 +140,12 @@ class Release:
     def cluster(self, command: str, *words: object) -> None:
         print(self.run("loopback", command, *words, "--data", self.data))
 
-    def ask(self, *words: object) -> str:
+    def query(self, *words: object) -> str:
         return self.run("cli", "-p", CLIENT_PORT, "-format", "csv", "-disableISO8601", *words)
 
     def wait_until_merged(self) -> None:
         end = time.monotonic() + MERGED_S_MAX
-        while self.ask("-e", "SHOW MERGE").count("\n") > 1:  # more than the header
+        while self.query("-e", "SHOW MERGE").count("\n") > 1:  # more than the header
             if time.monotonic() > end:
                 sys.exit(f"files are still being merged after {MERGED_S_MAX} s")
             time.sleep(0.5)
@@ -237,7 +237,7 @@ def store(release: Release) -> str:
         fill_log(session)
         session.close()
         print(release.run("nodetool", "-p", NODETOOL_PORT, "digest"))
-        return release.ask("-f", release.data / "questions.sql")
+        return release.query("-f", release.data / "questions.sql")
     finally:
         release.cluster("stop")
 
@@ -253,26 +253,26 @@ SHOW ALL TTL;
 """
 
 
-def store_in(release: Release, unit: str) -> str:
+def store_in(release: Release, precision: str) -> str:
     """Create a node with precision us or ns and about fifty time partitions, and return its query results."""
     conf = release.data / "node1" / "conf"
     conf.mkdir(parents=True)
-    (conf / "iotdb-engine.properties").write_text(f"timestamp_precision={unit}\n")
+    (conf / "iotdb-engine.properties").write_text(f"timestamp_precision={precision}\n")
     (release.data / "questions.sql").write_text(IN_ANOTHER_UNIT)
     release.cluster("start", 1, "--port-offset", OFFSET)
     try:
         session = Session("127.0.0.1", CLIENT_PORT, "root", "root", zone_id="UTC")
         session.open(False)
-        begin = 1_610_668_800 * {"us": 10**6, "ns": 10**9}[unit]  # 2021-01-15
+        begin = 1_610_668_800 * {"us": 10**6, "ns": 10**9}[precision]  # 2021-01-15
         for half in (0, 1):  # in files; in the log
-            times = [begin + at * WEEK // 2 for at in range(half, 100, 2)]
-            rows = [[float(at), f"row {at}"] for at in range(half, 100, 2)]
+            times = [begin + row * WEEK // 2 for row in range(half, 100, 2)]
+            rows = [[float(row), f"row {row}"] for row in range(half, 100, 2)]
             session.insert_tablet(Tablet("root.plant.d1", ["a", "b"], [DOUBLE, TEXT], rows, times))
             session.insert_record("root.fading.d1", begin + half, ["a"], [DOUBLE], [1.0 + half])
             if not half:
                 execute(session, "SET TTL TO root.fading 3600000\nFLUSH")
         session.close()
-        return release.ask("-f", release.data / "questions.sql")
+        return release.query("-f", release.data / "questions.sql")
     finally:
         release.cluster("stop")
 
@@ -290,16 +290,16 @@ def main() -> None:
     tree = Path(sys.argv[1]).resolve()
     command = ["git", "rev-parse", "--short=7", "HEAD"]
     target = HERE / subprocess.run(command, cwd=tree, capture_output=True, text=True, check=True).stdout.strip()
-    unit = sys.argv[2] if len(sys.argv) > 2 else None
-    if unit is None:
+    precision = sys.argv[2] if len(sys.argv) > 2 else None
+    if precision is None:
         target.mkdir()
     with tempfile.TemporaryDirectory() as scratch:
         data = Path(scratch)
         release = Release(tree, data)
-        answers = store(release) if unit is None else store_in(release, unit)
-        (target / f"{unit or 'answers'}.csv").write_text(answers)
+        results = store(release) if precision is None else store_in(release, precision)
+        (target / f"{precision or 'answers'}.csv").write_text(results)
         (data / "holed").mkdir()
-        pack(data, target / f"{unit or 'data'}.tar.xz", PACKED if unit is None else PACKED_OF_ONE)
+        pack(data, target / f"{precision or 'data'}.tar.xz", PACKED if precision is None else PACKED_OF_ONE)
 
 
 if __name__ == "__main__":

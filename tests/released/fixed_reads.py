@@ -7,7 +7,7 @@ from typing import Any
 from bench.harness.thrift import THRIFT, Session
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from tests.released.table_load import WEEK_MS, execute
-from tests.support.http_calls import Caller
+from tests.support.http_calls import HttpCaller
 
 DATABASES = "abcd"  # several, so that nodes of both releases lead their schemas
 PADDING = " " * 5_000  # a statement this long skips the fast path, so it is sent to the leaders
@@ -73,7 +73,7 @@ def fill(member: LoopbackNode) -> None:
 def read(member: LoopbackNode) -> dict[str, Any]:
     """Return the result of each statement through a node."""
     results = {sql: execute(member.web_port, sql) for sql in TABLES}
-    with closing(Caller(member.web_port)) as caller:
+    with closing(HttpCaller(member.web_port)) as caller:
         for sql in TREE:
             _, response = caller.call("POST", "/rest/v2/query", json.dumps({"sql": sql.replace(" ", PADDING, 1)}))
             assert response.get("values"), (sql, response)

@@ -4,7 +4,7 @@ import json
 from contextlib import closing
 from typing import Any
 
-from tests.support.http_calls import Caller
+from tests.support.http_calls import HttpCaller
 
 DEVICES = 5
 WEEK_MS = 604_800_000
@@ -13,7 +13,7 @@ LOGIN = "collector:secret12"
 
 def execute(port: int, sql: str, login: str = "root:root") -> Any:
     route = "query" if sql.startswith(("SELECT", "DELETE DEVICES")) else "nonQuery"
-    with closing(Caller(port)) as caller:
+    with closing(HttpCaller(port)) as caller:
         _, response = caller.call("POST", f"/rest/table/v1/{route}", json.dumps({"sql": sql, "database": "w"}), login)
     assert response.get("code", 200) == 200, (sql, response)
     return response.get("values")
@@ -35,7 +35,7 @@ class TableLoad:
         step = self._steps = self._steps + 1
         rows = {(f"d{device}", step * WEEK_MS): step * device for device in range(DEVICES)}
         lines = "\n".join(f"m,k={tag} v={value}i,extra=1 {time}" for (tag, time), value in rows.items())
-        with closing(Caller(port)) as caller:
+        with closing(HttpCaller(port)) as caller:
             assert caller.call("POST", "/write?db=w&rp=raw&precision=ms", lines, LOGIN) == (204, "")
         deleted, oldest = f"d{step % DEVICES}", (step - 2) * WEEK_MS
         execute(port, f"UPDATE m SET step = '{step}'")

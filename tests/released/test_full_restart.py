@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow(seconds=25)
 
 
 @pytest.mark.parametrize("release", ["d08a80a", "51cbfc0"])
-def test_an_old_cluster_refuses_a_rolling_upgrade_and_restarts_with_a_dead_member(
+def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
     new_cluster: Callable[..., Processes],
     release: str,
     tmp_path: Path,

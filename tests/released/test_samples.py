@@ -35,7 +35,7 @@ def cells(output: str) -> list[list[str]]:
     return list(csv.reader(io.StringIO(output)))
 
 
-def check_content(release: Path, questions: Path, cluster: Processes) -> None:
+def check_content(release: Path, queries: Path, cluster: Processes) -> None:
     """Compare the cluster's results with those that the release gave."""
     port = cluster.loopback.current_members[-1].client_port
 
@@ -51,7 +51,7 @@ def check_content(release: Path, questions: Path, cluster: Processes) -> None:
         return output("sql", "--format", "csv", "--numbers", "--zone", "UTC", *words)
 
     expected = (release / "answers.csv").read_text()
-    actual = old_dialect("-f", questions)
+    actual = old_dialect("-f", queries)
     assert cells(actual) == cells(expected)
     assert actual == expected or release.name == "d08a80a"  # its strings with trailing blanks are now quoted
     password, query = READERS[release.name]
@@ -84,7 +84,7 @@ def compact_with_a_fleet(cluster: Processes, database: str) -> None:
 
 @pytest.mark.slow(seconds=26)
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
-def test_data_of_a_release_open_whole(archive: Path, tmp_path: Path) -> None:
+def test_data_of_earlier_releases_opens_with_identical_query_results(archive: Path, tmp_path: Path) -> None:
     extract(archive, tmp_path)
     database, chunk_version = FILES[archive.parent.name]
     assert max(chunk_versions(tmp_path)) == chunk_version  # before the nodes start, because they compact by themselves

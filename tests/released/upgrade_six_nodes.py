@@ -68,7 +68,7 @@ def upgrade_from_previous_release(cluster: Processes, fleet: FleetLoad) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_no_request_fails_and_no_replica_moves_until_rebalance(
+def test_six_node_upgrade_fails_no_request_and_moves_no_replica_until_rebalance(
     new_cluster: Callable[..., Processes],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

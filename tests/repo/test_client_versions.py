@@ -39,7 +39,7 @@ def mentions_a_version(source: str) -> bool:
         "DIALECTS[0]",
     ],
 )
-def test_version_checks_are_recognized(code: str) -> None:
+def test_lint_pattern_detects_client_version_checks(code: str) -> None:
     assert mentions_a_version(code)
 
 
@@ -49,7 +49,7 @@ def test_only_the_dialects_package_mentions_a_client_version() -> None:
     assert len(files) <= FILES_MAX, files
 
 
-def test_every_field_of_a_dialect_is_read() -> None:
+def test_no_dialect_field_is_unused() -> None:
     attributes = set(re.findall(r"\.(\w+)", "".join(SOURCES.values())))
     records = (CURRENT_DIALECT, CURRENT_DIALECT.grammar, CURRENT_DIALECT.query, CURRENT_DIALECT.status)
     assert {field.name for record in records for field in fields(record)} - attributes == set()

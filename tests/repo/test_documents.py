@@ -46,7 +46,7 @@ def is_runnable(module: str) -> bool:
     return path.with_suffix(".py").is_file() or (path / "__main__.py").is_file()
 
 
-def test_links_lead_somewhere() -> None:
+def test_relative_documentation_links_resolve() -> None:
     missing = [
         f"{name_of(path)}: {target}"
         for path in DOCUMENTS
@@ -92,56 +92,56 @@ def test_troubleshooting_quotes_real_messages() -> None:
     assert not [text for text in quoted if text not in source]
 
 
-def test_scripts_and_programs_exist() -> None:
+def test_documented_scripts_and_programs_exist() -> None:
     missing = broken_references(SCRIPT, lambda script: os.access(ROOT / script, os.X_OK))
     missing += broken_references(PROGRAM, lambda program: (ROOT / program).is_file())
     missing += broken_references(MODULE, is_runnable)
     assert not missing, "\n".join(missing)
 
 
-def test_make_targets_exist() -> None:
+def test_documented_make_targets_exist() -> None:
     targets = set(TARGET.findall((ROOT / "Makefile").read_text()))
     missing = broken_references(MAKE, lambda target: target in targets)
     assert not missing, "\n".join(missing)
 
 
-def test_every_make_target_is_described() -> None:
-    told = set(MAKE.findall((ROOT / "docs" / "testing.md").read_text())) | {"help", "env", "format"}
-    assert set(TARGET.findall((ROOT / "Makefile").read_text())) <= told
+def test_every_make_target_is_documented() -> None:
+    documented = set(MAKE.findall((ROOT / "docs" / "testing.md").read_text())) | {"help", "env", "format"}
+    assert set(TARGET.findall((ROOT / "Makefile").read_text())) <= documented
 
 
-def test_the_commands_of_nodetool_are_described() -> None:
+def test_every_nodetool_command_is_documented() -> None:
     rows = COMMAND_ROW.findall((ROOT / "docs" / "tools.md").read_text().partition("## nodetool.sh")[2])
     described = {name for row in rows for name in COMMAND.findall(row)}
     assert set(nodetool.commands) <= described
 
 
-def test_commands_of_nodetool_exist() -> None:
+def test_documented_nodetool_commands_exist() -> None:
     missing = broken_references(NODETOOL, lambda command: command in nodetool.commands)
     assert not missing, "\n".join(missing)
 
 
-def test_every_script_is_described() -> None:
+def test_every_sbin_script_is_documented() -> None:
     text = (ROOT / "docs" / "tools.md").read_text()
     missing = [script.name for script in sorted((ROOT / "sbin").glob("*.sh")) if script.name not in text]
     assert not missing
 
 
-def test_status_codes_are_those_of_the_program() -> None:
+def test_documented_status_codes_match_status_enum() -> None:
     rows = CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())
     assert len(rows) > 30
     assert [(code, Status(int(code)).name) for code, _ in rows] == rows
     assert len(rows) == len(set(rows)), "a code is listed twice"
 
 
-def test_the_codes_of_later_releases_are_those_of_the_program() -> None:
+def test_documented_1_0_status_codes_match_dialect_mapping() -> None:
     tables = (ROOT / "docs" / "status-codes.md").read_text().partition("## Not sent to clients")[0]
     documented = {int(code): int(current) for current, code in CLIENT_CODE_ROW.findall(tables)}
     codes = [Status(int(code)) for code, _ in CODE_ROW.findall(tables)]
     assert documented == {int(code): V1_0.status.code(CallerError(code, "why")) for code in codes}
 
 
-def test_every_status_that_the_program_uses_is_described() -> None:
+def test_every_used_status_code_is_documented() -> None:
     described = {int(code) for code, _ in CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())}
     used: set[str] = set()
     for path in (ROOT / "iotdb_cluster").rglob("*.py"):

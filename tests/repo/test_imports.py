@@ -97,7 +97,7 @@ SUBPACKAGES = {
 SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
-WORLDLY = {
+SYSTEM_MODULES = {
     "concurrent",
     "io",
     "multiprocessing",
@@ -114,7 +114,7 @@ WORLDLY = {
     "time",
     "uuid",
 }
-WORLDLY_CALLS = {
+SYSTEM_CALLS = {
     "open",
     "random.random",
     "random.randrange",
@@ -181,45 +181,45 @@ def test_every_module_is_in_a_layer() -> None:
     assert {path.parent for path in modules("")} == {PACKAGE}
 
 
-def test_every_package_says_what_it_holds() -> None:
+def test_every_package_has_a_docstring() -> None:
     for directory in {path.parent for path in PACKAGE.rglob("*.py")}:
         assert ast.get_docstring(nodes_of(directory / "__init__.py")[0]), directory
 
 
-def test_imports_go_one_way() -> None:
-    wrong = [
+def test_imports_respect_layer_order() -> None:
+    violations = [
         f"{path.relative_to(ROOT)}:{line} imports {name}"
         for layer in LAYERS
         for path in modules(layer)
         for line, name in own_imports(path)
         if layer_of(name) not in LAYERS[layer] | SHARED | {layer}
     ]
-    assert not wrong, "\n".join(wrong)
+    assert not violations, "\n".join(violations)
 
 
-def test_every_module_of_the_cluster_is_in_a_package() -> None:
+def test_every_cluster_module_belongs_to_a_listed_subpackage() -> None:
     cluster = PACKAGE / "cluster"
     assert {path.name for path in cluster.glob("*.py")} == {"__init__.py", "node.py"}
     assert {path.parent.name for path in cluster.glob("*/*.py")} == set(CLUSTER_LAYERS)
 
 
-def test_the_cluster_packages_are_listed_lowest_first() -> None:
+def test_cluster_layer_table_is_in_dependency_order() -> None:
     order = list(CLUSTER_LAYERS)
     for package, below in CLUSTER_LAYERS.items():
         assert below <= set(order[: order.index(package)]), package
 
 
 def test_cluster_packages_use_only_the_interfaces_of_lower_ones() -> None:
-    wrong = []
+    violations = []
     for package, below in CLUSTER_LAYERS.items():
         allowed = {f"cluster.{lower}{part}" for lower in below for part in ("", ".messages")}
-        wrong += [
+        violations += [
             f"{path.relative_to(ROOT)}:{line} imports {name}"
             for path in sorted((PACKAGE / "cluster" / package).rglob("*.py"))
             for line, name in own_imports(path)
             if layer_of(name) == "cluster" and name.split(".")[1] != package and name not in allowed
         ]
-    assert not wrong, "\n".join(wrong)
+    assert not violations, "\n".join(violations)
 
 
 def imports_between_children(package: str) -> dict[str, set[str]]:
@@ -255,21 +255,21 @@ def test_there_are_no_import_cycles() -> None:
     assert not graph, f"these modules, or their imports, form a cycle: {sorted(graph)}"
 
 
-def test_only_the_world_touches_the_system() -> None:
+def test_core_layers_do_not_access_os_directly() -> None:
     paths = [path for layer in LAYERS if layer not in USE_THE_SYSTEM for path in modules(layer)]
-    wrong = []
+    violations = []
     for path in paths:
-        wrong += [
+        violations += [
             f"{path.relative_to(ROOT)}:{line} imports {name}"
             for line, name in imports(path)
-            if name.split(".")[0] in WORLDLY and not is_harmless(path, name)
+            if name.split(".")[0] in SYSTEM_MODULES and not is_harmless(path, name)
         ]
-        wrong += [
+        violations += [
             f"{path.relative_to(ROOT)}:{node.lineno} calls {name_of(node.func)}"
             for node in nodes_of(path)
-            if isinstance(node, ast.Call) and name_of(node.func) in WORLDLY_CALLS
+            if isinstance(node, ast.Call) and name_of(node.func) in SYSTEM_CALLS
         ]
-    assert not wrong, "\n".join(wrong)
+    assert not violations, "\n".join(violations)
 
 
 def is_harmless(path: Path, name: str) -> bool:
@@ -281,14 +281,14 @@ def is_harmless(path: Path, name: str) -> bool:
 
 
 def test_state_machines_and_planners_are_synchronous() -> None:
-    wrong = [
+    violations = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for layer in SYNCHRONOUS
         for path in modules(layer)
         for node in nodes_of(path)
         if isinstance(node, ast.AsyncFunctionDef | ast.Await)
     ]
-    assert not wrong, "\n".join(wrong)
+    assert not violations, "\n".join(violations)
 
 
 def name_of(node: ast.expr) -> str:

@@ -26,7 +26,7 @@ def imports_by_path(node: ast.AST) -> bool:
 @pytest.mark.parametrize(
     "code", ["sys.path[:0] = ['.']", "from sys import path", "runpy.run_path('a.py')", "from site import addsitedir"]
 )
-def test_imports_by_path_are_recognized(code: str) -> None:
+def test_lint_detects_imports_by_file_path(code: str) -> None:
     assert any(map(imports_by_path, ast.walk(ast.parse(code))))
 
 

@@ -20,7 +20,7 @@ def is_private(name: str) -> bool:
     return name.startswith("_") and not name.startswith("__") and name not in PUBLIC
 
 
-def used(node: ast.AST) -> list[str]:
+def private_names(node: ast.AST) -> list[str]:
     """Return the private names of other objects that an AST node accesses, imports or patches."""
     match node:
         case ast.Attribute(value=ast.Name(id="self" | "cls")):
@@ -34,18 +34,18 @@ def used(node: ast.AST) -> list[str]:
     return []
 
 
-def test_tests_reach_no_further_into_the_product() -> None:
-    found = []
+def test_private_member_use_in_tests_stays_within_limit() -> None:
+    uses = []
     for path in [*ROOT.glob("tests/**/*.py"), *ROOT.glob("bench/**/*.py")]:
         for node in ast.walk(ast.parse(path.read_text())):
-            found += [f"{path.relative_to(ROOT)}:{getattr(node, 'lineno', 0)} {name}" for name in used(node)]
-    assert len(found) <= PRIVATE_MAX, "\n".join([*sorted(found), f"{len(found)} uses, {PRIVATE_MAX} may be"])
+            uses += [f"{path.relative_to(ROOT)}:{getattr(node, 'lineno', 0)} {name}" for name in private_names(node)]
+    assert len(uses) <= PRIVATE_MAX, "\n".join([*sorted(uses), f"{len(uses)} uses, {PRIVATE_MAX} may be"])
 
 
-def test_only_tests_reach_into_a_replica() -> None:
+def test_raft_core_is_not_accessed_outside_raft_package() -> None:
     """`RawNode.core` is public only so that tests can create invalid states."""
-    wrong = []
+    offenders = []
     for path in ROOT.glob("iotdb_cluster/**/*.py"):
         if path.parent.name != "raft" and re.search(r"\bcore\b", path.read_text()):
-            wrong += [path for node in ast.walk(ast.parse(path.read_text())) if getattr(node, "attr", "") == "core"]
-    assert not wrong
+            offenders += [path for node in ast.walk(ast.parse(path.read_text())) if getattr(node, "attr", "") == "core"]
+    assert not offenders

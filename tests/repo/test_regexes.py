@@ -56,16 +56,16 @@ def patterns_of(path: Path) -> Iterator[str | bytes]:
 
 
 @pytest.mark.parametrize("pattern", ["(?:ab)*+", "(a|b)++", "(?>(?:ab){2}+)", r"(?:[)]\))?+", b"(?:(?>a)b)*+"])
-def test_unsafe_repeats_are_recognized(pattern: str | bytes) -> None:
+def test_regex_lint_detects_possessive_repeat_of_non_atomic_group(pattern: str | bytes) -> None:
     assert has_unsafe_repeat(pattern)
 
 
 @pytest.mark.parametrize("pattern", ["(?>ab)*+", "(?:ab)*", "(?:a++)+", r"(a\)*+)", "([)]*+)", "(?>(?:a)b){2}+"])
-def test_safe_repeats_are_accepted(pattern: str) -> None:
+def test_regex_lint_accepts_safe_repeats(pattern: str) -> None:
     assert not has_unsafe_repeat(pattern)
 
 
-def test_possessive_groups_are_atomic() -> None:
+def test_possessive_regex_groups_in_source_are_atomic() -> None:
     unsafe = {
         f"{path.relative_to(ROOT)}: {pattern!r}"
         for path in SOURCES

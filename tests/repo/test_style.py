@@ -25,7 +25,7 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
-def test_sizes() -> None:
+def test_no_function_exceeds_line_limit() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
         for path in PYTHON
@@ -36,7 +36,7 @@ def test_sizes() -> None:
     assert not offenders, "\n".join(offenders)
 
 
-def test_no_assert_and_a_docstring() -> None:
+def test_modules_have_docstrings_and_no_assert_statements() -> None:
     offenders = []
     for path in PYTHON:
         name, tree = path.relative_to(ROOT), ast.parse(path.read_text())
@@ -63,7 +63,7 @@ def test_documents_have_one_title() -> None:
     assert not offenders, "\n".join(offenders)
 
 
-def test_no_left_over_marks() -> None:
+def test_no_unfinished_work_markers_remain() -> None:
     offenders = []
     marks = ["TO" + "DO", "FIX" + "ME"]
     for path in tracked():
@@ -73,7 +73,7 @@ def test_no_left_over_marks() -> None:
     assert not offenders, "\n".join(offenders)
 
 
-def test_public_names_exist() -> None:
+def test_names_exported_by_packages_are_defined() -> None:
     offenders = []
     for path in ROOT.glob("iotdb_cluster/*/__init__.py"):
         names = set()

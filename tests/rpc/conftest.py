@@ -10,7 +10,7 @@ import pytest_asyncio
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire
 from iotdb_cluster.runtime.world import World, real_world
-from tests.rpc.fake_service import FakeHandler, Served
+from tests.rpc.fake_service import FakeHandler, RunningService
 
 
 @pytest.fixture
@@ -19,10 +19,10 @@ def world() -> World:
 
 
 @pytest_asyncio.fixture
-async def served(world: World) -> AsyncIterator[Served]:
+async def served(world: World) -> AsyncIterator[RunningService]:
     handler, faults = FakeHandler(), []
     service = ClientService(world, handler, faults.append)  # type: ignore[arg-type]
-    running = Served(service, handler, await service.start("127.0.0.1", 0), faults)
+    running = RunningService(service, handler, await service.start("127.0.0.1", 0), faults)
     yield running
     for client in running.clients:
         await client.close()

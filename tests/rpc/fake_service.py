@@ -58,18 +58,18 @@ class FakeResult:
         if self.rows is None or len(self.rows) == 0:
             return None
         first, rest = slice(0, rows), slice(rows, None)
-        found = RowBatch(self.rows.times[first], [column[first] for column in self.rows.columns])
+        batch = RowBatch(self.rows.times[first], [column[first] for column in self.rows.columns])
         self.rows = RowBatch(self.rows.times[rest], [column[rest] for column in self.rows.columns])
-        return found
+        return batch
 
     async def fetch_columns(self, rows: int) -> list[Any] | None:
         self.fetches.append(rows)
         assert self.series is not None
         if not any(len(times) for times, _ in self.series):
             return None
-        found = [(times[:rows], column[:rows]) for times, column in self.series]
+        batch = [(times[:rows], column[:rows]) for times, column in self.series]
         self.series = [(times[rows:], column[rows:]) for times, column in self.series]
-        return found
+        return batch
 
     async def close(self) -> None:
         self.closed += 1
@@ -117,7 +117,7 @@ class FakeHandler:
     def properties(self) -> ServerProperties:
         return ServerProperties()
 
-    async def _note(self, *call: Any) -> None:
+    async def _record(self, *call: Any) -> None:
         self.calls.append(call)
         if self.wait is not None:
             try:
@@ -137,7 +137,7 @@ class FakeHandler:
         return UserAccount()
 
     async def execute(self, session: Session, statement: str, kind: str, **options: int) -> FakeResult | None:
-        await self._note("execute", statement, kind, options)
+        await self._record("execute", statement, kind, options)
         if self.shown is not None:
             return self.shown
         if statement.startswith("SELECT"):
@@ -149,53 +149,53 @@ class FakeHandler:
         return None
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> list[CallerError | None]:
-        await self._note("execute_batch", list(statements))
+        await self._record("execute_batch", list(statements))
         return [CallerError(Status.SQL_PARSE_ERROR, "no") if "bad" in text else None for text in statements]
 
     async def insert(
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
         self.aligned = aligned
-        await self._note("insert", list(blocks), kind)
+        await self._record("insert", list(blocks), kind)
         return self.redirect
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
         self.aligned = aligned
-        await self._note("insert_text", list(rows), kind)
+        await self._record("insert_text", list(rows), kind)
         return self.redirect
 
     async def raw_query(
         self, session: Session, paths: Sequence[str], start: int, end_exclusive: int, **options: int
     ) -> FakeResult:
-        await self._note("raw_query", list(paths), start, end_exclusive)
+        await self._record("raw_query", list(paths), start, end_exclusive)
         return FakeResult(SAMPLE_HEADER, sample(5))
 
     async def create_timeseries(self, session: Session, specs: Sequence[SeriesRequest], multi: bool) -> None:
-        await self._note("create_timeseries", list(specs), multi)
+        await self._record("create_timeseries", list(specs), multi)
 
     async def delete_timeseries(self, session: Session, paths: Sequence[str]) -> None:
-        await self._note("delete_timeseries", list(paths))
+        await self._record("delete_timeseries", list(paths))
 
     async def set_storage_group(self, session: Session, path: str) -> None:
-        await self._note("set_storage_group", path)
+        await self._record("set_storage_group", path)
 
     async def delete_storage_groups(self, session: Session, paths: Sequence[str]) -> None:
-        await self._note("delete_storage_groups", list(paths))
+        await self._record("delete_storage_groups", list(paths))
 
     async def delete_data(self, session: Session, paths: Sequence[str], start: int, end: int) -> None:
-        await self._note("delete_data", list(paths), start, end)
+        await self._record("delete_data", list(paths), start, end)
 
     async def metadata(self, session: Session, kind: str, column_path: str) -> str | list[str]:
-        await self._note("metadata", kind, column_path)
+        await self._record("metadata", kind, column_path)
         return ["root.a", "root.b"] if kind == "ALL_COLUMNS" else "text"
 
     async def create_template(self, session: Session, template: TemplateRequest) -> None:
-        await self._note("create_template", template)
+        await self._record("create_template", template)
 
     async def set_template(self, session: Session, name: str, path: str) -> None:
-        await self._note("set_template", name, path)
+        await self._record("set_template", name, path)
 
 
 def protocol(wire: Wire, memory: Any) -> Any:
@@ -208,7 +208,7 @@ def message(wire: Wire, name: str, *args: Any, seqid: int = 7) -> bytes:
     return wire.head(1, name, seqid) + encode(wire, arguments)
 
 
-class Client:
+class ThriftClient:
     """A Thrift client that waits for the response to each call."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, wire: Wire) -> None:
@@ -230,10 +230,10 @@ class Client:
         await self.send(message(self.wire, name, *args))
         return self.unpack(name, await self.receive())
 
-    def unpack(self, name: str, answer: bytes) -> Any:
-        head = self.wire.message(answer, 0)
+    def unpack(self, name: str, response: bytes) -> Any:
+        head = self.wire.message(response, 0)
         assert (head.name, head.seqid) == (name, 7)
-        body = answer[head.body :]
+        body = response[head.body :]
         if head.kind == 3:
             error = TApplicationException()
             protocol(self.wire, TCyMemoryBuffer(body)).read_struct(error)
@@ -243,12 +243,14 @@ class Client:
         return result.success
 
     async def open(
-        self, zone: str = "+08:00", user: str = "root", password: str = "root", protocol: int = 2, **told: str
+        self, zone: str = "+08:00", user: str = "root", password: str = "root", protocol: int = 2, **configuration: str
     ) -> Any:
         """Log in, with keyword arguments such as version="V_1_0" as the client's configuration."""
-        answer = await self.call("openSession", idl().TSOpenSessionReq(protocol, zone, user, password, told or None))
-        self.session = answer.sessionId
-        return answer
+        response = await self.call(
+            "openSession", idl().TSOpenSessionReq(protocol, zone, user, password, configuration or None)
+        )
+        self.session = response.sessionId
+        return response
 
     async def gone(self) -> bool:
         """Wait for input and return whether the server has closed the connection."""
@@ -266,7 +268,7 @@ class Client:
             return
 
 
-class Served:
+class RunningService:
     """A running service with its fake node."""
 
     def __init__(self, service: ClientService, handler: FakeHandler, port: int, faults: list[Exception]) -> None:
@@ -274,10 +276,10 @@ class Served:
         self.handler = handler
         self.port = port
         self.faults = faults
-        self.clients: list[Client] = []
+        self.clients: list[ThriftClient] = []
 
-    async def connect(self, wire: Wire = BINARY, *, login: bool = True) -> Client:
-        client = Client(*await asyncio.open_connection("127.0.0.1", self.port), wire)
+    async def connect(self, wire: Wire = BINARY, *, login: bool = True) -> ThriftClient:
+        client = ThriftClient(*await asyncio.open_connection("127.0.0.1", self.port), wire)
         self.clients.append(client)
         if login:
             await client.open()

@@ -19,7 +19,7 @@ SIZE = {BOOLEAN: 32, INT32: 32, INT64: 64, FLOAT: 32, DOUBLE: 64}
 
 
 def to_bytes(bits: str) -> bytes:
-    return bytes(int(bits[at : at + 8].ljust(8, "0"), 2) for at in range(0, len(bits), 8))
+    return bytes(int(bits[offset : offset + 8].ljust(8, "0"), 2) for offset in range(0, len(bits), 8))
 
 
 def number(cell: Any, kind: int) -> int:
@@ -32,33 +32,33 @@ def number(cell: Any, kind: int) -> int:
 def ts_2diff(cells: Sequence[int], kind: int) -> bytes:
     """Encode signed integers with TS_2DIFF, in blocks of 129."""
     size, form = SIZE[kind], ">iiii" if kind == INT32 else ">iiqq"
-    top, found = 1 << size, b""
+    top, output = 1 << size, b""
 
     def signed(value: int) -> int:
         value %= top
         return value - top if value >= top // 2 else value
 
-    for at in range(0, len(cells), 129):
-        pack = cells[at : at + 129]
+    for offset in range(0, len(cells), 129):
+        pack = cells[offset : offset + 129]
         steps = [signed(after - before) for before, after in pairwise(pack)]
         least = min(steps, default=0)
         width = max([(step - least).bit_length() for step in steps], default=0)
-        found += struct.pack(form, len(steps), width, least, pack[0])
-        found += to_bytes("".join(f"{step - least:0{width}b}" for step in steps if width))
-    return found
+        output += struct.pack(form, len(steps), width, least, pack[0])
+        output += to_bytes("".join(f"{step - least:0{width}b}" for step in steps if width))
+    return output
 
 
 def varint(value: int) -> bytes:
-    found = b""
+    output = b""
     while value > 127:
-        found, value = found + bytes([value & 127 | 128]), value >> 7
-    return found + bytes([value])
+        output, value = output + bytes([value & 127 | 128]), value >> 7
+    return output + bytes([value])
 
 
 def rle(cells: Sequence[int], kind: int) -> bytes:
     """Encode values with RLE: runs for groups of 8 equal values, bit packing for the others."""
     width = max(1, max(cells).bit_length())
-    runs, groups = b"", [cells[at : at + 8] for at in range(0, len(cells), 8)]
+    runs, groups = b"", [cells[offset : offset + 8] for offset in range(0, len(cells), 8)]
     while groups:
         first = groups[0]
         if len(first) == 8 and len(set(first)) == 1:
@@ -109,9 +109,9 @@ def encoded(cells: Sequence[Any], kind: int, encoding: int) -> bytes:
 
 
 def pack(block: bytes, method: int = LZ4) -> bytes:
-    ways: dict[int, Callable[[bytes], bytes]] = {
+    compressors: dict[int, Callable[[bytes], bytes]] = {
         LZ4: lambda data: lz4.block.compress(data, store_size=False),
         GZIP: lambda data: zlib.compress(data, wbits=31),
         ZSTD: zstandard.ZstdCompressor().compress,
     }
-    return block if method == UNCOMPRESSED else ways[method](block) + struct.pack(">i", len(block))
+    return block if method == UNCOMPRESSED else compressors[method](block) + struct.pack(">i", len(block))

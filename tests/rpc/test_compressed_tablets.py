@@ -23,7 +23,7 @@ from iotdb_cluster.rpc.codec.wire import Wire
 from iotdb_cluster.rpc.ingest import tsfile_columns
 from iotdb_cluster.rpc.ingest.packed_tablets import unpack_tablet
 from iotdb_cluster.rpc.ingest.values import read_tablet
-from tests.rpc.fake_service import Served
+from tests.rpc.fake_service import RunningService
 from tests.rpc.packed_encoders import (
     BOOLEAN,
     DOUBLE,
@@ -49,22 +49,25 @@ from tests.rpc.packed_encoders import (
 Cells = tuple[Any, list[bool] | None]  # (big-endian numbers or strings, null flags)
 
 
-def sent(
+def decode_tablet(
     times: bytes, values: bytes, codes: Sequence[int], encodings: Sequence[int], rows: int, method: int
 ) -> list[Cells]:
     """Decode a tablet's two buffers as the server does. Return the timestamps followed by the columns."""
     frame = b"front" + times + values + b"back"
     extents = (5 + len(times), len(frame) - 4), (5, 5 + len(times))
-    found = unpack_tablet(frame, tuple(codes), *extents, rows, bytes(encodings), method)
+    decoded = unpack_tablet(frame, tuple(codes), *extents, rows, bytes(encodings), method)
     tablet = read_tablet(
-        found[0], "root.d", tuple(f"s{at}" for at in range(len(codes))), tuple(codes), *found[1:], rows, True
+        decoded[0], "root.d", tuple(f"s{index}" for index in range(len(codes))), tuple(codes), *decoded[1:], rows, True
     )
     assert tablet is not None
     assert len(tablet) == rows
-    return [(shown(tablet.times), None), *((shown(column.values), nulls_of(column)) for column in tablet.columns)]
+    return [
+        (comparable(tablet.times), None),
+        *((comparable(column.values), nulls_of(column)) for column in tablet.columns),
+    ]
 
 
-def shown(values: Values) -> Any:
+def comparable(values: Values) -> Any:
     if isinstance(values, TextColumn):
         return values.tolist()
     return values.astype(values.dtype.newbyteorder(">")).tobytes()
@@ -101,46 +104,46 @@ def columns(draw: st.DrawFn) -> tuple[list[int], list[tuple[int, int, list[Any],
     """Draw timestamps, and the type, encoding, values and null flags of each column."""
     rows = draw(st.integers(1, 40))
     times = draw(st.lists(CELLS[INT64], min_size=rows, max_size=rows))
-    found = []
+    specs = []
     for kind in draw(st.lists(st.sampled_from(list(CELLS)), min_size=1, max_size=5)):
         cells = draw(st.lists(CELLS[kind], min_size=rows, max_size=rows))
         if draw(st.booleans()):
-            cells = [cells[at // 9] for at in range(rows)]
+            cells = [cells[index // 9] for index in range(rows)]
         nulls = draw(st.none() | st.lists(st.booleans(), min_size=rows, max_size=rows))
-        found.append((kind, draw(st.sampled_from(ENCODINGS[kind])), cells, nulls))
-    return times, found
+        specs.append((kind, draw(st.sampled_from(ENCODINGS[kind])), cells, nulls))
+    return times, specs
 
 
 def bitmap(nulls: list[bool] | None) -> bytes:
     if nulls is None:
         return b"\0"
-    return b"\1" + sum(1 << at for at, null in enumerate(nulls) if null).to_bytes(len(nulls) // 8 + 1, "little")
+    return b"\1" + sum(1 << index for index, null in enumerate(nulls) if null).to_bytes(len(nulls) // 8 + 1, "little")
 
 
 @pytest.mark.slow(seconds=4)
 @settings(max_examples=300, deadline=None)
 @given(tablet=columns(), method=st.sampled_from([LZ4, LZ4, UNCOMPRESSED, GZIP, ZSTD]), marked=st.booleans())
-def test_any_tablet_becomes_a_plain_one(tablet: Any, method: int, marked: bool) -> None:
-    times, found = tablet
+def test_compressed_tablet_round_trips_for_all_encodings(tablet: Any, method: int, marked: bool) -> None:
+    times, specs = tablet
     rows = len(times)
-    values = b"".join(encoded(cells, kind, encoding) for kind, encoding, cells, _ in found)
+    values = b"".join(encoded(cells, kind, encoding) for kind, encoding, cells, _ in specs)
     if marked:
-        values += b"".join(bitmap(nulls) for *_, nulls in found)
-    codes, encodings = [kind for kind, *_ in found], [TS_2DIFF, *(encoding for _, encoding, *_ in found)]
+        values += b"".join(bitmap(nulls) for *_, nulls in specs)
+    codes, encodings = [kind for kind, *_ in specs], [TS_2DIFF, *(encoding for _, encoding, *_ in specs)]
     blocks = pack(ts_2diff(times, INT64), method), pack(values, method)
-    columns = [expected(cells, kind, nulls if marked else None) for kind, _, cells, nulls in found]
-    assert sent(*blocks, codes, encodings, rows, method) == [expected(times, INT64), *columns]
+    columns = [expected(cells, kind, nulls if marked else None) for kind, _, cells, nulls in specs]
+    assert decode_tablet(*blocks, codes, encodings, rows, method) == [expected(times, INT64), *columns]
 
 
 @pytest.mark.parametrize("shape", ["walk", "steps", "random", "constant"])
-def test_long_columns(shape: str) -> None:
+def test_long_encoded_columns_are_decoded_correctly(shape: str) -> None:
     """The columns exceed one decoding step and contain long runs of each kind of record."""
     rows = 9_000
-    chance = np.random.default_rng(3)
+    rng = np.random.default_rng(3)
     cells = {
-        "walk": np.cumsum(chance.normal(size=rows)).round(1),
-        "steps": np.repeat(chance.integers(0, 99, rows // 300), 300).astype(float),
-        "random": chance.normal(size=rows),
+        "walk": np.cumsum(rng.normal(size=rows)).round(1),
+        "steps": np.repeat(rng.integers(0, 99, rows // 300), 300).astype(float),
+        "random": rng.normal(size=rows),
         "constant": np.full(rows, 1.5),
     }[shape].tolist()
     numbers = [int(10 * cell) for cell in cells]
@@ -150,7 +153,7 @@ def test_long_columns(shape: str) -> None:
     values = b"".join(encoded(column, kind, encoding) for kind, encoding, column in kinds)
     columns = [expected(column, kind) for kind, _, column in kinds]
     codes, encodings = [kind for kind, *_ in kinds], [TS_2DIFF, *(encoding for _, encoding, _ in kinds)]
-    assert sent(pack(ts_2diff(times, INT64)), pack(values), codes, encodings, rows, LZ4) == [
+    assert decode_tablet(pack(ts_2diff(times, INT64)), pack(values), codes, encodings, rows, LZ4) == [
         expected(times, INT64),
         *columns,
     ]
@@ -164,14 +167,14 @@ VALUES = (
 )
 
 
-def test_the_bytes_of_a_java_client() -> None:
+def test_tablet_recorded_from_java_client_is_decoded() -> None:
     codes, encodings = [INT32, TEXT, DOUBLE], [TS_2DIFF, TS_2DIFF, PLAIN, GORILLA]
-    found = sent(bytes.fromhex(TIMES), bytes.fromhex(VALUES), codes, encodings, 12, LZ4)
-    texts = [b"" if row in (2, 9) else b"t%d" % row for row in range(12)]
-    assert found == [
+    decoded = decode_tablet(bytes.fromhex(TIMES), bytes.fromhex(VALUES), codes, encodings, 12, LZ4)
+    strings = [b"" if row in (2, 9) else b"t%d" % row for row in range(12)]
+    assert decoded == [
         expected(range(1000, 1012), INT64),
         expected([0, 0, *range(2, 12)], INT32, [row == 1 for row in range(12)]),
-        expected(texts, TEXT, [row in (2, 9) for row in range(12)]),
+        expected(strings, TEXT, [row in (2, 9) for row in range(12)]),
         expected([row / 8 for row in range(12)], DOUBLE),
     ]
 
@@ -187,11 +190,13 @@ RECORDED: list[tuple[int, int, list[Any], str]] = [
 
 
 @pytest.mark.parametrize(("kind", "encoding", "cells", "recorded"), RECORDED)
-def test_recorded_columns(kind: int, encoding: int, cells: list[Any], recorded: str) -> None:
+def test_columns_recorded_from_java_encoder_are_decoded(
+    kind: int, encoding: int, cells: list[Any], recorded: str
+) -> None:
     rows = len(cells)
     times = ts_2diff(range(rows), INT64)
-    found = sent(times, bytes.fromhex(recorded), [kind], [TS_2DIFF, encoding], rows, UNCOMPRESSED)
-    assert found == [expected(range(rows), INT64), expected(cells, kind)]
+    decoded = decode_tablet(times, bytes.fromhex(recorded), [kind], [TS_2DIFF, encoding], rows, UNCOMPRESSED)
+    assert decoded == [expected(range(rows), INT64), expected(cells, kind)]
 
 
 # --- invalid input ----------------------------------------------------------------------------------------------------
@@ -209,15 +214,15 @@ GOOD_VALUES = b"".join(encoded(cells, kind, encoding) for kind, encoding, cells 
 
 def refusal(times: bytes, values: bytes, **other: Any) -> str:
     """Decode a tablet and return the CallerError's message, or an empty string on success."""
-    asked = {"codes": GOOD_CODES, "encodings": GOOD_ENCODINGS, "rows": ROWS, "method": UNCOMPRESSED, **other}
+    arguments = {"codes": GOOD_CODES, "encodings": GOOD_ENCODINGS, "rows": ROWS, "method": UNCOMPRESSED, **other}
     try:
-        sent(times, values, **asked)
+        decode_tablet(times, values, **arguments)
     except CallerError as error:
         return error.message or "no reason"
     return ""
 
 
-def test_cut_at_every_byte() -> None:
+def test_compressed_tablet_truncated_at_any_byte_is_rejected() -> None:
     assert refusal(GOOD_TIMES, GOOD_VALUES) == ""
     for stop in range(len(GOOD_TIMES)):
         assert refusal(GOOD_TIMES[:stop], GOOD_VALUES)
@@ -228,16 +233,16 @@ def test_cut_at_every_byte() -> None:
 @pytest.mark.slow(seconds=1)
 @settings(max_examples=500, deadline=None)
 @given(changes=st.lists(st.tuples(st.integers(0, len(GOOD_VALUES) - 1), st.integers(0, 255)), min_size=1, max_size=4))
-def test_changed_bytes_give_other_cells_or_a_refusal(changes: list[tuple[int, int]]) -> None:
+def test_corrupt_encoded_values_cause_no_internal_error(changes: list[tuple[int, int]]) -> None:
     values = bytearray(GOOD_VALUES)
-    for at, byte in changes:
-        values[at] = byte
+    for index, byte in changes:
+        values[index] = byte
     refusal(GOOD_TIMES, bytes(values))
 
 
 @settings(max_examples=300, deadline=None)
 @given(times=st.binary(max_size=60), values=st.binary(max_size=200), encoding=st.sampled_from([RLE, TS_2DIFF, GORILLA]))
-def test_garbage(times: bytes, values: bytes, encoding: int) -> None:
+def test_random_bytes_as_compressed_tablet_cause_no_internal_error(times: bytes, values: bytes, encoding: int) -> None:
     refusal(times, values, codes=[INT64], encodings=[TS_2DIFF, encoding], rows=5)
     refusal(GOOD_TIMES, values, codes=[INT32] * 3, encodings=[TS_2DIFF, *[encoding] * 3])
 
@@ -257,17 +262,17 @@ def test_garbage(times: bytes, values: bytes, encoding: int) -> None:
         ({"method": LZ4}, "cannot decompress the tablet"),
     ],
 )
-def test_what_does_not_fit_is_refused(other: dict[str, Any], text: str) -> None:
+def test_tablet_with_invalid_size_type_or_encoding_is_rejected(other: dict[str, Any], text: str) -> None:
     assert text in refusal(GOOD_TIMES, GOOD_VALUES, **other)
 
 
-def test_no_cells_come_from_behind_the_input() -> None:
+def test_rle_decoder_does_not_read_past_its_input() -> None:
     """The memory after the input may hold another client's data."""
     group = b"\x03" + bytes([ROWS]) + bytes(64)  # eight cells at most, and it claims twenty
     assert "RLE" in refusal(GOOD_TIMES, b"\x43\x40" + group, codes=[INT64], encodings=[TS_2DIFF, RLE])
 
 
-def test_few_bytes_cannot_ask_for_much_work() -> None:
+def test_tablet_decompression_bombs_are_rejected_cheaply() -> None:
     began = time.process_time()
     rows = limits.TABLET_ROWS_MAX
     huge = struct.pack(">iiqq", rows - 1, 0, 1, 0)
@@ -282,26 +287,29 @@ def test_few_bytes_cannot_ask_for_much_work() -> None:
 # --- the decoder ------------------------------------------------------------------------------------------------------
 
 
-def test_a_long_tablet_does_not_keep_its_memory() -> None:
+def test_decoder_releases_memory_after_large_tablet() -> None:
     rows = limits.TABLET_ROWS_MAX
     constant = struct.pack(">iiqq", rows - 1, 0, 1, 0)
-    found = sent(constant, constant, [INT64], [TS_2DIFF, TS_2DIFF], rows, UNCOMPRESSED)
-    assert found == [(np.arange(rows, dtype=">i8").tobytes(), None)] * 2
+    decoded = decode_tablet(constant, constant, [INT64], [TS_2DIFF, TS_2DIFF], rows, UNCOMPRESSED)
+    assert decoded == [(np.arange(rows, dtype=">i8").tobytes(), None)] * 2
     assert all(decoder.size <= limits.COLUMN_DECODER_BYTES_MAX for decoder in tsfile_columns.idle_decoders)
 
 
-def test_threads_do_not_share_a_decoder() -> None:
+def test_concurrent_threads_decode_tablets_independently() -> None:
     def decode(number: int) -> bool:
         times, rows = ts_2diff(range(number, number + 30_000), INT64), 30_000
         expected = (np.arange(number, number + rows, dtype=">i8").tobytes(), None)
-        return all(sent(times, times, [INT64], [TS_2DIFF] * 2, rows, UNCOMPRESSED) == [expected] * 2 for _ in range(20))
+        return all(
+            decode_tablet(times, times, [INT64], [TS_2DIFF] * 2, rows, UNCOMPRESSED) == [expected] * 2
+            for _ in range(20)
+        )
 
     with ThreadPoolExecutor(4) as pool:
         assert all(pool.map(decode, range(4)))
 
 
 @pytest.mark.slow(seconds=1)
-def test_a_platform_without_wasmtime() -> None:
+def test_missing_wasmtime_gives_error_advising_to_disable_compression() -> None:
     program = """
 import sys
 sys.modules["wasmtime"] = None
@@ -312,12 +320,12 @@ try:
 except CallerError as error:
     print(error.message)
 """
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert "wasmtime" in ran.stdout.partition("disable compression in the client: ")[2]
+    process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "wasmtime" in process.stdout.partition("disable compression in the client: ")[2]
 
 
 @pytest.mark.slow(seconds=1)
-def test_too_little_address_space() -> None:
+def test_address_space_limit_gives_error_advising_to_disable_compression() -> None:
     """A decoder reserves 4 GiB of addresses, which `ulimit -v` may forbid."""
     program = """
 import resource
@@ -329,15 +337,17 @@ try:
 except CallerError as error:
     print(error.message)
 """
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert "disable compression in the client: " in ran.stdout
+    process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "disable compression in the client: " in process.stdout
 
 
 # --- the call ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("rows", [20, limits.DECODE_INLINE_BYTES_MAX // 16])
-async def test_a_packed_tablet_is_written_as_a_plain_one(served: Served, wire: Wire, rows: int) -> None:
+async def test_insert_tablet_accepts_compressed_tablet_and_rejects_truncated_one(
+    served: RunningService, wire: Wire, rows: int
+) -> None:
     """The larger tablet is decoded on a worker thread."""
     client = await served.connect(wire, login=False)
     await client.open(version="V_1_0")

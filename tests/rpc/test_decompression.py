@@ -27,7 +27,7 @@ def refusal(block: bytes, method: int, rows: int = 1, columns: int = 1) -> str:
 
 
 @pytest.mark.parametrize("method", [LZ4, GZIP, ZSTD])
-def test_a_block_does_not_expand_beyond_what_it_claims(method: int) -> None:
+def test_decompression_stops_at_declared_size(method: int) -> None:
     compressed = pack(bytes(40 * MIB), method)[:-4]
     message = refusal(compressed + struct.pack(">I", 8), method)
     assert "more than the 8 bytes" in message or "cannot decompress the tablet" in message
@@ -35,5 +35,5 @@ def test_a_block_does_not_expand_beyond_what_it_claims(method: int) -> None:
 
 
 @pytest.mark.parametrize("method", [LZ4, GZIP, ZSTD])
-def test_a_tiny_tablet_cannot_claim_hundreds_of_megabytes_of_cells(method: int) -> None:
+def test_tiny_tablet_declaring_huge_dimensions_is_rejected(method: int) -> None:
     assert "send fewer rows" in refusal(pack(bytes(8), method), method, rows=1_000_000, columns=50)

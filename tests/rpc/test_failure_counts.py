@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.codec.idl import client as idl
-from tests.rpc.fake_service import Served
+from tests.rpc.fake_service import RunningService
 
 CELL = struct.pack(">bd", 4, 1.5)
 REQUESTS = {
@@ -21,7 +21,7 @@ REQUESTS = {
 @pytest.mark.parametrize("configuration", [None, {"version": "V_1_0"}])
 @pytest.mark.parametrize("method", REQUESTS)
 async def test_refused_insert_is_counted_once(
-    served: Served, method: str, configuration: dict[str, str] | None
+    served: RunningService, method: str, configuration: dict[str, str] | None
 ) -> None:
     client = await served.connect(login=False)
     login = await client.call("openSession", idl().TSOpenSessionReq(2, "UTC", "root", "root", configuration))
@@ -34,7 +34,7 @@ async def test_refused_insert_is_counted_once(
     assert (stats.count, stats.failures) == (2, {Status.WRITE_PROCESS_REJECT: 1})
 
 
-async def test_partly_failed_calls_are_counted_as_multiple_errors(served: Served) -> None:
+async def test_partly_failed_calls_are_counted_as_multiple_errors(served: RunningService) -> None:
     client = await served.connect()
     devices = ["root.a.d1", "root.a.d2"]
     for method, request in {

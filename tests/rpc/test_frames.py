@@ -36,7 +36,7 @@ class FakeTransport(asyncio.Transport):
         self.reading = True
 
 
-class Taker(FramedConnection):
+class RecordingConnection(FramedConnection):
     """A framed connection that records the frames and protocol violations that it receives."""
 
     def __init__(self, frame_bytes_max: int = 1000, budget: ReceiveBudget | None = None) -> None:
@@ -56,56 +56,56 @@ class Taker(FramedConnection):
 
 @settings(max_examples=200, deadline=None)
 @given(payloads=st.lists(st.binary(max_size=40), max_size=12), seed=st.integers(0, 10**6))
-def test_frames_cut_anywhere(payloads: list[bytes], seed: int) -> None:
-    source, taker = random.Random(seed), Taker()
+def test_frames_are_reassembled_from_arbitrary_chunks(payloads: list[bytes], seed: int) -> None:
+    rng, connection = random.Random(seed), RecordingConnection()
     data = b"".join(make_frame(payload) for payload in payloads)
-    at = 0
-    while at < len(data):
-        stop = at + source.choice((1, 2, 3, 5, 20, 60))
-        taker.data_received(data[at:stop])
-        at = stop
-    assert [bytes(frame) for frame in taker.frames] == [make_frame(payload) for payload in payloads]
-    assert taker.budget.used == 0
-    assert taker.received_bytes == len(data)
+    offset = 0
+    while offset < len(data):
+        stop = offset + rng.choice((1, 2, 3, 5, 20, 60))
+        connection.data_received(data[offset:stop])
+        offset = stop
+    assert [bytes(frame) for frame in connection.frames] == [make_frame(payload) for payload in payloads]
+    assert connection.budget.used == 0
+    assert connection.received_bytes == len(data)
 
 
-def test_one_read_one_frame_is_not_copied() -> None:
-    taker, data = Taker(), make_frame(b"x" * 500)
-    taker.data_received(data)
-    assert taker.frames[0] is data
+def test_frame_received_in_one_read_is_not_copied() -> None:
+    connection, data = RecordingConnection(), make_frame(b"x" * 500)
+    connection.data_received(data)
+    assert connection.frames[0] is data
 
 
 @pytest.mark.parametrize("length", [1001, 2**31 - 1, 2**31, 2**32 - 1])
 @pytest.mark.parametrize("cut", [1, 3, 4])
-def test_absurd_lengths_end_the_connection(length: int, cut: int) -> None:
-    taker = Taker()
+def test_oversized_frame_length_closes_connection(length: int, cut: int) -> None:
+    connection = RecordingConnection()
     data = make_frame(b"good") + struct.pack(">I", length) + b"more"
-    taker.data_received(data[: 8 + cut])
-    taker.data_received(data[8 + cut :])
-    assert taker.fake.aborted
-    assert [bytes(frame) for frame in taker.frames] == [make_frame(b"good")]
-    (reason,) = taker.reasons
+    connection.data_received(data[: 8 + cut])
+    connection.data_received(data[8 + cut :])
+    assert connection.fake.aborted
+    assert [bytes(frame) for frame in connection.frames] == [make_frame(b"good")]
+    (reason,) = connection.reasons
     assert str(length if length < 2**31 else length - 2**32) in reason
 
 
-def test_nothing_more_is_taken_after_the_end() -> None:
-    class Once(Taker):
+def test_no_frame_is_delivered_after_connection_ends() -> None:
+    class Once(RecordingConnection):
         def frame_received(self, frame: bytes | bytearray) -> None:
             super().frame_received(frame)
             self.end("enough")
 
-    taker = Once()
-    taker.data_received(make_frame(b"a") + make_frame(b"b") + b"\0")
-    assert len(taker.frames) == 1
-    taker = Once()
-    taker.data_received(make_frame(b"a")[:3])
-    taker.data_received(make_frame(b"a")[3:] + make_frame(b"b"))
-    assert len(taker.frames) == 1
+    connection = Once()
+    connection.data_received(make_frame(b"a") + make_frame(b"b") + b"\0")
+    assert len(connection.frames) == 1
+    connection = Once()
+    connection.data_received(make_frame(b"a")[:3])
+    connection.data_received(make_frame(b"a")[3:] + make_frame(b"b"))
+    assert len(connection.frames) == 1
 
 
-def test_incomplete_frames_share_a_budget() -> None:
+def test_incomplete_frames_share_one_memory_budget() -> None:
     budget = ReceiveBudget(1500)
-    first, second = Taker(1000, budget), Taker(1000, budget)
+    first, second = RecordingConnection(1000, budget), RecordingConnection(1000, budget)
     first.data_received(make_frame(b"x" * 1000)[:-1])
     second.data_received(make_frame(b"x" * 1000)[:-1])
     assert not first.fake.aborted
@@ -116,46 +116,46 @@ def test_incomplete_frames_share_a_budget() -> None:
     assert (budget.used, len(first.frames)) == (0, 1)
 
 
-async def test_waiting_for_a_slow_reader() -> None:
-    taker = Taker()
-    await taker.drain()
-    taker.pause_writing()
-    taker.pause_writing()
-    waiting = asyncio.create_task(taker.drain())
+async def test_drain_waits_until_writing_resumes_or_connection_is_lost() -> None:
+    connection = RecordingConnection()
+    await connection.drain()
+    connection.pause_writing()
+    connection.pause_writing()
+    waiting = asyncio.create_task(connection.drain())
     await asyncio.sleep(0)
     assert not waiting.done()
-    taker.resume_writing()
+    connection.resume_writing()
     await waiting
-    taker.pause_writing()
-    waiting = asyncio.create_task(taker.drain())
+    connection.pause_writing()
+    waiting = asyncio.create_task(connection.drain())
     await asyncio.sleep(0)
-    taker.connection_lost(None)
+    connection.connection_lost(None)
     await waiting
 
 
-def test_pausing() -> None:
-    taker = Taker()
-    taker.pause()
-    assert not taker.fake.reading
-    taker.resume()
-    assert taker.fake.reading
+def test_pause_and_resume_control_transport_reading() -> None:
+    connection = RecordingConnection()
+    connection.pause()
+    assert not connection.fake.reading
+    connection.resume()
+    assert connection.fake.reading
 
 
-async def test_small_frames_of_one_turn_share_a_write_and_all_keep_their_order() -> None:
-    taker, large = Taker(), bytes(HELD_BYTES_MAX)
-    writes = taker.fake.writes
-    taker.send_soon(b"a")
-    taker.send_soon(b"b", b"c")
+async def test_small_frames_are_coalesced_and_keep_their_order() -> None:
+    connection, large = RecordingConnection(), bytes(HELD_BYTES_MAX)
+    writes = connection.fake.writes
+    connection.send_soon(b"a")
+    connection.send_soon(b"b", b"c")
     assert not writes
     await asyncio.sleep(0)
     assert writes == [make_frame(b"a") + make_frame(b"bc")]
-    taker.send_soon(b"d")
-    taker.send(b"e")
-    taker.send_soon(b"f")
-    taker.send_soon(large)
+    connection.send_soon(b"d")
+    connection.send(b"e")
+    connection.send_soon(b"f")
+    connection.send_soon(large)
     assert writes[1:] == [make_frame(b"d"), make_frame(b"e"), make_frame(b"f"), make_frame(large)]
-    taker.send_soon(b"g")
-    taker.end("closed before the next turn")
+    connection.send_soon(b"g")
+    connection.end("closed before the next turn")
     await asyncio.sleep(0)
     assert len(writes) == 5
-    assert taker.sent_bytes == sum(map(len, writes))
+    assert connection.sent_bytes == sum(map(len, writes))

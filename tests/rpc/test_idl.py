@@ -11,7 +11,7 @@ import pytest
 from iotdb_cluster.rpc.codec import idl
 
 
-def test_where_it_lies() -> None:
+def test_idl_directory_contains_client_and_node_definitions() -> None:
     assert sorted(path.name for path in idl.DIRECTORY.glob("*.thrift")) == ["client.thrift", "node.thrift"]
     assert idl.node().Answer.thrift_spec[3] == (18, "body", False)
 
@@ -47,7 +47,7 @@ def stock_shape(kind: int, arguments: Any) -> Any:
     return kind
 
 
-def test_structs_of_the_stock_client() -> None:
+def test_idl_struct_fields_match_stock_client() -> None:
     pytest.importorskip("iotdb")
     from iotdb.thrift.rpc import ttypes
 
@@ -67,7 +67,7 @@ def test_structs_of_the_stock_client() -> None:
     assert compared > 130
 
 
-def test_methods_of_the_stock_client() -> None:
+def test_idl_has_every_method_of_stock_client() -> None:
     pytest.importorskip("iotdb")
     from iotdb.thrift.rpc import TSIService
 

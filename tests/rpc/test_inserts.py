@@ -49,7 +49,7 @@ def send(wire: Wire, method: str, request: Any, decoder: InsertDecoder = DECODER
 
 def rows_of(insert: InsertCall) -> dict[int, tuple[str, tuple[str, ...], tuple[int, ...], int, list[Any]]]:
     """Return (device, measurements, types, time, values) for each decoded record, by its index in the request."""
-    found = {}
+    records = {}
     items = iter(insert.block_items)
     for block in insert.blocks:
         tablet = block.to_tablet() if isinstance(block, RowBlock) else block
@@ -62,9 +62,9 @@ def rows_of(insert: InsertCall) -> dict[int, tuple[str, tuple[str, ...], tuple[i
             ]
             names = tuple(tablet.shape.measurements[column] for column in own)
             codes = tuple(int(tablet.shape.types[column]) for column in own)
-            found[next(items)] = (devices[numbers[row]], names, codes, time, [cells[column][row] for column in own])
+            records[next(items)] = (devices[numbers[row]], names, codes, time, [cells[column][row] for column in own])
     assert next(items, None) is None
-    return found
+    return records
 
 
 @st.composite
@@ -73,12 +73,12 @@ def record_lists(draw: st.DrawFn) -> list[tuple[str, list[str], list[int], list[
     for _ in range(draw(st.integers(1, 3))):
         measurements = draw(names)
         shapes.append((measurements, [draw(st.integers(0, 5)) for _ in measurements]))
-    found = []
+    records = []
     for _ in range(draw(st.integers(1, 8))):
         measurements, codes = draw(st.sampled_from(shapes))
         device = draw(st.sampled_from(["root.a.d1", "root.a.d2"]))
-        found.append((device, measurements, codes, [draw(values[code]) for code in codes], draw(times)))
-    return found
+        records.append((device, measurements, codes, [draw(values[code]) for code in codes], draw(times)))
+    return records
 
 
 @settings(max_examples=150, deadline=None)
@@ -87,21 +87,21 @@ def record_lists(draw: st.DrawFn) -> list[tuple[str, list[str], list[int], list[
     wire=wires,
     method=st.sampled_from(("insertRecord", "insertRecords", "insertRecordsOfOneDevice")),
 )
-def test_records(records: list[Any], wire: Wire, method: str) -> None:
+def test_record_inserts_decode_to_original_values_in_order(records: list[Any], wire: Wire, method: str) -> None:
     packed = [
         b"".join(bytes((code,)) + cell(code, value) for code, value in zip(codes, cells, strict=True))
         for _, _, codes, cells, _ in records
     ]
-    c = idl()
+    thrift = idl()
     measurements, stamps = [record[1] for record in records], [record[4] for record in records]
     if method == "insertRecord":
         records = records[:1]
-        request = c.TSInsertRecordReq(3, records[0][0], measurements[0], packed[0], stamps[0])
+        request = thrift.TSInsertRecordReq(3, records[0][0], measurements[0], packed[0], stamps[0])
     elif method == "insertRecords":
-        request = c.TSInsertRecordsReq(3, [record[0] for record in records], measurements, packed, stamps)
+        request = thrift.TSInsertRecordsReq(3, [record[0] for record in records], measurements, packed, stamps)
     else:
         records = [("root.one", *record[1:]) for record in records]
-        request = c.TSInsertRecordsOfOneDeviceReq(3, "root.one", measurements, packed, stamps)
+        request = thrift.TSInsertRecordsOfOneDeviceReq(3, "root.one", measurements, packed, stamps)
     insert = send(wire, method, request)
     assert (insert.session_id, insert.count, insert.errors, insert.rows) == (3, len(records), {}, [])
     assert rows_of(insert) == {
@@ -140,26 +140,30 @@ def pack_tablet(tablet: Any) -> tuple[bytes, bytes]:
     return data, struct.pack(f">{len(stamps)}q", *stamps)
 
 
-def check_tablet(found: Any, tablet: Any) -> None:
+def check_tablet(decoded: Any, tablet: Any) -> None:
     device, measurements, codes, stamps, columns, nulls = tablet
-    assert isinstance(found, Tablet)
-    assert (found.device, found.shape.measurements, list(found.shape.types)) == (device, tuple(measurements), codes)
-    assert found.times.tolist() == stamps
+    assert isinstance(decoded, Tablet)
+    assert (decoded.device, decoded.shape.measurements, list(decoded.shape.types)) == (
+        device,
+        tuple(measurements),
+        codes,
+    )
+    assert decoded.times.tolist() == stamps
     for i, column in enumerate(columns):
         expected = column if nulls is None else [None if null else v for v, null in zip(column, nulls[i], strict=True)]
-        assert found.columns[i].tolist() == expected
+        assert decoded.columns[i].tolist() == expected
 
 
 @settings(max_examples=150, deadline=None)
 @given(specs=st.lists(tablets(), min_size=1, max_size=3), wire=wires)
-def test_tablets(specs: list[Any], wire: Wire) -> None:
+def test_tablet_inserts_decode_to_original_values(specs: list[Any], wire: Wire) -> None:
     packed = [pack_tablet(tablet) for tablet in specs]
-    c = idl()
-    one = c.TSInsertTabletReq(3, specs[0][0], specs[0][1], *packed[0], specs[0][2], len(specs[0][3]))
-    insert = send(wire, "insertTablet", one)
+    thrift = idl()
+    single = thrift.TSInsertTabletReq(3, specs[0][0], specs[0][1], *packed[0], specs[0][2], len(specs[0][3]))
+    insert = send(wire, "insertTablet", single)
     assert (insert.errors, insert.block_items) == ({}, [0])
     check_tablet(insert.blocks[0], specs[0])
-    many = c.TSInsertTabletsReq(
+    many = thrift.TSInsertTabletsReq(
         3,
         [tablet[0] for tablet in specs],
         [tablet[1] for tablet in specs],
@@ -174,7 +178,7 @@ def test_tablets(specs: list[Any], wire: Wire) -> None:
         check_tablet(block, tablet)
 
 
-def test_numbers_are_views_on_the_frame(wire: Wire) -> None:
+def test_numeric_tablet_columns_are_decoded_without_copying(wire: Wire) -> None:
     stamps = np.arange(4, dtype=">i8").tobytes()
     request = idl().TSInsertTabletReq(1, "root.a", ["x", "y"], stamps + stamps[:16], stamps, [2, 1], 4)
     (block,) = send(wire, "insertTablet", request).blocks
@@ -186,7 +190,7 @@ def test_numbers_are_views_on_the_frame(wire: Wire) -> None:
 
 
 @pytest.mark.parametrize("long", [False, True])
-def test_texts_of_equal_and_of_mixed_length(wire: Wire, long: bool) -> None:
+def test_text_columns_of_equal_and_mixed_lengths_are_decoded(wire: Wire, long: bool) -> None:
     equal = [f"text {i:04}".encode() for i in range(500)]
     mixed = [b"x" * (i % 7) for i in range(500)]
     if long:
@@ -199,7 +203,7 @@ def test_texts_of_equal_and_of_mixed_length(wire: Wire, long: bool) -> None:
     assert [column.tolist() for column in block.columns] == [equal, mixed]
 
 
-def test_rows_keep_the_clients_bytes(wire: Wire) -> None:
+def test_decoded_record_keeps_wire_bytes_and_normalizes_booleans(wire: Wire) -> None:
     cells = struct.pack(">bdbibb", 4, 2.5, 1, -7, 0, 1)
     request = idl().TSInsertRecordReq(1, "root.a", ["x", "y", "z"], cells, -9)
     for _ in range(2):  # the second call uses the cached format
@@ -214,7 +218,7 @@ def test_rows_keep_the_clients_bytes(wire: Wire) -> None:
         assert bytes(rows.packed)[-1] == 0
 
 
-def test_a_new_type_of_known_measurements(wire: Wire) -> None:
+def test_record_decoder_handles_type_change_of_cached_measurement(wire: Wire) -> None:
     decoder = InsertDecoder()
     for _ in range(2):
         for code, value in ((4, 1.5), (2, 7), (3, 0.5), (1, 9), (5, b"text")):
@@ -222,7 +226,7 @@ def test_a_new_type_of_known_measurements(wire: Wire) -> None:
             assert rows_of(send(wire, "insertRecord", request, decoder))[0][2:] == ((code,), 1, [value])
 
 
-def test_order_of_rows_across_shapes() -> None:
+def test_records_with_different_measurements_keep_their_order() -> None:
     cells = {name: b"\x02" + struct.pack(">q", i) for i, name in enumerate("abc")}
     shapes = [["a"], ["b"], ["a"]]
     request = idl().TSInsertRecordsReq(1, ["root.d"] * 3, shapes, [cells[shape[0]] for shape in shapes], [1, 1, 1])
@@ -231,7 +235,7 @@ def test_order_of_rows_across_shapes() -> None:
     assert insert.block_items == [0, 1, 2]
 
 
-def test_nulls_and_untyped_values_of_records(wire: Wire) -> None:
+def test_record_decoder_drops_nulls_and_passes_untyped_values_as_text(wire: Wire) -> None:
     double = b"\x04" + struct.pack(">d", 1.5)
     untyped = b"\xff" + cell(5, b"12")
     request = idl().TSInsertRecordsReq(
@@ -264,7 +268,7 @@ def test_nulls_and_untyped_values_of_records(wire: Wire) -> None:
         (b"\x00\x01\x00", "1 unexpected bytes after"),
     ],
 )
-def test_records_that_are_wrong(cells: bytes, text: str, wire: Wire) -> None:
+def test_malformed_record_is_rejected_without_affecting_others(cells: bytes, text: str, wire: Wire) -> None:
     good = b"\x00\x01"
     request = idl().TSInsertRecordsReq(1, ["d"] * 3, [["x"]] * 3, [good, cells, good], [1, 2, 3])
     insert = send(wire, "insertRecords", request)
@@ -299,7 +303,7 @@ LONGS = np.arange(4, dtype=">i8").tobytes()
         ({"types": [5], "values": b"\0\0\0\1\xff" * 4}, "not UTF-8"),
     ],
 )
-def test_tablets_that_are_wrong(change: dict[str, Any], text: str, wire: Wire) -> None:
+def test_malformed_tablet_is_rejected_with_reason(change: dict[str, Any], text: str, wire: Wire) -> None:
     request = idl().TSInsertTabletReq(1, "root.a", ["x"], LONGS, LONGS, [2], 4)
     assert send(wire, "insertTablet", request).errors == {}
     for name, value in change.items():
@@ -312,7 +316,7 @@ def test_tablets_that_are_wrong(change: dict[str, Any], text: str, wire: Wire) -
 
 @settings(max_examples=200, deadline=None)
 @given(data=st.binary(max_size=80), codes=st.lists(st.integers(0, 6), min_size=1, max_size=3), size=st.integers(0, 9))
-def test_any_value_buffer_ends_in_a_block_or_an_error(data: bytes, codes: list[int], size: int) -> None:
+def test_random_value_buffer_decodes_or_gives_client_error(data: bytes, codes: list[int], size: int) -> None:
     measurements = [f"s{i}" for i in range(len(codes))]
     request = idl().TSInsertTabletReq(1, "d", measurements, data, bytes(8 * size), codes, size)
     insert = send(BINARY, "insertTablet", request)
@@ -321,7 +325,7 @@ def test_any_value_buffer_ends_in_a_block_or_an_error(data: bytes, codes: list[i
     assert len(insert.blocks) + len(insert.rows) + len(insert.errors) <= 1
 
 
-def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_record_format_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.rpc.ingest.decoder.RPC_MEMO_BYTES_MAX", 10_000)
     monkeypatch.setattr("iotdb_cluster.rpc.ingest.values.RPC_PLANS_MAX", 10)
     decoder = InsertDecoder()

@@ -21,7 +21,7 @@ from iotdb_cluster.rpc.ingest.values import InsertCall
 
 NAMES = ["ts", "day", "raw", "word"]
 DECLARED = (ClientType.TIMESTAMP, ClientType.DATE, ClientType.BLOB, ClientType.STRING)
-KEPT = (DataType.INT64, DataType.INT32, DataType.TEXT, DataType.TEXT)
+STORED_TYPES = (DataType.INT64, DataType.INT32, DataType.TEXT, DataType.TEXT)
 RAW, WORD = b"\x00\x80\xff", "汉".encode()
 CELLS = [struct.pack(">q", 5), struct.pack(">i", 20240229), struct.pack(">i", 3) + RAW, struct.pack(">i", 3) + WORD]
 wires = pytest.mark.parametrize("wire", [BINARY, COMPACT], ids=["binary", "compact"])
@@ -47,13 +47,13 @@ def calls(aligned: bool | None) -> list[tuple[str, Any]]:
 
 @wires
 @pytest.mark.parametrize("aligned", [None, False, True])
-def test_every_call_says_types_and_alignment(wire: Wire, aligned: bool | None) -> None:
+def test_every_insert_rpc_decodes_declared_types_and_aligned_flag(wire: Wire, aligned: bool | None) -> None:
     for method, request in calls(aligned):
         insert = send(wire, method, request)
         assert insert.aligned is bool(aligned), method
         (block,) = insert.blocks
         assert isinstance(block, Tablet)
-        assert (block.shape.measurements, block.shape.types) == (tuple(NAMES), KEPT)
+        assert (block.shape.measurements, block.shape.types) == (tuple(NAMES), STORED_TYPES)
         assert block.shape.declared == DECLARED
         ts, day, raw, word = (column.values for column in block.columns)
         assert (ts.tolist(), day.tolist(), word.tolist()) == ([5], [20240229], [WORD])
@@ -63,7 +63,7 @@ def test_every_call_says_types_and_alignment(wire: Wire, aligned: bool | None) -
 
 
 @wires
-def test_packed_rows_have_the_types_of_logs_alone(wire: Wire) -> None:
+def test_records_with_timestamp_values_are_decoded_as_tablet(wire: Wire) -> None:
     cells = b"\x08" + struct.pack(">q", 5)
     insert = send(wire, "insertRecords", idl().TSInsertRecordsReq(1, ["d"] * 2, [["x"]] * 2, [cells] * 2, [1, 2]))
     (block,) = insert.blocks
@@ -72,7 +72,7 @@ def test_packed_rows_have_the_types_of_logs_alone(wire: Wire) -> None:
 
 
 @given(st.lists(st.binary(max_size=8)), st.integers(0, 3))
-def test_any_bytes_are_kept_as_texts(cells: list[bytes], cut: int) -> None:
+def test_blob_encoding_as_text_round_trips(cells: list[bytes], cut: int) -> None:
     column = TextColumn.of(cells)[cut:]
     kept = encode_blobs(column)
     assert kept.tolist() == [cell.decode("latin-1").encode() for cell in cells[cut:]]

@@ -37,24 +37,24 @@ def arguments(name: str) -> type:
 
 
 def requests() -> dict[str, Any]:
-    c = idl()
+    thrift = idl()
     times = np.arange(3, dtype=">i8").tobytes()
     return {
-        "openSession": c.TSOpenSessionReq(2, "+08:00", "root", "root", {"version": "V_0_12"}),
-        "executeStatement": c.TSExecuteStatementReq(1, "SELECT *", 2, 100, 1000, False),
-        "fetchResults": c.TSFetchResultsReq(1, "SELECT", 5, 2, True, 7),
-        "createMultiTimeseries": c.TSCreateMultiTimeseriesReq(
+        "openSession": thrift.TSOpenSessionReq(2, "+08:00", "root", "root", {"version": "V_0_12"}),
+        "executeStatement": thrift.TSExecuteStatementReq(1, "SELECT *", 2, 100, 1000, False),
+        "fetchResults": thrift.TSFetchResultsReq(1, "SELECT", 5, 2, True, 7),
+        "createMultiTimeseries": thrift.TSCreateMultiTimeseriesReq(
             1, ["root.a.b.c", "root.ä"], [1, 2], [0, 0], [1, 1], None, [{"a": "b"}, {}], None, ["x", "y"]
         ),
-        "createTimeseries": c.TSCreateTimeseriesReq(1, "root.a.b", 1, 2, 1, {"loss": "sdt"}, {}, {"k": "v"}, "m"),
-        "createSchemaTemplate": c.TSCreateSchemaTemplateReq(1, "t", ["a"], [["m", "n"]], [[1, 2]], [[0, 0]], [1]),
-        "insertTablet": c.TSInsertTabletReq(1, "root.a", ["x"], times, times, [2], 3),
-        "insertTablets": c.TSInsertTabletsReq(1, ["root.a"], [["x"]], [times], [times], [[2]], [3]),
-        "insertRecord": c.TSInsertRecordReq(1, "root.a", ["x"], b"\x00\x01", 5),
-        "insertRecords": c.TSInsertRecordsReq(1, ["root.a"] * 2, [["x"]] * 2, [b"\x00\x01"] * 2, [-(2**63), 7]),
-        "insertRecordsOfOneDevice": c.TSInsertRecordsOfOneDeviceReq(1, "root.a", [["x"]], [b"\x00\x01"], [5]),
-        "insertStringRecords": c.TSInsertStringRecordsReq(1, ["root.a"], [["x"]], [["1"]], [5]),
-        "deleteData": c.TSDeleteDataReq(1, ["root.a.b", "root.**"], -5, 2**63 - 1),
+        "createTimeseries": thrift.TSCreateTimeseriesReq(1, "root.a.b", 1, 2, 1, {"loss": "sdt"}, {}, {"k": "v"}, "m"),
+        "createSchemaTemplate": thrift.TSCreateSchemaTemplateReq(1, "t", ["a"], [["m", "n"]], [[1, 2]], [[0, 0]], [1]),
+        "insertTablet": thrift.TSInsertTabletReq(1, "root.a", ["x"], times, times, [2], 3),
+        "insertTablets": thrift.TSInsertTabletsReq(1, ["root.a"], [["x"]], [times], [times], [[2]], [3]),
+        "insertRecord": thrift.TSInsertRecordReq(1, "root.a", ["x"], b"\x00\x01", 5),
+        "insertRecords": thrift.TSInsertRecordsReq(1, ["root.a"] * 2, [["x"]] * 2, [b"\x00\x01"] * 2, [-(2**63), 7]),
+        "insertRecordsOfOneDevice": thrift.TSInsertRecordsOfOneDeviceReq(1, "root.a", [["x"]], [b"\x00\x01"], [5]),
+        "insertStringRecords": thrift.TSInsertStringRecordsReq(1, ["root.a"], [["x"]], [["1"]], [5]),
+        "deleteData": thrift.TSDeleteDataReq(1, ["root.a.b", "root.**"], -5, 2**63 - 1),
     }
 
 
@@ -70,14 +70,14 @@ def read(wire: Wire, name: str, data: bytes) -> Any:
     return decode(wire, arguments(name), data, 0)
 
 
-def test_whole_messages_pass(wire: Wire, name: str) -> None:
+def test_valid_thrift_requests_round_trip(wire: Wire, name: str) -> None:
     request = requests()[name]
     data = encode(wire, arguments(name)(request))
     assert check_struct(wire, arguments(name), data, 0) == len(data)
     assert decode(wire, arguments(name), data, 0).req == request
 
 
-def test_cut_at_every_byte(wire: Wire, name: str) -> None:
+def test_request_truncated_at_any_byte_is_malformed(wire: Wire, name: str) -> None:
     data = encode(wire, arguments(name)(requests()[name]))
     for stop in range(len(data)):
         with pytest.raises(MalformedMessage):
@@ -86,13 +86,13 @@ def test_cut_at_every_byte(wire: Wire, name: str) -> None:
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(4))
-def test_changed_bytes_do_no_harm(wire: Wire, name: str, seed: int) -> None:
-    source = random.Random(seed)
+def test_mutated_request_decodes_or_raises_malformed_message(wire: Wire, name: str, seed: int) -> None:
+    rng = random.Random(seed)
     data = encode(wire, arguments(name)(requests()[name]))
     for _ in range(300):
         changed = bytearray(data)
-        for _ in range(source.randint(1, 4)):
-            changed[source.randrange(len(changed))] = source.choice((0, 1, 0x7F, 0x80, 0xFF, source.randrange(256)))
+        for _ in range(rng.randint(1, 4)):
+            changed[rng.randrange(len(changed))] = rng.choice((0, 1, 0x7F, 0x80, 0xFF, rng.randrange(256)))
         try:
             read(wire, name, bytes(changed))
         except MalformedMessage:
@@ -101,7 +101,7 @@ def test_changed_bytes_do_no_harm(wire: Wire, name: str, seed: int) -> None:
 
 @settings(max_examples=300, deadline=None)
 @given(data=st.binary(max_size=200), name=st.sampled_from(METHODS), wire=st.sampled_from((BINARY, COMPACT)))
-def test_garbage(data: bytes, name: str, wire: Wire) -> None:
+def test_random_arguments_decode_or_raise_malformed_message(data: bytes, name: str, wire: Wire) -> None:
     try:
         read(wire, name, data)
     except MalformedMessage:
@@ -110,10 +110,10 @@ def test_garbage(data: bytes, name: str, wire: Wire) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(data=st.binary(max_size=60))
-def test_garbage_as_message(data: bytes) -> None:
+def test_random_message_header_decodes_or_raises_malformed_message(data: bytes) -> None:
     try:
-        found = wire_of(data, 0)
-        read_checked(lambda: found.message(data, 0))
+        detected = wire_of(data, 0)
+        read_checked(lambda: detected.message(data, 0))
     except MalformedMessage:
         return
 
@@ -126,12 +126,12 @@ def compact_field(kind: int, number: int, value: bytes) -> bytes:
     return bytes((kind, number << 1)) + value
 
 
-def bounded(read_it: Callable[[], Any]) -> None:
+def assert_rejected_cheaply(decoder: Callable[[], Any]) -> None:
     """Assert that a decoder raises `MalformedMessage` quickly and with little memory."""
     tracemalloc.start()
     began = time.perf_counter()
     with pytest.raises(MalformedMessage):
-        read_it()
+        decoder()
     seconds = time.perf_counter() - began
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
@@ -139,24 +139,24 @@ def bounded(read_it: Callable[[], Any]) -> None:
     assert peak < 2 * limits.MIB
 
 
-def test_a_cut_frame_gives_nobody_elses_memory(wire: Wire) -> None:
+def test_truncated_tablet_does_not_expose_memory_beyond_frame(wire: Wire) -> None:
     """An unchecked decoder returns 80,000 bytes of values for these 50,000 bytes."""
     times = np.arange(1000, dtype=">i8").tobytes()
     request = idl().TSInsertTabletReq(1, "root.a.d", [f"s{i}" for i in range(10)], times * 10, times, [2] * 10, 1000)
     data = encode(wire, arguments("insertTablet")(request))[:50_000]
-    bounded(lambda: InsertDecoder().decode(wire, "insertTablet", data, 0))
-    bounded(lambda: decode(wire, arguments("insertTablet"), data, 0))
+    assert_rejected_cheaply(lambda: InsertDecoder().decode(wire, "insertTablet", data, 0))
+    assert_rejected_cheaply(lambda: decode(wire, arguments("insertTablet"), data, 0))
 
 
 @pytest.mark.parametrize("count", [20_000_000, 2**31 - 1, 2**32 - 1])
 @pytest.mark.parametrize("method", ["insertTablet", "insertRecords", "createMultiTimeseries", "insertStringRecords"])
-def test_huge_counts_in_small_frames(method: str, count: int) -> None:
+def test_huge_list_count_in_small_frame_is_rejected_cheaply(method: str, count: int) -> None:
     """An unchecked decoder would loop over the declared count and block the process."""
     for element in (11, 8, 10, 12, 13, 15, 2):
         for number in range(2, 9):
             head = binary_field(12, 1, binary_field(10, 1, bytes(8)))
             data = head + binary_field(15, number, struct.pack(">bI", element, count)) + bytes(20)
-            bounded(lambda data=data: read(BINARY, method, data))  # type: ignore[misc]
+            assert_rejected_cheaply(lambda data=data: read(BINARY, method, data))  # type: ignore[misc]
     size = bytearray()
     number = count
     while number > 0x7F:
@@ -167,43 +167,45 @@ def test_huge_counts_in_small_frames(method: str, count: int) -> None:
         for number in range(2, 9):
             head = compact_field(12, 1, compact_field(6, 1, b"\0"))
             data = head + compact_field(9, number, bytes((0xF0 | element,)) + size) + bytes(20)
-            bounded(lambda data=data: read(COMPACT, method, data))  # type: ignore[misc]
+            assert_rejected_cheaply(lambda data=data: read(COMPACT, method, data))  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("length", [21, 2**31 - 1, -1, -(2**31)])
-def test_huge_and_negative_lengths(length: int) -> None:
+def test_huge_and_negative_string_lengths_are_rejected(length: int) -> None:
     for method in ("executeStatement", "insertRecord", "insertTablet"):
         text = struct.pack(">i", length) + bytes(20)
         data = binary_field(12, 1, binary_field(10, 1, bytes(8)) + binary_field(11, 2, text))
-        bounded(lambda data=data, method=method: read(BINARY, method, data))  # type: ignore[misc]
+        assert_rejected_cheaply(lambda data=data, method=method: read(BINARY, method, data))  # type: ignore[misc]
 
 
-def test_values_never_reach_beyond_the_frame(wire: Wire) -> None:
+def test_value_readers_do_not_read_past_frame_end(wire: Wire) -> None:
     """Each reader is called directly, so that no later check can hide a missing one."""
     head = struct.pack(">I", 3) if wire is BINARY else b"\x03"
     listed = (b"\x0b\x00\x00\x00\x01" if wire is BINARY else b"\x18") + head
-    for read_it, start in ((wire.blob, head), (wire.text, head), (wire.strings, listed), (wire.blobs, listed)):
-        assert read_it(start + b"abc", 0)[1] == len(start) + 3
+    for decoder, start in ((wire.blob, head), (wire.text, head), (wire.strings, listed), (wire.blobs, listed)):
+        assert decoder(start + b"abc", 0)[1] == len(start) + 3
         with pytest.raises(MalformedMessage, match=r"3 bytes, 2 are left|1 elements"):
-            read_it(start + b"ab", 0)
+            decoder(start + b"ab", 0)
     for kind in (2, 3, 4, 11):
         with pytest.raises((MalformedMessage, IndexError, struct.error)):
             wire.skip(b"", 0, kind, 1)
 
 
-def test_deep_nesting() -> None:
+def test_deeply_nested_thrift_message_is_rejected() -> None:
     deep = 100_000
     for method in ("executeStatement", "insertRecord"):
-        bounded(lambda method=method: read(BINARY, method, binary_field(12, 1, b"\x0c\x00\x09" * deep)))  # type: ignore[misc]
-        bounded(lambda method=method: read(COMPACT, method, compact_field(12, 1, b"\x1c" * deep)))  # type: ignore[misc]
+        assert_rejected_cheaply(lambda method=method: read(BINARY, method, binary_field(12, 1, b"\x0c\x00\x09" * deep)))  # type: ignore[misc]
+        assert_rejected_cheaply(lambda method=method: read(COMPACT, method, compact_field(12, 1, b"\x1c" * deep)))  # type: ignore[misc]
         lists = b"\x0f\x00\x00\x00\x01" * deep
-        bounded(  # type: ignore[misc]
+        assert_rejected_cheaply(  # type: ignore[misc]
             lambda method=method, lists=lists: read(BINARY, method, binary_field(12, 1, binary_field(15, 9, lists)))
         )
-        bounded(lambda method=method: read(COMPACT, method, compact_field(12, 1, compact_field(9, 9, b"\x19" * deep))))  # type: ignore[misc]
+        assert_rejected_cheaply(
+            lambda method=method: read(COMPACT, method, compact_field(12, 1, compact_field(9, 9, b"\x19" * deep)))
+        )  # type: ignore[misc]
 
 
-def test_nesting_that_the_checker_lets_pass_can_be_decoded() -> None:
+def test_nesting_accepted_by_validator_can_be_decoded() -> None:
     """The validator's depth limit must not exceed that of thriftpy2."""
     plain = encode(BINARY, idl().TSCloseSessionReq(1))[:-1]
     passed = 0
@@ -218,9 +220,9 @@ def test_nesting_that_the_checker_lets_pass_can_be_decoded() -> None:
     assert 5 <= passed <= 10
 
 
-def test_missing_and_mistyped_fields(wire: Wire) -> None:
-    c = idl()
-    data = encode(wire, arguments("executeStatement")(c.TSExecuteStatementReq(1, None, 2)))
+def test_missing_required_thrift_field_is_rejected(wire: Wire) -> None:
+    thrift = idl()
+    data = encode(wire, arguments("executeStatement")(thrift.TSExecuteStatementReq(1, None, 2)))
     with pytest.raises(MalformedMessage, match=r"TSExecuteStatementReq lacks required field 2 \(statement\)"):
         decode(wire, arguments("executeStatement"), data, 0)
     with pytest.raises(MalformedMessage, match="insertTablet_args lacks required field 1"):
@@ -234,9 +236,9 @@ def test_missing_and_mistyped_fields(wire: Wire) -> None:
             read(wire, method, encode(wire, arguments(method)(request)))
 
 
-def test_fields_of_another_type_are_skipped() -> None:
-    c = idl()
-    good = c.TSExecuteStatementReq(1, "SELECT", 2)
+def test_thrift_fields_of_unexpected_type_are_skipped() -> None:
+    thrift = idl()
+    good = thrift.TSExecuteStatementReq(1, "SELECT", 2)
     body = encode(BINARY, good)[:-1]
     odd = binary_field(11, 4, struct.pack(">i", 3) + b"abc") + binary_field(15, 6, b"\x08\0\0\0\x01\0\0\0\x07")
     odd += binary_field(13, 99, b"\x0b\x08\0\0\0\x01\0\0\0\x01k\0\0\0\x05")
@@ -251,14 +253,14 @@ def test_fields_of_another_type_are_skipped() -> None:
         decode(BINARY, arguments("fetchResults"), binary_field(12, 1, binary_field(33, 5, b"")) + b"\0", 0)
 
 
-def test_element_types_must_be_those_declared() -> None:
+def test_list_with_wrong_element_type_is_rejected() -> None:
     data = binary_field(12, 1, binary_field(10, 1, bytes(8)) + binary_field(15, 2, b"\x08\0\0\0\x01\0\0\0\x07"))
     for method in ("deleteData", "insertRecords"):
         with pytest.raises(MalformedMessage, match="elements of type 8"):
             read(BINARY, method, data)
 
 
-def test_text_that_is_not_utf8(wire: Wire) -> None:
+def test_invalid_utf8_string_is_rejected(wire: Wire) -> None:
     for method in ("executeStatement", "insertTablet", "insertRecord", "insertRecords", "deleteData"):
         data = encode(wire, arguments(method)(requests()[method]))
         wrong = data.replace(b"SELECT", b"SEL\xff\xfeT").replace(b"root.a", b"root\xc3\x28")
@@ -266,7 +268,7 @@ def test_text_that_is_not_utf8(wire: Wire) -> None:
             read(wire, method, wrong)
 
 
-def test_large_honest_lists_take_linear_time() -> None:
+def test_large_valid_list_is_decoded_quickly() -> None:
     names = ["s"] * 200_000
     data = encode(BINARY, arguments("deleteData")(idl().TSDeleteDataReq(1, names, 0, 1)))
     began = time.perf_counter()

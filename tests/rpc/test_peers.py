@@ -39,7 +39,7 @@ from tests.support.raft_drivers import run_virtual, world_of
 
 # ruff: noqa: ARG002
 
-ME = PeerIdentity(3, b"\x01\xff", "data", "cluster", 9)
+IDENTITY = PeerIdentity(3, b"\x01\xff", "data", "cluster", 9)
 
 
 class Node:
@@ -89,12 +89,12 @@ class Node:
 
 @pytest_asyncio.fixture
 async def peer(world: World) -> AsyncIterator[tuple[Node, PeerClient]]:
-    there = Node(world)
-    port = await there.server.start("127.0.0.1", 0)
-    pool = PeerPool(world, ME)
-    yield there, pool.peer("127.0.0.1", port, "data")
+    remote = Node(world)
+    port = await remote.server.start("127.0.0.1", 0)
+    pool = PeerPool(world, IDENTITY)
+    yield remote, pool.peer("127.0.0.1", port, "data")
     await pool.close()
-    await there.server.close()
+    await remote.server.close()
     world.workers.close()
 
 
@@ -107,34 +107,34 @@ async def until(condition: Any) -> None:
             await asyncio.sleep(0.002)
 
 
-async def test_calls_are_answered_in_any_order(peer: Pair) -> None:
-    there, client = peer
+async def test_slow_peer_call_does_not_block_later_calls(peer: Pair) -> None:
+    remote, client = peer
     assert bytes(await client.call("echo", b"hello", 5000)) == b"<hello>"
     assert bytes(await client.call("echo", [b"he", b"", b"llo"], 5000)) == b"<hello>"
-    assert bytes(await client.call("who", b"", 5000)) == repr(ME).encode()
+    assert bytes(await client.call("who", b"", 5000)) == repr(IDENTITY).encode()
     slow = asyncio.create_task(client.call("wait", b"slow", 5000))
-    await until(lambda: there.running == 1)
+    await until(lambda: remote.running == 1)
     many = await asyncio.gather(*(client.call("echo", str(i).encode(), 5000) for i in range(200)))
-    assert [bytes(answer) for answer in many] == [f"<{i}>".encode() for i in range(200)]
+    assert [bytes(response) for response in many] == [f"<{i}>".encode() for i in range(200)]
     assert not slow.done()
-    there.gate.set()
+    remote.gate.set()
     assert bytes(await slow) == b"slow"
 
 
-async def test_large_bodies(peer: Pair) -> None:
+async def test_large_peer_call_body_round_trips(peer: Pair) -> None:
     _, client = peer
     body = bytes(range(256)) * 40_000
     assert await client.call("echo", body, 10_000) == b"<" + body + b">"
 
 
-async def test_batches_keep_their_order(peer: Pair) -> None:
-    there, client = peer
+async def test_one_way_batches_arrive_in_order(peer: Pair) -> None:
+    remote, client = peer
     assert not client.send(b"dropped: there is no connection yet")
     await until(lambda: client.connected)
     for i in range(500):
         assert client.send(b"%d" % i)
-    await until(lambda: len(there.batches) == 500)
-    assert there.batches == [(ME, b"%d" % i) for i in range(500)]
+    await until(lambda: len(remote.batches) == 500)
+    assert remote.batches == [(IDENTITY, b"%d" % i) for i in range(500)]
 
 
 @pytest.mark.parametrize(
@@ -149,71 +149,71 @@ async def test_batches_keep_their_order(peer: Pair) -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-async def test_failures_arrive_as_what_they_are(peer: Pair, error: CallerError) -> None:
-    there, client = peer
-    there.fail = error
+async def test_peer_errors_keep_their_type_code_and_message(peer: Pair, error: CallerError) -> None:
+    remote, client = peer
+    remote.fail = error
     with pytest.raises(CallerError) as caught:
         await client.call("fail", b"", 5000)
-    found = caught.value
-    assert type(found) is type(error)
-    assert (found.code, found.message) == (error.code, error.message)
-    assert [repr(part) for part in found.parts] == [repr(part) for part in error.parts]
+    received = caught.value
+    assert type(received) is type(error)
+    assert (received.code, received.message) == (error.code, error.message)
+    assert [repr(part) for part in received.parts] == [repr(part) for part in error.parts]
     if isinstance(error, NotLeader):
-        assert isinstance(found, NotLeader)
-        assert found.leader == 7
+        assert isinstance(received, NotLeader)
+        assert received.leader == 7
 
 
-async def test_our_bugs_there(peer: Pair, caplog: pytest.LogCaptureFixture) -> None:
-    there, client = peer
+async def test_internal_error_on_peer_is_returned_to_caller(peer: Pair, caplog: pytest.LogCaptureFixture) -> None:
+    remote, client = peer
     with caplog.at_level(logging.ERROR):
-        there.fail = InvariantViolation("1 is 2")
+        remote.fail = InvariantViolation("1 is 2")
         with pytest.raises(CallerError, match="1 is 2"):
             await client.call("fail", b"", 5000)
-        assert there.faults == [there.fail]
-        there.fail = KeyError("x")
+        assert remote.faults == [remote.fail]
+        remote.fail = KeyError("x")
         with pytest.raises(CallerError, match="KeyError"):
             await client.call("fail", b"", 5000)
-    assert len(there.faults) == 1
+    assert len(remote.faults) == 1
     with pytest.raises(CallerError, match="no method 'dance'"):
         await client.call("dance", b"", 5000)
 
 
-async def test_deadlines(peer: Pair) -> None:
-    there, client = peer
+async def test_peer_call_timeout_raises_outcome_unknown(peer: Pair) -> None:
+    remote, client = peer
     await client.call("echo", b"", 5000)  # connect first, so that the timeout covers only the call
     with pytest.raises(OutcomeUnknown, match="within 30 ms"):
         await client.call("wait", b"", 30)
-    there.gate.set()
+    remote.gate.set()
     assert bytes(await client.call("echo", b"x", 5000)) == b"<x>"  # the late response is discarded
 
 
-async def test_reads_end_with_those_who_wait_for_them(peer: Pair) -> None:
+async def test_peer_cancels_read_when_caller_cancels_times_out_or_disconnects(peer: Pair) -> None:
     """Calls other than reads run to completion, because they have side effects."""
-    there, client = peer
+    remote, client = peer
     await client.call("echo", b"", 5000)
     for method in ("wait", "read"):
         running = asyncio.create_task(client.call(method, b"given up", 60_000))
-        await until(lambda: there.running)
-        there.running = 0
+        await until(lambda: remote.running)
+        remote.running = 0
         running.cancel()
-    await until(lambda: there.cancelled == ["given up"])
+    await until(lambda: remote.cancelled == ["given up"])
     with pytest.raises(OutcomeUnknown):
         await client.call("read", b"late", 30)
-    await until(lambda: there.cancelled == ["given up", "late"])
-    there.running = 0
+    await until(lambda: remote.cancelled == ["given up", "late"])
+    remote.running = 0
     kept = asyncio.create_task(client.call("read", b"lost", 60_000))
-    await until(lambda: there.running)
+    await until(lambda: remote.running)
     assert bytes(await client.call("echo", b"x", 5000)) == b"<x>"
     await client.close()
     with pytest.raises(OutcomeUnknown):
         await kept
-    await until(lambda: there.cancelled == ["given up", "late", "lost"])
-    await until(lambda: len(there.server.calls) == 1)
+    await until(lambda: remote.cancelled == ["given up", "late", "lost"])
+    await until(lambda: len(remote.server.calls) == 1)
 
 
-async def test_nobody_there(peer: Pair) -> None:
-    there, client = peer
-    await there.server.close()
+async def test_call_to_stopped_peer_fails_with_no_connection(peer: Pair) -> None:
+    remote, client = peer
+    await remote.server.close()
     for _ in range(2):  # the second call fails during the reconnect delay
         with pytest.raises(CallerError) as caught:
             await client.call("echo", b"", 5000)
@@ -221,9 +221,9 @@ async def test_nobody_there(peer: Pair) -> None:
         assert not isinstance(caught.value, OutcomeUnknown)
 
 
-async def test_names_that_do_not_resolve(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresolvable_peer_name_fails_with_no_connection(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror(socket.EAI_NONAME, "unknown name")))
-    client = PeerClient(world, "no-such-host.invalid", 1, ME)
+    client = PeerClient(world, "no-such-host.invalid", 1, IDENTITY)
     with pytest.raises(CallerError) as caught:
         await client.call("echo", b"", 5000)
     assert caught.value.code is Status.NO_CONNECTION
@@ -233,11 +233,11 @@ async def test_names_that_do_not_resolve(world: World, monkeypatch: pytest.Monke
     world.workers.close()
 
 
-async def test_connecting_again(peer: Pair) -> None:
-    there, client = peer
+async def test_peer_client_reconnects_after_lost_connection(peer: Pair) -> None:
+    remote, client = peer
     running = asyncio.create_task(client.call("wait", b"", 5000))
-    await until(lambda: there.running == 1)
-    for connection in list(there.server.connections):
+    await until(lambda: remote.running == 1)
+    for connection in list(remote.server.connections):
         connection.transport.abort()
     with pytest.raises(OutcomeUnknown, match="was lost"):
         await running
@@ -245,20 +245,20 @@ async def test_connecting_again(peer: Pair) -> None:
     assert bytes(await client.call("echo", b"again", 5000)) == b"<again>"
 
 
-async def test_whose_process_has_ended_is_told(world: World) -> None:
+async def test_peer_exit_is_reported_once_when_reconnect_is_refused(world: World) -> None:
     """A lost connection that can be reestablished is not reported."""
-    there, gone = Node(world), []
-    port = await there.server.start("127.0.0.1", 0)
-    pool = PeerPool(world, ME, on_peer_exit=lambda *address: gone.append(address))
+    remote, gone = Node(world), []
+    port = await remote.server.start("127.0.0.1", 0)
+    pool = PeerPool(world, IDENTITY, on_peer_exit=lambda *address: gone.append(address))
     client = pool.peer("127.0.0.1", port, "data")
     await client.call("echo", b"", 5000)
-    before = list(there.server.connections)
+    before = list(remote.server.connections)
     for connection in before:
         connection.transport.abort()
     # The client reconnects without a call, to check whether the peer is alive.
-    await until(lambda: client.connected and any(one not in before for one in there.server.connections))
+    await until(lambda: client.connected and any(current not in before for current in remote.server.connections))
     assert not gone
-    await there.server.close()
+    await remote.server.close()
     await until(lambda: gone)
     for _ in range(3):
         with pytest.raises(CallerError):
@@ -269,7 +269,7 @@ async def test_whose_process_has_ended_is_told(world: World) -> None:
     world.workers.close()
 
 
-class Nowhere:
+class UnreachableNetwork:
     """A network on which every connection attempt times out."""
 
     def __init__(self) -> None:
@@ -284,11 +284,11 @@ class Nowhere:
         raise OSError(errno.ETIMEDOUT, "no answer")
 
 
-def test_a_node_that_cannot_be_reached_costs_little_time_again_and_again() -> None:
+def test_repeated_calls_to_unreachable_peer_fail_fast() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        network = Nowhere()
-        client = PeerClient(replace(world_of(1), network=network), "far", 1, ME)  # type: ignore[arg-type]
+        network = UnreachableNetwork()
+        client = PeerClient(replace(world_of(1), network=network), "far", 1, IDENTITY)  # type: ignore[arg-type]
 
         async def waited_s() -> float:
             began = loop.time()
@@ -310,35 +310,35 @@ def test_a_node_that_cannot_be_reached_costs_little_time_again_and_again() -> No
     run_virtual(main)
 
 
-async def test_being_refused(peer: Pair) -> None:
-    there, client = peer
-    there.refuse = CallerError(Status.ILLEGAL_PARAMETER, "another cluster")
+async def test_refused_peer_handshake_reports_reason_and_is_retried(peer: Pair) -> None:
+    remote, client = peer
+    remote.refuse = CallerError(Status.ILLEGAL_PARAMETER, "another cluster")
     with pytest.raises(CallerError, match="another cluster") as caught:
         await client.call("echo", b"", 5000)
     assert caught.value.code is Status.NO_CONNECTION
-    there.refuse = None
+    remote.refuse = None
     await asyncio.sleep(0.05)
     assert bytes(await client.call("echo", b"", 5000)) == b"<>"
 
 
-async def test_another_version(peer: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hello_with_other_protocol_version_is_rejected(peer: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = peer
-    theirs = messages.hello_message(ME, 1).replace(struct.pack(">bhi", 8, 1, 1), struct.pack(">bhi", 8, 1, 2))
+    hello = messages.hello_message(IDENTITY, 1).replace(struct.pack(">bhi", 8, 1, 1), struct.pack(">bhi", 8, 1, 2))
     with pytest.raises(CallerError, match="version 2"):
-        messages.read_hello(theirs, BINARY.message(theirs, 0).body)
+        messages.read_hello(hello, BINARY.message(hello, 0).body)
     monkeypatch.setattr(messages, "VERSION", 2)
     assert not client.connected
 
 
-async def test_bounds_of_what_waits(peer: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    there, client = peer
+async def test_peer_client_limits_pending_calls_and_output_bytes(peer: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    remote, client = peer
     monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_CALLS_MAX", 3)
     waiting = [asyncio.create_task(client.call("wait", b"", 5000)) for _ in range(3)]
-    await until(lambda: there.running == 3)
+    await until(lambda: remote.running == 3)
     with pytest.raises(CallerError) as caught:
         await client.call("echo", b"", 5000)
     assert caught.value.code is Status.WRITE_PROCESS_REJECT
-    there.gate.set()
+    remote.gate.set()
     await asyncio.gather(*waiting)
     monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_OUTPUT_BYTES_MAX", -1)
     assert not client.send(b"x")
@@ -347,7 +347,7 @@ async def test_bounds_of_what_waits(peer: Pair, monkeypatch: pytest.MonkeyPatch)
     assert caught.value.code is Status.WRITE_PROCESS_REJECT
 
 
-async def test_a_peer_that_falls_silent_is_noticed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silent_peer_is_disconnected(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_PING_MS", 10)
     monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_SILENCE_MS_MAX", 60)
     quiet = asyncio.Event()
@@ -357,8 +357,8 @@ async def test_a_peer_that_falls_silent_is_noticed(world: World, monkeypatch: py
             while not quiet.is_set():
                 (length,) = struct.unpack(">i", await reader.readexactly(4))
                 head = BINARY.message(await reader.readexactly(length), 0)
-                answer = b"".join(map(bytes, messages.success_parts(head, ())))
-                writer.write(struct.pack(">i", len(answer)) + answer)
+                response = b"".join(map(bytes, messages.success_parts(head, ())))
+                writer.write(struct.pack(">i", len(response)) + response)
             await reader.read()
         except asyncio.IncompleteReadError:
             return
@@ -366,7 +366,7 @@ async def test_a_peer_that_falls_silent_is_noticed(world: World, monkeypatch: py
             writer.close()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    client = PeerClient(world, "127.0.0.1", server.sockets[0].getsockname()[1], ME)
+    client = PeerClient(world, "127.0.0.1", server.sockets[0].getsockname()[1], IDENTITY)
     await client.call("any", b"", 5000)
     await asyncio.sleep(0.1)
     assert client.connected
@@ -389,8 +389,8 @@ async def test_a_peer_that_falls_silent_is_noticed(world: World, monkeypatch: py
         b"\x00" * 50,
     ],
 )
-async def test_what_is_no_peer(peer: Pair, junk: bytes) -> None:
-    there, client = peer
+async def test_invalid_peer_handshake_closes_only_its_connection(peer: Pair, junk: bytes) -> None:
+    remote, client = peer
     assert bytes(await client.call("echo", b"x", 5000)) == b"<x>"
     host, port = client.host, client.port
     reader, writer = await asyncio.open_connection(host, port)
@@ -400,10 +400,10 @@ async def test_what_is_no_peer(peer: Pair, junk: bytes) -> None:
             assert await reader.read() == b""
     writer.close()
     assert bytes(await client.call("echo", b"x", 5000)) == b"<x>"
-    assert there.batches == []
+    assert remote.batches == []
 
 
-async def test_a_long_frame_before_the_greeting(peer: Pair) -> None:
+async def test_large_frame_before_peer_handshake_closes_connection(peer: Pair) -> None:
     _, client = peer
     reader, writer = await asyncio.open_connection(client.host, client.port)
     writer.write(struct.pack(">i", 1 << 20))
@@ -412,54 +412,54 @@ async def test_a_long_frame_before_the_greeting(peer: Pair) -> None:
     writer.close()
 
 
-async def test_pool(world: World) -> None:
-    pool = PeerPool(world, ME)
-    one, other = pool.peer("a", 1, "x"), pool.peer("a", 1, "y")
-    assert pool.peer("a", 1, "x") is one
-    assert other is not one
+async def test_peer_pool_reuses_client_per_address_and_purpose(world: World) -> None:
+    pool = PeerPool(world, IDENTITY)
+    first, other = pool.peer("a", 1, "x"), pool.peer("a", 1, "y")
+    assert pool.peer("a", 1, "x") is first
+    assert other is not first
     pool.set_identity(PeerIdentity(4, b"", ""))
-    assert (one.identity.node, one.identity.purpose) == (4, "x")
+    assert (first.identity.node, first.identity.purpose) == (4, "x")
     await pool.forget("a", 1)
-    assert pool.peer("a", 1, "x") is not one
+    assert pool.peer("a", 1, "x") is not first
     await pool.close()
     world.workers.close()
 
 
-async def test_a_place_is_unused_when_no_call_to_it_is_under_way(world: World) -> None:
-    there, pool = Node(world), PeerPool(world, ME)
-    port = await there.server.start("127.0.0.1", 0)
-    one, other = pool.peer("127.0.0.1", port, "x"), pool.peer("127.0.0.1", port, "y")
-    assert bytes(await one.call("echo", b"", 5_000)) == b"<>"
+async def test_peer_address_is_unused_only_without_pending_calls(world: World) -> None:
+    remote, pool = Node(world), PeerPool(world, IDENTITY)
+    port = await remote.server.start("127.0.0.1", 0)
+    first, other = pool.peer("127.0.0.1", port, "x"), pool.peer("127.0.0.1", port, "y")
+    assert bytes(await first.call("echo", b"", 5_000)) == b"<>"
     assert pool.unused() == {("127.0.0.1", port)}
     running = asyncio.create_task(other.call("wait", b"", 5_000))
     await asyncio.sleep(0)
     assert pool.unused() == set()  # the call is still connecting
-    await until(lambda: there.running == 1)
+    await until(lambda: remote.running == 1)
     assert pool.unused() == set()
-    there.gate.set()
+    remote.gate.set()
     await running
     assert pool.unused() == {("127.0.0.1", port)}
     await pool.forget("127.0.0.1", port)
     assert pool.unused() == set()
-    assert not one.connected
+    assert not first.connected
     assert not other.connected
-    await there.server.close()
+    await remote.server.close()
     world.workers.close()
 
 
-async def test_closing_cancels_calls(peer: Pair) -> None:
-    there, client = peer
+async def test_closing_peer_server_cancels_running_calls(peer: Pair) -> None:
+    remote, client = peer
     running = asyncio.create_task(client.call("wait", b"", 5000))
-    await until(lambda: there.running == 1)
-    await there.server.close()
+    await until(lambda: remote.running == 1)
+    await remote.server.close()
     with pytest.raises(OutcomeUnknown):
         await running
-    assert there.server.calls == set()
+    assert remote.server.calls == set()
 
 
 @settings(max_examples=200, deadline=None)
 @given(data=st.binary(max_size=80))
-def test_garbage_between_nodes(data: bytes) -> None:
+def test_random_peer_message_causes_no_internal_error(data: bytes) -> None:
     head = BINARY.head(2, "call", 1)
     for read in (messages.read_raft, messages.read_call, messages.read_hello):
         try:
@@ -473,7 +473,7 @@ def test_garbage_between_nodes(data: bytes) -> None:
 
 
 @given(batch=st.binary(max_size=20), offset=st.integers(4, 60), byte=st.integers(0, 255), more=st.binary(max_size=3))
-def test_the_quick_way_reads_what_the_other_does(batch: bytes, offset: int, byte: int, more: bytes) -> None:
+def test_fast_raft_frame_decoder_agrees_with_general_decoder(batch: bytes, offset: int, byte: int, more: bytes) -> None:
     whole = make_frame(*messages.raft_parts(batch))
     assert messages.match_raft(whole) == batch
     frame = bytearray(whole + more)
@@ -484,7 +484,7 @@ def test_the_quick_way_reads_what_the_other_does(batch: bytes, offset: int, byte
         assert (message.name, messages.read_raft(frame, message.body)) == ("raft", quick)
 
 
-def test_the_bytes_are_those_of_the_idl() -> None:
+def test_handwritten_peer_encoders_match_idl() -> None:
     from iotdb_cluster.rpc.codec.structs import decode
 
     service = node().NodeService
@@ -495,8 +495,8 @@ def test_the_bytes_are_those_of_the_idl() -> None:
     assert (call.method, call.body, BINARY.message(frame, 0).seqid) == ("m", b"body", 5)
     head = BINARY.message(BINARY.head(1, "call", 5), 0)
     frame = b"".join(map(bytes, messages.success_parts(head, [b"x"])))
-    answer = decode(BINARY, service.call_result, frame, BINARY.message(frame, 0).body).success
-    assert (answer.code, answer.body) == (200, b"x")
+    response = decode(BINARY, service.call_result, frame, BINARY.message(frame, 0).body).success
+    assert (response.code, response.body) == (200, b"x")
 
 
 @settings(max_examples=150, deadline=None)
@@ -516,10 +516,10 @@ def test_the_fast_decoders_agree_with_the_general_ones(
     assert messages.match_success(response) == (seqid, body)
     start, removed, inserted = mutation
     for frame in (call, response):
-        damaged = frame[:start] + inserted + frame[start + removed :]
-        if (fast_call := messages.match_call(damaged)) is not None:
-            head = BINARY.message(damaged, 4)
-            assert fast_call == (head, *messages.read_call(damaged, head.body))
-        if (fast_response := messages.match_success(damaged)) is not None:
-            head = BINARY.message(damaged, 4)
-            assert fast_response == (head.seqid, messages.read_response(damaged, head))
+        corrupt = frame[:start] + inserted + frame[start + removed :]
+        if (fast_call := messages.match_call(corrupt)) is not None:
+            head = BINARY.message(corrupt, 4)
+            assert fast_call == (head, *messages.read_call(corrupt, head.body))
+        if (fast_response := messages.match_success(corrupt)) is not None:
+            head = BINARY.message(corrupt, 4)
+            assert fast_response == (head.seqid, messages.read_response(corrupt, head))

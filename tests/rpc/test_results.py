@@ -42,7 +42,7 @@ def batches(draw: st.DrawFn) -> RowBatch:
     return RowBatch(np.array(times, np.int64), columns)
 
 
-def slow(column: Column) -> tuple[bytes, bytes]:
+def pack_by_cell(column: Column) -> tuple[bytes, bytes]:
     data, bits = b"", ""
     for cell in column.tolist():
         bits += "0" if cell is None else "1"
@@ -54,12 +54,12 @@ def slow(column: Column) -> tuple[bytes, bytes]:
             else struct.pack(FORMATS[column.type], cell)
         )
     bits += "0" * (-len(bits) % 8)
-    return data, bytes(int(bits[at : at + 8], 2) for at in range(0, len(bits), 8))
+    return data, bytes(int(bits[offset : offset + 8], 2) for offset in range(0, len(bits), 8))
 
 
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), swapped=st.booleans())
-def test_aligned(rows: RowBatch, swapped: bool) -> None:
+def test_aligned_result_packing_matches_reference(rows: RowBatch, swapped: bool) -> None:
     if swapped:  # columns may be big-endian, and slices of larger columns
         for column in rows.columns:
             if not isinstance(column.values, TextColumn):
@@ -67,15 +67,15 @@ def test_aligned(rows: RowBatch, swapped: bool) -> None:
         rows = RowBatch(rows.times[1:], [column[1:] for column in rows.columns])
     packed = pack_aligned(rows)
     assert packed.time == struct.pack(f">{len(rows)}q", *rows.times.tolist())
-    assert list(zip(packed.values, packed.bitmaps, strict=True)) == [slow(column) for column in rows.columns]
+    assert list(zip(packed.values, packed.bitmaps, strict=True)) == [pack_by_cell(column) for column in rows.columns]
 
 
 @settings(max_examples=100, deadline=None)
 @given(rows=batches())
-def test_not_aligned(rows: RowBatch) -> None:
+def test_unaligned_result_packing_matches_reference(rows: RowBatch) -> None:
     packed = pack_columns([(rows.times, column) for column in rows.columns])
     for times, values, column in zip(packed.times, packed.values, rows.columns, strict=True):
-        assert values == slow(column)[0]
+        assert values == pack_by_cell(column)[0]
         kept = rows.times[column.mask()].tolist()
         assert times == struct.pack(f">{len(kept)}q", *kept)
 
@@ -83,7 +83,7 @@ def test_not_aligned(rows: RowBatch) -> None:
 @pytest.mark.slow(seconds=2)
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), bytes_max=st.integers(0, 400), count=st.integers(1, 30))
-def test_split_rows(rows: RowBatch, bytes_max: int, count: int) -> None:
+def test_split_rows_respects_limits_and_loses_no_row(rows: RowBatch, bytes_max: int, count: int) -> None:
     seen: list[Any] = []
     rest: RowBatch | None = rows
     while rest is not None:
@@ -99,12 +99,12 @@ def test_split_rows(rows: RowBatch, bytes_max: int, count: int) -> None:
     assert repr(seen) == repr(list(whole))
 
 
-def test_bitmaps_count() -> None:
+def test_split_rows_counts_bitmap_bytes() -> None:
     rows = RowBatch(np.arange(2), [Column.nulls(DataType.INT32, 2)] * 3)
     assert [len(part) for part in split_rows(rows, 2, 18) if part is not None] == [1, 1]
 
 
-def test_room_is_used() -> None:
+def test_rows_within_fills_most_of_byte_limit() -> None:
     rows = RowBatch(np.arange(1000), [Column(DataType.INT64, np.arange(1000))])
     assert rows_within(rows, 10**6) == 1000
     assert 90 <= rows_within(rows, 17 * 100) <= 100
@@ -113,7 +113,7 @@ def test_room_is_used() -> None:
 @pytest.mark.slow(seconds=1)
 @settings(max_examples=100, deadline=None)
 @given(rows=batches(), bytes_max=st.integers(0, 300), count=st.integers(1, 30))
-def test_split_columns(rows: RowBatch, bytes_max: int, count: int) -> None:
+def test_split_columns_respects_row_limit_and_loses_no_point(rows: RowBatch, bytes_max: int, count: int) -> None:
     series = [(rows.times[i:], column[i:]) for i, column in enumerate(rows.columns)]
     seen: list[list[Any]] = [[] for _ in series]
     rest: Any = series

@@ -9,12 +9,12 @@ import pytest
 
 from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.rpc.codec.wire import COMPACT, Wire
-from tests.rpc.fake_service import Served
+from tests.rpc.fake_service import RunningService
 
 pytest.importorskip("iotdb")
 
 
-def work(port: int, compact: bool) -> dict[str, Any]:
+def exercise_client(port: int, compact: bool) -> dict[str, Any]:
     from iotdb.Session import Session
     from iotdb.utils.IoTDBConstants import Compressor, TSDataType, TSEncoding
     from iotdb.utils.Tablet import Tablet
@@ -24,8 +24,8 @@ def work(port: int, compact: bool) -> dict[str, Any]:
     names, kinds = ["b", "i", "l", "f", "d", "t"], list(TSDataType)[:6]
     cells = [True, 1, 2, 1.5, 2.5, "text"]
     tablet = Tablet("root.a.d", names, kinds, [cells, [False, -1, -2, -1.5, -2.5, "ä"]], [2, 1])
-    found: dict[str, Any] = {}
-    codes = found["codes"] = [
+    results: dict[str, Any] = {}
+    codes = results["codes"] = [
         session.set_storage_group("root.a"),
         session.create_time_series("root.a.d.i", TSDataType.INT32, TSEncoding.PLAIN, Compressor.SNAPPY),
         session.create_multi_time_series(["root.a.d.x"], [TSDataType.INT32], [TSEncoding.PLAIN], [Compressor.SNAPPY]),
@@ -48,19 +48,19 @@ def work(port: int, compact: bool) -> dict[str, Any]:
         row = result.next()
         rows.append((row.get_timestamp(), [str(field) for field in row.get_fields()]))
     result.close_operation_handle()
-    found["rows"] = rows
+    results["rows"] = rows
     session.close()
-    return found
+    return results
 
 
 @pytest.mark.filterwarnings("default")
-async def test_stock_python_client(served: Served, wire: Wire) -> None:
+async def test_stock_python_client_inserts_and_queries_in_both_protocols(served: RunningService, wire: Wire) -> None:
     async with asyncio.timeout(30):
-        found = await asyncio.get_running_loop().run_in_executor(None, work, served.port, wire is COMPACT)
-    assert found["codes"] == [0] * len(found["codes"])
-    assert [time for time, _ in found["rows"]] == list(range(25))
-    assert found["rows"][0][1] == ["0", "text 0", "0"]
-    assert found["rows"][1][1] == ["None", "text 1", "None"]
+        results = await asyncio.get_running_loop().run_in_executor(None, exercise_client, served.port, wire is COMPACT)
+    assert results["codes"] == [0] * len(results["codes"])
+    assert [time for time, _ in results["rows"]] == list(range(25))
+    assert results["rows"][0][1] == ["0", "text 0", "0"]
+    assert results["rows"][1][1] == ["None", "text 1", "None"]
     calls = [call for call in served.handler.calls if call[0] == "insert"]
     (tablet,) = calls[0][1]
     assert tablet.device == "root.a.d"

@@ -18,11 +18,11 @@ from iotdb_cluster.rpc.zones import canonical_zone, is_offset, zone_info
         ("Asia/Shanghai", "Asia/Shanghai", 8), ("GMT0", "GMT0", 0), ("Etc/GMT+8", "Etc/GMT+8", -8),
     ],
 )  # fmt: skip
-def test_forms_of_java(text: str, canonical: str, hours: float) -> None:
+def test_java_time_zone_ids_are_parsed_and_normalized(text: str, canonical: str, hours: float) -> None:
     assert canonical_zone(text) == canonical
     assert canonical_zone(canonical) == canonical
-    moment = datetime(2020, 1, 1, tzinfo=UTC)
-    assert zone_info(text).utcoffset(moment) == timedelta(hours=hours)
+    instant = datetime(2020, 1, 1, tzinfo=UTC)
+    assert zone_info(text).utcoffset(instant) == timedelta(hours=hours)
 
 
 @pytest.mark.parametrize(
@@ -32,13 +32,13 @@ def test_forms_of_java(text: str, canonical: str, hours: float) -> None:
         "asia", "Asia", "Asia/Nowhere", "../../etc/passwd", "/etc/passwd", "Asia/../UTC", "a\0b", "x" * 5000,
     ],
 )  # fmt: skip
-def test_no_zones(text: str) -> None:
+def test_invalid_time_zone_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"zone|offset"):
         canonical_zone(text)
     with pytest.raises(ValueError, match=r"zone|offset"):
         zone_info(text)
 
 
-def test_what_needs_no_file() -> None:
+def test_is_offset_distinguishes_fixed_offsets_from_region_names() -> None:
     assert all(map(is_offset, ("Z", "+08:00", "UTC", "GMT+8")))
     assert not any(map(is_offset, ("Asia/Shanghai", "Zulu", "")))

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.clients.results import pack_ts_block
-from tests.support.tsblocks import Reader
+from tests.support.tsblocks import TsBlockReader
 
 CELLS: dict[DataType, st.SearchStrategy[Any]] = {
     DataType.BOOLEAN: st.booleans(),
@@ -25,7 +25,7 @@ CELLS: dict[DataType, st.SearchStrategy[Any]] = {
 
 
 def read(data: bytes) -> tuple[list[DataType], list[int], list[list[Any]]]:
-    kinds, times, columns = Reader(data).block()
+    kinds, times, columns = TsBlockReader(data).block()
     return [DataType(kind) for kind in kinds], times, columns
 
 
@@ -42,7 +42,7 @@ def batches(draw: st.DrawFn) -> RowBatch:
 
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), swapped=st.booleans())
-def test_any_rows_are_read_as_they_were(rows: RowBatch, swapped: bool) -> None:
+def test_tsblock_encoding_round_trips(rows: RowBatch, swapped: bool) -> None:
     if swapped:  # columns may be big-endian, and slices of larger columns
         for column in rows.columns:
             if not isinstance(column.values, TextColumn):
@@ -76,7 +76,7 @@ RECORDED: list[tuple[list[DataType], list[int], list[list[Any]], str]] = [
 
 
 @pytest.mark.parametrize(("kinds", "times", "columns", "recorded"), RECORDED)
-def test_the_bytes_are_those_of_a_real_server(
+def test_tsblock_bytes_match_iotdb_recording(
     kinds: list[DataType], times: list[int], columns: list[list[Any]], recorded: str
 ) -> None:
     data = bytes.fromhex(recorded)
@@ -85,7 +85,7 @@ def test_the_bytes_are_those_of_a_real_server(
     assert pack_ts_block(RowBatch(np.array(times, np.int64), cells)) == data
 
 
-def test_the_decoder_reads_what_a_real_server_repeats() -> None:
+def test_reference_decoder_reads_run_length_encoded_tsblock() -> None:
     """Apache IoTDB uses run-length encoding for constant columns; this server does not."""
     data = bytes.fromhex(
         "00000006000204050103000000010204040403010400000000000000000200018000020180020180000000000279790000000009010180"

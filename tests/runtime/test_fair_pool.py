@@ -7,7 +7,7 @@ from random import Random
 from iotdb_cluster.runtime.fair_pool import FairPool
 
 
-async def test_clients_take_turns() -> None:
+async def test_fair_pool_serves_waiting_clients_in_round_robin_order() -> None:
     pool, order = FairPool(1, 1), []
 
     async def work(client: str) -> None:
@@ -19,7 +19,7 @@ async def test_clients_take_turns() -> None:
     assert "".join(order) == "aabcabaa"
 
 
-async def test_limits_hold_while_tasks_are_cancelled() -> None:
+async def test_fair_pool_keeps_its_limits_when_tasks_are_cancelled() -> None:
     pool, random, running, peaks = FairPool(3, 2), Random(1), Counter[str](), set()
 
     async def work(client: str) -> None:

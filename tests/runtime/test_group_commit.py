@@ -79,12 +79,12 @@ def run(scenario: Callable[[Writes], Awaitable[object]], gather_rounds: float = 
     return run_virtual(main, debug=False)
 
 
-def test_a_lone_client_never_waits() -> None:
+def test_group_commit_never_delays_a_single_client() -> None:
     assert run(lambda writes: writes.clients(1, 50)).waits_ms == [0] * 50
 
 
 @pytest.mark.parametrize("clients", [2, 3, 10])
-def test_clients_that_wait_for_their_responses_share_every_round(clients: int) -> None:
+def test_synchronous_clients_share_every_commit_round(clients: int) -> None:
     gathered = run(lambda writes: writes.clients(clients, 50))
     assert list(gathered.rounds.values())[1:-1] == [clients] * 49
     alternating = run(lambda writes: writes.clients(clients, 50), gather_rounds=0)
@@ -92,13 +92,13 @@ def test_clients_that_wait_for_their_responses_share_every_round(clients: int) -
     assert sum(gathered.waits_ms) < sum(alternating.waits_ms)
 
 
-def test_a_large_round_does_not_gather() -> None:
+def test_large_commit_round_does_not_wait_for_more_writes() -> None:
     sizes = list(run(lambda writes: writes.clients(4 * GATHER_WRITES_MAX, 20)).rounds.values())
     assert min(sizes[1:-2]) == GATHER_WRITES_MAX
 
 
 @pytest.mark.parametrize(("pause_ms", "first_wait_ms"), [(0, ROUND_MS), (IDLE_MS + 1, 0)])
-def test_the_last_client_waits_once_at_most_for_those_that_have_left(pause_ms: float, first_wait_ms: float) -> None:
+def test_group_commit_waits_at_most_once_for_departed_clients(pause_ms: float, first_wait_ms: float) -> None:
     async def scenario(writes: Writes) -> None:
         await asyncio.gather(*(writes.write() for _ in range(5)))
         await asyncio.sleep(pause_ms / 1000)
@@ -108,7 +108,7 @@ def test_the_last_client_waits_once_at_most_for_those_that_have_left(pause_ms: f
 
 
 @pytest.mark.parametrize(("usual_ms", "wait_ms"), [(1, WAIT_MS_MIN), (15, 30), (500, WAIT_MS_MAX)])
-def test_a_round_that_hangs_delays_only_the_next_one(usual_ms: float, wait_ms: float) -> None:
+def test_hanging_commit_round_delays_only_the_next_round(usual_ms: float, wait_ms: float) -> None:
     async def scenario(writes: Writes) -> None:
         await writes.write(usual_ms)
         hanging = asyncio.create_task(writes.write(10_000))
@@ -120,7 +120,7 @@ def test_a_round_that_hangs_delays_only_the_next_one(usual_ms: float, wait_ms: f
     run(scenario)
 
 
-def test_writes_that_are_not_merged_only_wait_in_a_steady_flow() -> None:
+def test_unmerged_writes_are_batched_only_under_steady_load() -> None:
     async def scenario(writes: Writes) -> None:
         for _ in range(3):  # an occasional call with entries for two groups of one leader
             assert await asyncio.gather(writes.write(), writes.write()) == [0, 0]
@@ -132,14 +132,14 @@ def test_writes_that_are_not_merged_only_wait_in_a_steady_flow() -> None:
     run(scenario, merges=False)
 
 
-def test_a_full_round_starts_at_once() -> None:
+def test_commit_round_at_its_byte_limit_starts_immediately() -> None:
     async def scenario(writes: Writes) -> None:
         assert await asyncio.gather(*(writes.write(size=BYTES_MAX // 2) for _ in range(3))) == [0, 0, 0]
 
     assert list(run(scenario).rounds.values()) == [1, 2]
 
 
-def test_gathering_in_vain_is_suspended_and_resumes() -> None:
+def test_group_commit_stops_waiting_when_no_writes_arrive_and_later_resumes() -> None:
     async def scenario(writes: Writes) -> None:
         waits_ms = []
         for _ in range(200):  # a second client that never comes back in time
@@ -154,7 +154,7 @@ def test_gathering_in_vain_is_suspended_and_resumes() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_write_starts_within_the_limits_whatever_the_others_do(seed: int) -> None:
+def test_group_commit_delay_is_bounded_under_random_load(seed: int) -> None:
     rng = random.Random(seed)
 
     async def scenario(writes: Writes) -> None:

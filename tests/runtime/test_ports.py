@@ -14,15 +14,15 @@ from iotdb_cluster.runtime.world import real_world
 from tests.support import processes
 
 
-async def test_a_port_that_a_connection_of_ours_was_given_can_be_listened_on() -> None:
+async def test_node_can_listen_on_the_ephemeral_port_of_its_own_outgoing_connection() -> None:
     world = real_world()
     try:
-        there = await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1", 0)
-        target = there.sockets[0].getsockname()[1]
-        stranger, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, "127.0.0.1", target)
+        listener = await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1", 0)
+        target = listener.sockets[0].getsockname()[1]
+        foreign, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, "127.0.0.1", target)
         ours, _ = await world.network.connect("127.0.0.1", target, asyncio.Protocol, 1_000)
         with pytest.raises(OSError) as caught:
-            await world.network.listen("", stranger.get_extra_info("sockname")[1], asyncio.Protocol)
+            await world.network.listen("", foreign.get_extra_info("sockname")[1], asyncio.Protocol)
         assert caught.value.errno == errno.EADDRINUSE
         for attempt in range(5):  # the system may have given another process the same port, for another target
             try:
@@ -35,14 +35,14 @@ async def test_a_port_that_a_connection_of_ours_was_given_can_be_listened_on() -
             else:
                 await server.close()
                 break
-        for transport in (stranger, ours):
+        for transport in (foreign, ours):
             transport.abort()
-        there.close()
+        listener.close()
     finally:
         world.workers.close()
 
 
-def test_the_ports_of_a_test_cluster_are_given_to_no_connection_and_can_be_listened_on() -> None:
+def test_test_cluster_ports_are_reserved_but_can_be_listened_on() -> None:
     offset = processes.free_offset()
     for port in (40_010 + offset, 40_029 + offset, 31_999 + offset):
         with socket.socket() as connection, pytest.raises(OSError, match="in use"):
@@ -50,7 +50,7 @@ def test_the_ports_of_a_test_cluster_are_given_to_no_connection_and_can_be_liste
         socket.create_server(("127.0.0.1", port)).close()
 
 
-def test_a_poll_that_connects_to_itself_fails_and_frees_the_port(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_admin_request_that_connects_to_itself_fails_and_frees_the_port(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         address = probe.getsockname()
     monkeypatch.setattr(socket, "create_connection", partial(socket.create_connection, source_address=address))

@@ -8,11 +8,11 @@ from iotdb_cluster.runtime.tasks import shielded
 from tests.support.raft_drivers import run_virtual
 
 
-def test_returns_the_result() -> None:
+def test_shielded_returns_the_result_of_its_awaitable() -> None:
     assert run_virtual(lambda: shielded(asyncio.sleep(1, "done"))) == "done"
 
 
-def test_a_failure_after_cancellation_goes_to_the_owner_and_not_to_the_loop() -> None:
+def test_shielded_failure_after_cancellation_is_not_reported_to_the_loop() -> None:
     async def main() -> None:
         loop, reports, error = asyncio.get_running_loop(), [], OSError("disk")
         loop.set_exception_handler(lambda _, context: reports.append(context))

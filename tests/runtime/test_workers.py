@@ -17,7 +17,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool, Workers, real_world
 
 BUSY = 3 * LONG_THREADS_FIRST
-PATIENCE_S = 10  # generous for a busy machine; a failure would wait forever
+TIMEOUT_S = 10  # generous for a busy machine; a failure would wait forever
 
 
 @pytest_asyncio.fixture
@@ -49,36 +49,36 @@ async def until(condition: Callable[[], bool]) -> None:
         await asyncio.sleep(0.01)
 
 
-async def test_new_work_goes_before_long_work_and_long_works_take_turns(workers: Workers) -> None:
+async def test_long_worker_tasks_take_turns_and_do_not_block_new_tasks(workers: Workers) -> None:
     computations = [Computation() for _ in range(BUSY)]
-    running = [asyncio.create_task(workers.run(one.run, pool=Pool.LONG)) for one in computations]
-    async with asyncio.timeout(PATIENCE_S):
-        await until(lambda: all(one.steps for one in computations))
+    running = [asyncio.create_task(workers.run(item.run, pool=Pool.LONG)) for item in computations]
+    async with asyncio.timeout(TIMEOUT_S):
+        await until(lambda: all(item.steps for item in computations))
         for _ in range(5):
             assert await workers.run(threading.get_ident, pool=Pool.LONG)
-        before = [one.steps for one in computations]
-        await until(lambda: all(one.steps > steps for one, steps in zip(computations, before, strict=True)))
+        before = [item.steps for item in computations]
+        await until(lambda: all(item.steps > steps for item, steps in zip(computations, before, strict=True)))
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
     assert all(task.cancelled() for task in running)
-    assert all(one.ended for one in computations), "who is cancelled waits for its worker"
+    assert all(item.ended for item in computations), "who is cancelled waits for its worker"
 
 
-async def test_no_pool_waits_for_another(workers: Workers) -> None:
+async def test_full_worker_pool_does_not_block_other_pools(workers: Workers) -> None:
     gate = threading.Event()
     sizes = {Pool.SHORT: SHORT_THREADS, Pool.UPKEEP: MAINTENANCE_THREADS, Pool.PASSWORD: PASSWORD_THREADS, Pool.LOG: 1}
     try:
         for pool, size in sizes.items():
             full = [asyncio.create_task(workers.run(gate.wait, pool=pool)) for _ in range(size)]
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 for other in set(Pool) - {pool}:
                     await workers.run(threading.get_ident, pool=other)
             late = asyncio.create_task(workers.run(threading.get_ident, pool=pool))
             await asyncio.sleep(0.01)
             assert not late.done()
             late.cancel()  # it has not started, so the cancellation is immediate
-            await asyncio.wait([late], timeout=PATIENCE_S)
+            await asyncio.wait([late], timeout=TIMEOUT_S)
             assert late.cancelled()
             gate.set()
             await asyncio.gather(*full)
@@ -87,7 +87,7 @@ async def test_no_pool_waits_for_another(workers: Workers) -> None:
         gate.set()
 
 
-async def test_who_is_cancelled_again_and_again_waits_for_what_cannot_be_interrupted(workers: Workers) -> None:
+async def test_cancelled_caller_waits_for_an_uninterruptible_worker_task(workers: Workers) -> None:
     gate, begun = threading.Event(), threading.Event()
 
     def write() -> None:
@@ -96,7 +96,7 @@ async def test_who_is_cancelled_again_and_again_waits_for_what_cannot_be_interru
 
     running = asyncio.create_task(workers.run(write))
     try:
-        assert await workers.run(begun.wait, PATIENCE_S)
+        assert await workers.run(begun.wait, TIMEOUT_S)
         for _ in range(5):
             running.cancel()
             await asyncio.sleep(0.001)
@@ -107,14 +107,14 @@ async def test_who_is_cancelled_again_and_again_waits_for_what_cannot_be_interru
         await running
 
 
-async def test_a_thread_passes_on_what_its_call_ends_with_and_keeps_nothing_of_it(workers: Workers) -> None:
+async def test_worker_returns_results_and_errors_and_keeps_no_references(workers: Workers) -> None:
     class Held:
         def fail(self) -> None:
             raise KeyError("of the call")
 
     held = Held()
     gone = weakref.ref(held)
-    assert await workers.run(lambda one: type(one), held) is Held
+    assert await workers.run(lambda item: type(item), held) is Held
     with pytest.raises(KeyError, match="of the call"):
         await workers.run(held.fail)
     del held

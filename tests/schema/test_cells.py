@@ -19,7 +19,7 @@ from iotdb_cluster.schema.inference import InferenceRules, convert
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING = ClientType
 
 
-def moment(text: str) -> int:
+def parse_timestamp(text: str) -> int:
     """Parse the only date that these tests use, and reject any other string."""
     if text == "2024-01-01":
         return 1_704_067_200_000
@@ -60,18 +60,18 @@ def same(left: object, right: object) -> bool:
 @pytest.mark.slow(seconds=3)
 @settings(max_examples=1_000)
 @given(st.data(), st.sampled_from(list(plain)))
-def test_a_column_is_its_cells(data: st.DataObject, kind: ClientType) -> None:
+def test_parsing_a_column_matches_parsing_each_cell(data: st.DataObject, kind: ClientType) -> None:
     cell: st.SearchStrategy[Cell] = plain[kind]
     if data.draw(st.booleans()):
         cell |= st.none()
     if data.draw(st.booleans()):
         cell |= odd | st.integers(0, 2**40)
     cells = data.draw(st.lists(cell, max_size=20))
-    column, faults = read_cells(cells, kind, moment)
-    wanted = [expected(one, kind) for one in cells]
-    assert sorted(faults) == [at for at, one in enumerate(wanted) if one is ...]
-    for found, want in zip(column.tolist(), wanted, strict=True):
-        assert same(found, None if want is ... else want), (cells, kind)
+    column, faults = read_cells(cells, kind, parse_timestamp)
+    wanted = [expected(item, kind) for item in cells]
+    assert sorted(faults) == [index for index, item in enumerate(wanted) if item is ...]
+    for actual, want in zip(column.tolist(), wanted, strict=True):
+        assert same(actual, None if want is ... else want), (cells, kind)
 
 
 @pytest.mark.parametrize(
@@ -99,12 +99,14 @@ def test_a_column_is_its_cells(data: st.DataObject, kind: ClientType) -> None:
         ("2024-01-01", TEXT, TEXT),
     ],
 )
-def test_inferred_types(cell: str | int, later: ClientType, before: ClientType) -> None:
+def test_inferred_cell_type_depends_on_the_client_dialect(
+    cell: str | int, later: ClientType, before: ClientType
+) -> None:
     assert infer_cell(cell, rules_for(V1_0, InferenceRules())) is later
     assert infer_cell(cell, rules_for(V0_13, InferenceRules())) is before
 
 
-def test_what_the_configuration_says_holds_for_all() -> None:
+def test_configured_inference_rule_overrides_only_its_own_dialect_default() -> None:
     configured = InferenceRules(integer=DataType.INT64)
     assert infer_cell("1", rules_for(V1_0, configured)) is INT64
     assert infer_cell("1.5", rules_for(V1_0, configured)) is DOUBLE
@@ -143,9 +145,11 @@ def test_what_the_configuration_says_holds_for_all() -> None:
         (INT32, 1_704_067_200_000, None),
     ],
 )
-def test_values_of_later_types(kind: ClientType, cell: Cell, wanted: object) -> None:
+def test_timestamp_date_blob_and_string_literals_convert_as_in_iotdb(
+    kind: ClientType, cell: Cell, wanted: object
+) -> None:
     for cells in ([cell], [cell, None, cell]):
-        column, faults = read_cells(cells, kind, moment)
+        column, faults = read_cells(cells, kind, parse_timestamp)
         assert column.type is kind.stored_type
-        assert column.tolist() == [None if one is None else wanted for one in cells]
+        assert column.tolist() == [None if item is None else wanted for item in cells]
         assert bool(faults) == (wanted is None)

@@ -27,7 +27,7 @@ LEGAL = {
 
 @pytest.mark.parametrize("kind", list(ClientType))
 @pytest.mark.parametrize("name", ["DICTIONARY", *(code.name for code in Encoding if code != 1)])
-def test_encodings_of_each_type(kind: ClientType, name: str) -> None:
+def test_each_data_type_accepts_the_same_encodings_as_iotdb_2(kind: ClientType, name: str) -> None:
     if name not in LEGAL[kind.name].split():
         with pytest.raises(CallerError, match=f"encoding .* does not support {kind.name}") as caught:
             build_series_spec("root.a.s", kind, Encoding[name], Compressor.LZ4)
@@ -40,28 +40,36 @@ def test_encodings_of_each_type(kind: ClientType, name: str) -> None:
     assert spec.type in DataType
 
 
-def test_it_goes_through_log_and_checkpoint() -> None:
+def test_declared_type_and_encoding_survive_the_log_and_a_checkpoint() -> None:
     tree = SchemaTree("root.a")
-    given = {"MAX_POINT_NUMBER": "3"}
+    properties = {"MAX_POINT_NUMBER": "3"}
     spec = build_series_spec(
-        "root.a.d.s", ClientType.DATE, Encoding.RLBE, Compressor.LZMA2, "day", {"k": "v"}, None, given, aligned=True
+        "root.a.d.s",
+        ClientType.DATE,
+        Encoding.RLBE,
+        Compressor.LZMA2,
+        "day",
+        {"k": "v"},
+        None,
+        properties,
+        aligned=True,
     )
     tree.create_series(SeriesSpec.from_json(spec.to_json()))
-    (found,) = SchemaTree.load(tree.dump()).match(PathPattern.parse("root.a"))
-    again = Series.from_json(found.to_json())
+    (loaded,) = SchemaTree.load(tree.dump()).match(PathPattern.parse("root.a"))
+    again = Series.from_json(loaded.to_json())
     assert (again.type, again.encoding, again.compressor) == (DataType.INT32, Encoding.RLE, Compressor.LZ4)
     assert (again.declared_type, again.declared_encoding, again.declared_compressor) == ("DATE", "RLBE", "LZMA2")
     assert again.aligned
     assert {key for key, _ in again.hidden} == set(again.properties) - {"max_point_number"}
 
 
-def test_plain_declarations_have_nothing_hidden() -> None:
+def test_0_12_compatible_declaration_needs_no_hidden_properties() -> None:
     spec = build_series_spec("root.a.s", ClientType.DOUBLE, Encoding.GORILLA, Compressor.SNAPPY)
     assert spec == SeriesSpec.default("root.a.s", DataType.DOUBLE)
     assert not spec.aligned
 
 
-def test_clients_do_not_set_what_is_hidden() -> None:
+def test_clients_cannot_set_hidden_series_properties() -> None:
     with pytest.raises(CallerError) as caught:
         build_series_spec("root.a.s", ClientType.INT32, Encoding.RLE, Compressor.LZ4, properties={"$ALIGNED": "true"})
     assert caught.value.code is Status.ILLEGAL_PARAMETER

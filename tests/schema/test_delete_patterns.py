@@ -36,7 +36,7 @@ def random_tree(rng: random.Random) -> SchemaTree:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_patterns_match_the_chosen_series_and_never_more_than_the_glob(seed: int) -> None:
+def test_delete_patterns_match_the_selected_series_and_never_exceed_the_glob(seed: int) -> None:
     rng = random.Random(seed)
     tree = random_tree(rng)
     existing = tree.match(EVERY_SERIES)
@@ -54,7 +54,7 @@ def test_patterns_match_the_chosen_series_and_never_more_than_the_glob(seed: int
         assert not any(tree.has_rejected(pattern, choice) for pattern in patterns)
 
 
-def test_a_fleet_needs_one_pattern_per_subtree_without_templates() -> None:
+def test_delete_needs_one_pattern_per_subtree_without_templates() -> None:
     tree = SchemaTree("root.db")
     tree.ensure_set(template_declarations("t", False, [("s", "INT32", "PLAIN", "SNAPPY")]), ["root.db.m0.d0"])
     tree.ensure_series([SeriesSpec.default(f"root.db.m{n % 2 + 1}.d{n}.s", DataType.INT32) for n in range(50)])

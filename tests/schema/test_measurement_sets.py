@@ -45,7 +45,7 @@ def test_select_sets_groups_the_matching_series(seed: int, monkeypatch: pytest.M
         assert len(tree) == len(model)
 
 
-def test_a_fleet_shares_one_set_and_has_a_small_checkpoint() -> None:
+def test_identical_devices_share_one_measurement_set_and_a_small_checkpoint() -> None:
     tree = SchemaTree("root.f")
     measurements = {f"s{number}": DOUBLE for number in range(10)}
     tree.ensure_set(measurements, [f"root.f.d{number}" for number in range(3_000)])
@@ -56,7 +56,7 @@ def test_a_fleet_shares_one_set_and_has_a_small_checkpoint() -> None:
     assert SchemaTree.load(tree.dump()).dump() == tree.dump()
 
 
-def test_a_wide_device_is_edited_in_place() -> None:
+def test_adding_a_series_to_a_wide_device_does_not_copy_its_measurements() -> None:
     tree = SchemaTree("root.f")
     tree.ensure_set({f"s{number}": DOUBLE for number in range(1_000)}, ["root.f.d"])
     measurements = tree.measurements("root.f.d")
@@ -64,7 +64,7 @@ def test_a_wide_device_is_edited_in_place() -> None:
     assert tree.measurements("root.f.d") is measurements
 
 
-def test_the_compact_format() -> None:
+def test_compact_schema_checkpoint_has_a_stable_encoding() -> None:
     tree = SchemaTree("root.f")
     tree.create_series(SeriesSpec("root.f.b.s", DataType.INT32, Encoding.RLE, alias="x", tags={"k": "v"}))
     tree.create_series(SeriesSpec("root.f.a.s", DataType.TEXT, Encoding.PLAIN))

@@ -49,13 +49,15 @@ def test_match_and_regex_agree_with_the_naive_matcher(pattern: PathPattern, path
 
 
 @given(PATTERNS, PATHS, st.lists(NAMES, max_size=3))
-def test_touches_whatever_can_match_below(pattern: PathPattern, prefix: tuple[str, ...], more: list[str]) -> None:
+def test_pattern_touches_every_prefix_of_a_matching_path(
+    pattern: PathPattern, prefix: tuple[str, ...], more: list[str]
+) -> None:
     if naive_match(pattern, (*prefix, *more)):
         assert pattern.touches(prefix)
 
 
 @given(PATHS)
-def test_split_and_join_are_inverse(path: tuple[str, ...]) -> None:
+def test_split_path_and_join_path_are_inverses(path: tuple[str, ...]) -> None:
     assert split_path(join_path(path)) == path
     if len(path) > 1:
         assert split_device(join_path(path)) == (join_path(path[:-1]), path[-1])
@@ -63,7 +65,7 @@ def test_split_and_join_are_inverse(path: tuple[str, ...]) -> None:
 
 
 @given(st.text(alphabet='ab."\\*', max_size=12))
-def test_any_text_splits_into_itself_or_is_refused(text: str) -> None:
+def test_split_path_round_trips_or_rejects_any_string(text: str) -> None:
     refused = re.fullmatch(r'(?:(?:[^."]+|"(?:[^"\\]|\\.)+")(?:\.(?!$)|$))+', text) is None
     if refused:
         with pytest.raises(CallerError) as caught:
@@ -77,13 +79,13 @@ def test_any_text_splits_into_itself_or_is_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["", ".", "root..x", "root.", ".root", 'root."a', 'root.a"b"', 'root."a"b', 'root.""'])
-def test_illegal_paths(path: str) -> None:
+def test_split_path_rejects_malformed_paths(path: str) -> None:
     with pytest.raises(CallerError) as caught:
         split_path(path)
     assert caught.value.code is Status.EXECUTE_STATEMENT_ERROR
 
 
-def test_too_many_nodes() -> None:
+def test_path_with_too_many_nodes_is_rejected() -> None:
     with pytest.raises(CallerError):
         split_path("root" + ".a" * 256)
 
@@ -101,7 +103,7 @@ def test_too_many_nodes() -> None:
         ("root.sg.d.a\nb", "The timeseries name contains unsupported character. root.sg.d.a\nb is not a legal path"),
     ],
 )
-def test_illegal_series_paths(path: str, message: str) -> None:
+def test_invalid_series_paths_are_rejected(path: str, message: str) -> None:
     with pytest.raises(CallerError) as caught:
         check_series_path(path)
     assert (caught.value.code, caught.value.message) == (Status.PATH_ILLEGAL, message)
@@ -110,12 +112,12 @@ def test_illegal_series_paths(path: str, message: str) -> None:
 @pytest.mark.parametrize(
     "path", ["root.a.b", 'root.a."x.y;z"', "root.a.b c,d", "root.a.*b", "root.汉.字", "root.sg.timer"]
 )
-def test_legal_series_paths(path: str) -> None:
+def test_valid_series_paths_are_accepted(path: str) -> None:
     assert join_path(check_series_path(path)) == path
 
 
 @pytest.mark.parametrize("path", ["root.ln", "root.a-b", "root.größe", "root.汉字", "root.1", "root.a.b_c"])
-def test_legal_storage_groups(path: str) -> None:
+def test_valid_database_paths_are_accepted(path: str) -> None:
     check_database_path(path)
 
 
@@ -134,13 +136,13 @@ def test_legal_storage_groups(path: str) -> None:
         ),
     ],
 )
-def test_illegal_storage_groups(path: str, message: str) -> None:
+def test_invalid_database_paths_are_rejected(path: str, message: str) -> None:
     with pytest.raises(CallerError) as caught:
         check_database_path(path)
     assert (caught.value.code, caught.value.message) == (Status.PATH_ILLEGAL, message)
 
 
-def test_storage_group_of_automatic_creation() -> None:
+def test_auto_created_database_is_the_path_prefix_at_the_given_level() -> None:
     assert database_for(("root", "sg1", "d1")) == "root.sg1"
     assert database_for(("root", "a", "b", "c"), 2) == "root.a.b"
     for nodes in (("root",), ("root", "a b", "d")):
@@ -148,12 +150,12 @@ def test_storage_group_of_automatic_creation() -> None:
             database_for(nodes)
 
 
-def test_parse_refuses_the_wildcard_of_later_versions() -> None:
+def test_0_12_path_pattern_rejects_the_double_wildcard() -> None:
     with pytest.raises(CallerError):
         PathPattern.parse("root.**")
 
 
-def test_literal_prefix() -> None:
+def test_literal_prefix_ends_before_the_first_wildcard() -> None:
     assert PathPattern.parse("root.a.*.b").literal_prefix == ("root", "a")
     assert PathPattern.parse("root.a.b*").literal_prefix == ("root", "a")
     assert PathPattern.parse("root.a.b*", prefix_stars=False).literal_prefix == ("root", "a", "b*")

@@ -33,7 +33,7 @@ def fits(pattern: str, path: str) -> bool:
     return re.fullmatch(r"\.".join(nodes), path) is not None
 
 
-def taken(choice: SeriesFilter, path: str) -> bool:
+def passes_filter(choice: SeriesFilter, path: str) -> bool:
     name = path.rpartition(".")[2]
     readable = path.startswith("root.x.a.") or path == "root.x.a" or re.match(r"root\.x\.[^.]+\.b(\.|$)", path)
     return (
@@ -60,40 +60,42 @@ def _tagged(path: str, name: str, kind: DataType) -> SeriesSpec:
 
 @settings(max_examples=300)
 @given(st.sets(PATHS, max_size=12), PATTERNS, CHOICES)
-def test_series_and_their_numbers(paths: set[str], pattern: str, choice: SeriesFilter) -> None:
-    found = tree_of(paths).selection(Glob.parse(pattern), choice)
-    wanted = {path for path in paths if fits(pattern, path) and taken(choice, path)}
-    listed = [path for path, _, _ in found.series()]
+def test_selected_series_and_their_counts_match_a_regex_model(
+    paths: set[str], pattern: str, choice: SeriesFilter
+) -> None:
+    selection = tree_of(paths).selection(Glob.parse(pattern), choice)
+    wanted = {path for path in paths if fits(pattern, path) and passes_filter(choice, path)}
+    listed = [path for path, _, _ in selection.series()]
     assert set(listed) == wanted
-    assert len(listed) == len(wanted) == found.count()
+    assert len(listed) == len(wanted) == selection.count()
     for level in range(6):
         prefixes = [path.split(".")[: level + 1] for path in wanted if len(path.split(".")) > level]
-        assert found.count_by_level(level) == Counter(map(".".join, prefixes))
+        assert selection.count_by_level(level) == Counter(map(".".join, prefixes))
 
 
 @settings(max_examples=300)
 @given(st.sets(PATHS, max_size=12), PATTERNS)
-def test_nodes_devices_and_their_numbers(paths: set[str], pattern: str) -> None:
-    found = tree_of(paths).selection(Glob.parse(pattern))
+def test_selected_nodes_and_devices_match_a_regex_model(paths: set[str], pattern: str) -> None:
+    selection = tree_of(paths).selection(Glob.parse(pattern))
     split = [path.split(".") for path in paths]
     nodes = {".".join(path[:length]) for path in split for length in range(3, len(path) + 1)}
     devices = {path.rpartition(".")[0] for path in paths}
     matching = {path for path in nodes if fits(pattern, path)}
     kinds = {path: "TIMESERIES" if path in paths else "DEVICE" if path in devices else "INTERNAL" for path in matching}
-    assert found.nodes() == sorted(kinds.items())
-    assert [path for path, *_ in found.devices()] == sorted(path for path in devices if fits(pattern, path))
+    assert selection.nodes() == sorted(kinds.items())
+    assert [path for path, *_ in selection.devices()] == sorted(path for path in devices if fits(pattern, path))
     for level in range(6):
         prefixes = {".".join(path.split(".")[: level + 1]) for path in matching if len(path.split(".")) > level}
-        assert found.count_nodes(level) == len(prefixes)
+        assert selection.count_nodes(level) == len(prefixes)
 
 
-def test_nodes_are_counted_that_may_be_read() -> None:
+def test_count_nodes_includes_only_readable_paths() -> None:
     tree = tree_of({"root.x.a.b", "root.x.b.b", "root.x.b.a.a"})
-    found = tree.selection(Glob.parse("root.**"), SeriesFilter(readable=("root.x.b.**",)))
-    assert [found.count_nodes(level) for level in range(6)] == [1, 1, 1, 2, 1, 0]
+    selection = tree.selection(Glob.parse("root.**"), SeriesFilter(readable=("root.x.b.**",)))
+    assert [selection.count_nodes(level) for level in range(6)] == [1, 1, 1, 2, 1, 0]
 
 
-def test_a_last_node_that_is_written_out_may_be_an_alias() -> None:
+def test_alias_matches_only_a_literal_last_node_by_default() -> None:
     tree = SchemaTree("root.x")
     plain = SeriesSpec.default("root.x.d.s", DataType.INT32)
     tree.create_series(SeriesSpec(plain.path, plain.type, plain.encoding, alias="other"))
@@ -107,6 +109,6 @@ def test_a_last_node_that_is_written_out_may_be_an_alias() -> None:
     for pattern in ("root.x.*.othe*", "root.**.*r"):
         glob = Glob.parse(pattern)
         assert list(tree.select(glob)) == []
-        assert [one.path for one in tree.select(glob, SeriesFilter(aliases=AliasMatching.ALL))] == ["root.x.d.s"]
+        assert [match.path for match in tree.select(glob, SeriesFilter(aliases=AliasMatching.ALL))] == ["root.x.d.s"]
     assert tree.selection(Glob.parse("root.**.other"), SeriesFilter(aliases=AliasMatching.NONE)).count() == 0
     assert tree.selection(Glob.parse("root.x.d.*"), SeriesFilter(aliases=AliasMatching.ALL)).count() == 1

@@ -33,7 +33,7 @@ def change(rng: random.Random, tree: SchemaTree) -> None:
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(60))
-def test_snapshots_keep_their_content(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schema_snapshots_keep_their_content_when_the_tree_changes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 4)
     rng = random.Random(seed)
     tree = SchemaTree("root.sg")
@@ -51,7 +51,7 @@ def test_snapshots_keep_their_content(seed: int, monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(20))
-def test_tags_find_what_a_walk_finds(seed: int) -> None:
+def test_search_by_tag_matches_a_full_tree_scan(seed: int) -> None:
     rng = random.Random(seed)
     tree = SchemaTree("root.sg")
     everything = PathPattern.parse("root.sg")

@@ -28,9 +28,9 @@ from iotdb_cluster.schema import (
     split_path,
 )
 
-SG = "root.a.sg"
+DATABASE = "root.a.sg"
 NAMES = ["a", "a-b", "ab", "b", '"a.b"']
-PATHS = st.lists(st.sampled_from(NAMES), min_size=1, max_size=4).map(lambda nodes: ".".join((SG, *nodes)))
+PATHS = st.lists(st.sampled_from(NAMES), min_size=1, max_size=4).map(lambda nodes: ".".join((DATABASE, *nodes)))
 PATTERNS = st.builds(
     lambda nodes, below, stars: PathPattern(("root", *nodes), below, stars),
     st.one_of(
@@ -51,7 +51,7 @@ class TreeMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.tree = SchemaTree(SG)
+        self.tree = SchemaTree(DATABASE)
         self.model: dict[str, SeriesSpec] = {}
 
     @rule(target=paths, path=PATHS, kind=KINDS, tag=st.sampled_from(["", "x", "y"]))
@@ -71,10 +71,10 @@ class TreeMachine(RuleBasedStateMachine):
 
     @rule(path=PATHS, kind=KINDS)
     def ensure(self, path: str, kind: DataType) -> None:
-        (found,) = self.tree.ensure_series([SeriesSpec.default(path, kind)])
+        (result,) = self.tree.ensure_series([SeriesSpec.default(path, kind)])
         expected = self.model.setdefault(path, SeriesSpec.default(path, kind))
-        assert isinstance(found, Series)
-        assert found.type is expected.type
+        assert isinstance(result, Series)
+        assert result.type is expected.type
 
     @rule(path=paths)
     def delete_one(self, path: str) -> None:
@@ -113,7 +113,7 @@ class TreeMachine(RuleBasedStateMachine):
         counts = Counter(".".join(nodes[: level + 1]) for nodes in matching if len(nodes) > level)
         assert self.tree.count_by_level(pattern, level) == counts
         every = {split_path(path)[:end] for path in self.model for end in range(1, 9)} | {
-            split_path(SG)[:end] for end in range(1, 4)
+            split_path(DATABASE)[:end] for end in range(1, 4)
         }
         assert self.tree.nodes_at_level(PathPattern(pattern.nodes), level) == sorted(
             ".".join(nodes) for nodes in every if len(nodes) == level + 1 and PathPattern(pattern.nodes).matches(nodes)
@@ -131,12 +131,12 @@ class TreeMachine(RuleBasedStateMachine):
 
     @rule(path=PATHS)
     def lookup(self, path: str) -> None:
-        found = self.tree.get(path)
-        assert (found is not None) == (path in self.model)
+        result = self.tree.get(path)
+        assert (result is not None) == (path in self.model)
         *device, name = split_path(path)
-        assert self.tree.resolve(".".join(device), [name, "nothing"]) == [found, None]
+        assert self.tree.resolve(".".join(device), [name, "nothing"]) == [result, None]
         nodes = split_path(path)
-        reached = max([sum(1 for _ in _common(nodes, split_path(other))) for other in (*self.model, SG)])
+        reached = max([sum(1 for _ in _common(nodes, split_path(other))) for other in (*self.model, DATABASE)])
         assert self.tree.existing_depth(nodes) == reached
 
     @invariant()
@@ -146,7 +146,7 @@ class TreeMachine(RuleBasedStateMachine):
 
     @invariant()
     def dumps_are_canonical(self) -> None:
-        fresh = SchemaTree(SG)
+        fresh = SchemaTree(DATABASE)
         for _, spec in sorted(self.model.items()):
             fresh.create_series(spec)
         assert fresh.dump() == self.tree.dump()
@@ -154,15 +154,15 @@ class TreeMachine(RuleBasedStateMachine):
 
 def _common(left: tuple[str, ...], right: tuple[str, ...]) -> list[str]:
     common = []
-    for mine, theirs in zip(left, right, strict=False):
-        if mine != theirs:
+    for left_node, right_node in zip(left, right, strict=False):
+        if left_node != right_node:
             break
-        common.append(mine)
+        common.append(left_node)
     return common
 
 
-TestTree = pytest.mark.slow(seconds=4)(TreeMachine.TestCase)
-TestTree.settings = settings(max_examples=60, stateful_step_count=25, deadline=None)
+TestSchemaTreeMatchesModel = pytest.mark.slow(seconds=4)(TreeMachine.TestCase)
+TestSchemaTreeMatchesModel.settings = settings(max_examples=60, stateful_step_count=25, deadline=None)
 
 
 # --- declarations -----------------------------------------------------------------------------------------------------
@@ -174,7 +174,7 @@ def spec_of(path: str, **declared: object) -> SeriesSpec:
 
 @pytest.mark.parametrize("kind", list(DataType))
 @pytest.mark.parametrize("encoding", list(Encoding))
-def test_legal_encodings(kind: DataType, encoding: Encoding) -> None:
+def test_each_data_type_accepts_only_its_supported_encodings(kind: DataType, encoding: Encoding) -> None:
     legal = {
         DataType.BOOLEAN: "PLAIN RLE",
         DataType.INT32: "PLAIN RLE TS_2DIFF GORILLA",
@@ -204,29 +204,31 @@ def test_legal_encodings(kind: DataType, encoding: Encoding) -> None:
         ({"tags": {"k": "v" * 700}}, 303, "the tags and attributes of TimeSeries [root.a.sg.d.s] take 701 bytes"),
     ],
 )
-def test_refused_declarations(declared: Mapping[str, object], code: int, message: str) -> None:
-    tree = SchemaTree(SG)
+def test_series_with_invalid_properties_or_oversized_tags_is_rejected(
+    declared: Mapping[str, object], code: int, message: str
+) -> None:
+    tree = SchemaTree(DATABASE)
     with pytest.raises(CallerError) as caught:
-        tree.create_series(spec_of(f"{SG}.d.s", **declared))
+        tree.create_series(spec_of(f"{DATABASE}.d.s", **declared))
     assert caught.value.code == code
     assert caught.value.message.startswith(message)
     assert len(tree) == 0
 
 
-def test_decimals_at_read() -> None:
-    tree = SchemaTree(SG)
-    assert tree.create_series(spec_of(f"{SG}.a")).decimals() == 2
-    assert tree.create_series(spec_of(f"{SG}.b", properties={"max_point_number": "5"})).decimals() == 5
-    assert tree.create_series(SeriesSpec.default(f"{SG}.c", DataType.DOUBLE)).decimals() is None
-    assert tree.create_series(SeriesSpec.default(f"{SG}.d", DataType.INT32)).decimals() is None
+def test_read_rounding_depends_on_the_encoding_and_max_point_number() -> None:
+    tree = SchemaTree(DATABASE)
+    assert tree.create_series(spec_of(f"{DATABASE}.a")).decimals() == 2
+    assert tree.create_series(spec_of(f"{DATABASE}.b", properties={"max_point_number": "5"})).decimals() == 5
+    assert tree.create_series(SeriesSpec.default(f"{DATABASE}.c", DataType.DOUBLE)).decimals() is None
+    assert tree.create_series(SeriesSpec.default(f"{DATABASE}.d", DataType.INT32)).decimals() is None
 
 
 @pytest.mark.parametrize("path", ["root.a.sg", "root.a", "root.b.c.d", "root.a.sg.time", "root.a.sg.a;b"])
-def test_paths_that_make_no_series_here(path: str) -> None:
-    tree = SchemaTree(SG)
-    (found,) = tree.ensure_series([SeriesSpec.default(path, DataType.INT32)])
-    assert isinstance(found, CallerError)
-    assert found.code is Status.PATH_ILLEGAL
+def test_schema_tree_rejects_invalid_paths_and_paths_outside_its_database(path: str) -> None:
+    tree = SchemaTree(DATABASE)
+    (result,) = tree.ensure_series([SeriesSpec.default(path, DataType.INT32)])
+    assert isinstance(result, CallerError)
+    assert result.code is Status.PATH_ILLEGAL
 
 
 # --- aliases ----------------------------------------------------------------------------------------------------------
@@ -248,10 +250,10 @@ def turbine() -> SchemaTree:
     return tree
 
 
-def test_alias_finds_its_series(turbine: SchemaTree) -> None:
-    found = turbine.get("root.turbine.d1.temperature")
-    assert found is not None
-    assert (found.path, found.by_alias, found.alias) == ("root.turbine.d1.s1", True, "temperature")
+def test_series_can_be_looked_up_by_alias(turbine: SchemaTree) -> None:
+    result = turbine.get("root.turbine.d1.temperature")
+    assert result is not None
+    assert (result.path, result.by_alias, result.alias) == ("root.turbine.d1.s1", True, "temperature")
     by_pattern = turbine.match(PathPattern.parse("root.turbine.*.temperature"))
     assert [(series.path, series.by_alias) for series in by_pattern] == [
         ("root.turbine.d1.s1", True),
@@ -273,7 +275,9 @@ def test_alias_finds_its_series(turbine: SchemaTree) -> None:
         ("root.turbine.d1.status", None, 300, "Path [root.turbine.d1.status] already exist"),
     ],
 )
-def test_alias_conflicts(turbine: SchemaTree, path: str, alias: str | None, code: int, message: str) -> None:
+def test_alias_that_conflicts_with_a_name_or_alias_is_rejected(
+    turbine: SchemaTree, path: str, alias: str | None, code: int, message: str
+) -> None:
     before = turbine.dump()
     with pytest.raises(CallerError) as caught:
         turbine.create_series(spec_of(path, alias=alias))
@@ -281,7 +285,7 @@ def test_alias_conflicts(turbine: SchemaTree, path: str, alias: str | None, code
     assert turbine.dump() == before
 
 
-def test_alias_goes_with_its_series(turbine: SchemaTree) -> None:
+def test_deleting_a_series_frees_its_alias(turbine: SchemaTree) -> None:
     turbine.delete(PathPattern.parse("root.turbine.d1.temperature"))
     assert turbine.get("root.turbine.d1.temperature") is None
     turbine.create_series(spec_of("root.turbine.d1.temperature"))
@@ -291,7 +295,7 @@ def test_alias_goes_with_its_series(turbine: SchemaTree) -> None:
 # --- ALTER ------------------------------------------------------------------------------------------------------------
 
 
-def test_alter_as_in_the_recorded_session(turbine: SchemaTree) -> None:
+def test_alter_timeseries_matches_a_recorded_iotdb_session(turbine: SchemaTree) -> None:
     path = "root.turbine.d1.s1"
     for change in (
         SeriesChange.rename("tag1", "tagNew1"),
@@ -302,38 +306,40 @@ def test_alter_as_in_the_recorded_session(turbine: SchemaTree) -> None:
         SeriesChange.upsert("heat", {"tag3": "v3new", "tag5": "v5"}, {"attr3": "v3new"}),
     ):
         turbine.alter(path, convert_json(to_builtins(change), SeriesChange))
-    found = turbine.get("root.turbine.d1.heat")
-    assert found is not None
-    assert found.tags == {"tagNew1": "newV1", "tag3": "v3new", "tag4": "v4", "tag5": "v5"}
-    assert found.attributes == {"attr1": "newV1", "attr3": "v3new"}
+    result = turbine.get("root.turbine.d1.heat")
+    assert result is not None
+    assert result.tags == {"tagNew1": "newV1", "tag3": "v3new", "tag4": "v4", "tag5": "v5"}
+    assert result.attributes == {"attr1": "newV1", "attr3": "v3new"}
     assert turbine.get("root.turbine.d1.temperature") is None
     assert [series.path for series in turbine.select(Glob.parse("root.**"), SeriesFilter(("tag1", "v1")))] == [
         "root.turbine.d1.s2"
     ]
     assert turbine.has_tag("tagNew1")
     assert not turbine.has_tag("tag2")
-    assert SchemaTree.load(turbine.dump()).get("root.turbine.d1.heat") == found
+    assert SchemaTree.load(turbine.dump()).get("root.turbine.d1.heat") == result
 
 
-P = "TimeSeries [root.turbine.d1.s1]"
+MESSAGE_PREFIX = "TimeSeries [root.turbine.d1.s1]"
 
 
 @pytest.mark.parametrize(
     ("change", "code", "message"),
     [
-        (SeriesChange.rename("x", "y"), 303, f"{P} does not have tag/attribute [x]."),
-        (SeriesChange.rename("tag1", "attr1"), 303, f"{P} already has a tag/attribute named [attr1]."),
-        (SeriesChange.set({"tag1": "1", "x": "y"}), 303, f"{P} does not have tag/attribute [x]."),
-        (SeriesChange.add_tags({"tag1": "y"}), 303, f"{P} already has the tag [tag1]."),
-        (SeriesChange.add_tags({"attr1": "y"}), 303, f"{P} already has the attribute [attr1]."),
-        (SeriesChange.add_attributes({"attr1": "y"}), 303, f"{P} already has the attribute [attr1]."),
+        (SeriesChange.rename("x", "y"), 303, f"{MESSAGE_PREFIX} does not have tag/attribute [x]."),
+        (SeriesChange.rename("tag1", "attr1"), 303, f"{MESSAGE_PREFIX} already has a tag/attribute named [attr1]."),
+        (SeriesChange.set({"tag1": "1", "x": "y"}), 303, f"{MESSAGE_PREFIX} does not have tag/attribute [x]."),
+        (SeriesChange.add_tags({"tag1": "y"}), 303, f"{MESSAGE_PREFIX} already has the tag [tag1]."),
+        (SeriesChange.add_tags({"attr1": "y"}), 303, f"{MESSAGE_PREFIX} already has the attribute [attr1]."),
+        (SeriesChange.add_attributes({"attr1": "y"}), 303, f"{MESSAGE_PREFIX} already has the attribute [attr1]."),
         (SeriesChange.upsert(alias="status", tags={"z": "1"}), 303, "The alias already exists."),
         (SeriesChange.upsert(alias="s2"), 303, "The alias already exists."),
         (SeriesChange.upsert(tags={"z": "1"}, attributes={"z": "1"}), 411, "Tag and attribute shouldn't have the same"),
-        (SeriesChange.add_tags({"z": "v" * 800}), 303, f"the tags and attributes of {P} take"),
+        (SeriesChange.add_tags({"z": "v" * 800}), 303, f"the tags and attributes of {MESSAGE_PREFIX} take"),
     ],
 )
-def test_refused_alterations_change_nothing(turbine: SchemaTree, change: SeriesChange, code: int, message: str) -> None:
+def test_rejected_alter_timeseries_changes_nothing(
+    turbine: SchemaTree, change: SeriesChange, code: int, message: str
+) -> None:
     before = turbine.dump()
     with pytest.raises(CallerError) as caught:
         turbine.alter("root.turbine.d1.s1", change)
@@ -342,15 +348,15 @@ def test_refused_alterations_change_nothing(turbine: SchemaTree, change: SeriesC
     assert turbine.dump() == before
 
 
-def test_alter_of_what_is_not_there() -> None:
-    tree = SchemaTree(SG)
+def test_altering_a_missing_series_or_tag_fails() -> None:
+    tree = SchemaTree(DATABASE)
     with pytest.raises(CallerError) as caught:
-        tree.alter(f"{SG}.d.s", SeriesChange.drop("x"))
-    assert (caught.value.code, caught.value.message) == (304, f"Path [{SG}.d.s] does not exist")
-    tree.create_series(spec_of(f"{SG}.d.s"))
+        tree.alter(f"{DATABASE}.d.s", SeriesChange.drop("x"))
+    assert (caught.value.code, caught.value.message) == (304, f"Path [{DATABASE}.d.s] does not exist")
+    tree.create_series(spec_of(f"{DATABASE}.d.s"))
     with pytest.raises(CallerError) as caught:
-        tree.alter(f"{SG}.d.s", SeriesChange.rename("x", "y"))
-    assert caught.value.message == f"TimeSeries [{SG}.d.s] does not have any tag/attribute."
+        tree.alter(f"{DATABASE}.d.s", SeriesChange.rename("x", "y"))
+    assert caught.value.message == f"TimeSeries [{DATABASE}.d.s] does not have any tag/attribute."
 
 
 # --- checkpoints ------------------------------------------------------------------------------------------------------
@@ -358,28 +364,28 @@ def test_alter_of_what_is_not_there() -> None:
 
 @given(st.data())
 @settings(max_examples=60)
-def test_damaged_checkpoints_are_refused(data: st.DataObject) -> None:
+def test_corrupt_schema_checkpoint_is_rejected(data: st.DataObject) -> None:
     compact = data.draw(st.booleans())
-    tree = SchemaTree(SG)
+    tree = SchemaTree(DATABASE)
     for name in "abc":
-        tree.create_series(spec_of(f"{SG}.d.{name}", alias=f"alias_{name}"))
+        tree.create_series(spec_of(f"{DATABASE}.d.{name}", alias=f"alias_{name}"))
     saved = bytearray(tree.dump() if compact else digest_input(tree))
-    at = data.draw(st.integers(0, len(saved) - 1))
-    saved[at] ^= data.draw(st.integers(1, 255))
+    offset = data.draw(st.integers(0, len(saved) - 1))
+    saved[offset] ^= data.draw(st.integers(1, 255))
     with pytest.raises(CorruptData):
         SchemaTree.load(bytes(saved))
     with pytest.raises(CorruptData):
-        SchemaTree.load((tree.dump() if compact else digest_input(tree))[:at])
+        SchemaTree.load((tree.dump() if compact else digest_input(tree))[:offset])
 
 
-def test_specs_and_series_travel_as_json() -> None:
-    spec = spec_of(f"{SG}.d.s", alias="x", tags={"t": "1"}, attributes={"a": "2"}, properties={"p": "3"})
+def test_series_and_specs_survive_a_json_round_trip() -> None:
+    spec = spec_of(f"{DATABASE}.d.s", alias="x", tags={"t": "1"}, attributes={"a": "2"}, properties={"p": "3"})
     assert SeriesSpec.from_json(spec.to_json()) == spec
-    plain = SeriesSpec.default(f"{SG}.d.s2", DataType.TEXT)
+    plain = SeriesSpec.default(f"{DATABASE}.d.s2", DataType.TEXT)
     assert SeriesSpec.from_json(plain.to_json()).to_json() == plain.to_json()
-    tree = SchemaTree(SG)
-    for one in (spec, plain):
-        series = tree.create_series(one)
+    tree = SchemaTree(DATABASE)
+    for declaration in (spec, plain):
+        series = tree.create_series(declaration)
         assert Series.from_json(series.to_json()) == series
 
 
@@ -388,13 +394,13 @@ def test_specs_and_series_travel_as_json() -> None:
     [None, [], ["p", 9, 0, 1], ["p", 0, 0, 1, None, {}], [1, 0, 0, 1], ["p", 0, 0, 1, 5, {}, {}, {}],
      ["p", 0, 0, 1, None, {"a": 1}, {}, {}], ["p", 0, 0, 1, None, [], {}, {}]],
 )  # fmt: skip
-def test_broken_specs_are_refused(value: object) -> None:
+def test_malformed_series_spec_json_is_rejected(value: object) -> None:
     with pytest.raises(CorruptData):
         SeriesSpec.from_json(value)
 
 
 @pytest.mark.parametrize("changed", [{"action": "x"}, {"keys": ["a"]}, {"keys": [1, 2]}, {"alias": 3}, {"tags": []}])
-def test_broken_changes_are_refused(changed: dict[str, object]) -> None:
+def test_malformed_series_change_json_is_rejected(changed: dict[str, object]) -> None:
     with pytest.raises(CorruptData):
         convert_json({**to_builtins(SeriesChange.rename("a", "b")), **changed}, SeriesChange)
     with pytest.raises(CorruptData):

@@ -43,19 +43,19 @@ BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = DataType
         ("١", TEXT),
     ],
 )
-def test_inferred_types(text: str, kind: DataType) -> None:
+def test_data_type_is_inferred_from_a_string_value(text: str, kind: DataType) -> None:
     assert infer_type(text) is kind
 
 
 @pytest.mark.parametrize("text", ["1e5", "1d", "1f", "Infinity", " 1", "9223372036854775808", "+NaN"])
-def test_numbers_that_no_type_is_inferred_from(text: str) -> None:
+def test_type_inference_rejects_unsupported_number_formats(text: str) -> None:
     with pytest.raises(CallerError) as caught:
         infer_type(text)
     assert caught.value.code is Status.INTERNAL_SERVER_ERROR
     assert caught.value.message == f'For input string: "{text}"'
 
 
-def test_inference_rules() -> None:
+def test_type_inference_follows_configured_rules() -> None:
     rules = InferenceRules(integer=INT32, long=INT64, floating=DOUBLE)
     assert [infer_type(text, rules) for text in ("1", "99999999999", "1.5", "NaN")] == [INT32, INT64, DOUBLE, DOUBLE]
 
@@ -87,7 +87,7 @@ def test_inference_rules() -> None:
         ("''", TEXT, b""),
     ],
 )
-def test_conversions(text: str, kind: DataType, value: object) -> None:
+def test_valid_strings_convert_to_typed_values(text: str, kind: DataType, value: object) -> None:
     assert convert(text, kind) == value
 
 
@@ -106,7 +106,7 @@ def test_conversions(text: str, kind: DataType, value: object) -> None:
         ("", DOUBLE, "empty String"),
     ],
 )
-def test_failed_conversions(text: str, kind: DataType, message: str) -> None:
+def test_invalid_strings_fail_conversion_with_iotdb_messages(text: str, kind: DataType, message: str) -> None:
     with pytest.raises(CallerError) as caught:
         convert(text, kind)
     assert (caught.value.code, caught.value.message) == (Status.STORAGE_ENGINE_ERROR, message)
@@ -125,7 +125,7 @@ def nearest_float32(value: Fraction) -> float:
 
 
 @given(st.floats(width=32, min_value=2**-140, max_value=2.0**100), st.integers(-2, 2), st.booleans())
-def test_texts_become_the_nearest_float(value: float, digit: int, middle: bool) -> None:
+def test_decimal_strings_parse_to_the_nearest_float32(value: float, digit: int, middle: bool) -> None:
     exact = Fraction(value)
     if middle:
         above = Fraction(float(np.nextafter(np.float32(value), np.float32(np.inf))))
@@ -161,18 +161,18 @@ def decimal_text(value: Fraction, places: int) -> str:
         (-math.inf, "-Infinity"),
     ],
 )
-def test_java_double(value: float, text: str) -> None:
+def test_doubles_are_formatted_like_java(value: float, text: str) -> None:
     assert java_text(value, DOUBLE) == text
 
 
 @given(st.floats(1e-3, 1e7, exclude_max=True), st.booleans())
-def test_java_writes_the_shortest_digits_without_an_exponent(value: float, negative: bool) -> None:
+def test_mid_range_doubles_use_the_shortest_digits_without_an_exponent(value: float, negative: bool) -> None:
     value = -value if negative else value
     digits = format(Decimal(repr(value)), "f")
     assert java_text(value, DOUBLE) == (digits if "." in digits else f"{digits}.0")
 
 
-def test_java_texts_of_other_types() -> None:
+def test_floats_booleans_integers_and_text_are_formatted_like_java() -> None:
     assert java_text(np.float32(0.1), FLOAT) == "0.1"
     assert java_text(1.4e-45, FLOAT) == "1.4E-45"
     assert java_text(16777216.0, FLOAT) == "1.6777216E7"
@@ -182,7 +182,7 @@ def test_java_texts_of_other_types() -> None:
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False), st.sampled_from([FLOAT, DOUBLE]))
-def test_java_text_reads_back(value: float, kind: DataType) -> None:
+def test_formatted_floats_parse_back_to_the_same_value(value: float, kind: DataType) -> None:
     with np.errstate(over="ignore"):
         held = float(np.float32(value)) if kind is FLOAT else value
     if not math.isfinite(held):
@@ -193,7 +193,7 @@ def test_java_text_reads_back(value: float, kind: DataType) -> None:
     assert "E" in text or (text.split(".")[0].lstrip("-").isdigit() and text.split(".")[1].isdigit())
 
 
-def test_java_map_order() -> None:
+def test_map_keys_are_ordered_like_a_java_hash_map() -> None:
     assert java_hash("hello") == 99162322
     assert java_map_json({}) is None
     assert java_map_json({"attr1": "v1", "attr2": 'v"2'}) == '{"attr2":"v\\"2","attr1":"v1"}'

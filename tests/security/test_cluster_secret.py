@@ -19,7 +19,7 @@ from iotdb_cluster.rpc.peers.security import PeerSecurity, client_handshake
 from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime.world import real_world
 from tests.support import processes
-from tests.support.manual_nodes import ByHand, script
+from tests.support.manual_nodes import ManualNodes, script
 from tests.support.processes import Processes
 
 SECRET = "correct horse battery staple"
@@ -35,17 +35,17 @@ def secret(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[ByHand]:
-    made = ByHand(tmp_path, processes.free_offset(), processes.KEYS)
-    yield made
-    made.close()
+def nodes(tmp_path: Path) -> Iterator[ManualNodes]:
+    manual_nodes = ManualNodes(tmp_path, processes.free_offset(), processes.KEYS)
+    yield manual_nodes
+    manual_nodes.close()
 
 
-def written(port: int, at: int) -> int:
+def insert_and_count(port: int, timestamp: int) -> int:
     """Insert a row with the stock client and return the new row count."""
     session = Session("127.0.0.1", port, "root", "root")
     session.open(False)
-    assert session.insert_record("root.secret.d", at, ["s"], [TSDataType.INT32], [at]) == 0
+    assert session.insert_record("root.secret.d", timestamp, ["s"], [TSDataType.INT32], [timestamp]) == 0
     result = session.execute_query_statement("SELECT count(s) FROM root.secret.d")
     count: int = result.next().get_fields()[0].get_long_value()
     session.close()
@@ -66,78 +66,78 @@ async def outcome(caller: PeerSecurity, called: PeerSecurity) -> str:
     pool = PeerPool(world, ME, security=caller)
     try:
         peer = pool.peer("127.0.0.1", await server.start("127.0.0.1", 0), "data")
-        answer = bytes(await peer.call("echo", b"works", 5_000)).decode()
+        response = bytes(await peer.call("echo", b"works", 5_000)).decode()
         assert peer.refusal is None
     except CallerError as error:
-        answer = f"{error.code.name}: {error.message}"
+        response = f"{error.code.name}: {error.message}"
     finally:
         await pool.close()
         await server.close()
         world.workers.close()
-    return answer
+    return response
 
 
-def knows(secret: str, *, optional: bool = False) -> PeerSecurity:
+def with_secret(secret: str, *, optional: bool = False) -> PeerSecurity:
     return PeerSecurity(secret.encode(), lambda: optional)
 
 
-NOTHING = PeerSecurity()
+NO_SECRET = PeerSecurity()
 
 
 @pytest.mark.parametrize(
     ("caller", "called", "text"),
     [
-        (NOTHING, NOTHING, "works"),
-        (knows(SECRET), knows(SECRET), "works"),
-        (knows(SECRET, optional=True), NOTHING, "works"),
-        (NOTHING, knows(SECRET, optional=True), "works"),
-        (NOTHING, knows(SECRET), "this cluster has a secret: set cluster_secret_file"),
-        (knows(SECRET), NOTHING, "does not have the cluster secret: set cluster_secret_file on that node"),
-        (knows(SECRET), knows("another one"), "cluster_secret_file must have the same content"),
+        (NO_SECRET, NO_SECRET, "works"),
+        (with_secret(SECRET), with_secret(SECRET), "works"),
+        (with_secret(SECRET, optional=True), NO_SECRET, "works"),
+        (NO_SECRET, with_secret(SECRET, optional=True), "works"),
+        (NO_SECRET, with_secret(SECRET), "this cluster has a secret: set cluster_secret_file"),
+        (with_secret(SECRET), NO_SECRET, "does not have the cluster secret: set cluster_secret_file on that node"),
+        (with_secret(SECRET), with_secret("another one"), "cluster_secret_file must have the same content"),
         (
-            knows(SECRET, optional=True),
-            knows("another one", optional=True),
+            with_secret(SECRET, optional=True),
+            with_secret("another one", optional=True),
             "cluster_secret_file must have the same content",
         ),
     ],
 )
-async def test_who_may_talk_to_whom(
+async def test_peers_connect_only_with_compatible_secret_settings(
     caller: PeerSecurity, called: PeerSecurity, text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.DEBUG):
-        answer = await outcome(caller, called)
-    assert text in answer
-    assert answer == "works" or answer.startswith("NO_CONNECTION: ")
+        response = await outcome(caller, called)
+    assert text in response
+    assert response == "works" or response.startswith("NO_CONNECTION: ")
     assert SECRET not in caplog.text
 
 
-async def test_without_a_secret_the_greeting_is_as_it_was() -> None:
-    said: list[bytes] = []
+async def test_handshake_without_a_secret_keeps_the_released_format() -> None:
+    sent: list[bytes] = []
 
     async def hello(proof: Proof) -> memoryview:
-        said.append(hello_message(ME, 1, proof))
+        sent.append(hello_message(ME, 1, proof))
         return memoryview(b"")
 
-    await client_handshake(ME, NOTHING, random.Random(1), hello)
-    assert said == [
+    await client_handshake(ME, NO_SECRET, random.Random(1), hello)
+    assert sent == [
         b"\x80\x01\x00\x01\x00\x00\x00\x05hello\x00\x00\x00\x01\x0c\x00\x01\x08\x00\x01\x00\x00\x00\x01"
         b"\x08\x00\x02\x00\x00\x00\x03\x0b\x00\x03\x00\x00\x00\x02\x01\xff\x0b\x00\x04\x00\x00\x00\x04data"
         b"\x0b\x00\x05\x00\x00\x00\x07cluster\x0a\x00\x06\x00\x00\x00\x00\x00\x00\x00\x09\x00\x00"
     ]
 
 
-async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent() -> None:
+async def test_handshake_cannot_be_replayed_and_never_contains_the_secret() -> None:
     """Replaying a recorded handshake must fail."""
     world = real_world()
-    server = PeerServer(world, {}, lambda *_: None, lambda _: None, print, (), knows(SECRET))
+    server = PeerServer(world, {}, lambda *_: None, lambda _: None, print, (), with_secret(SECRET))
     port = await server.start("127.0.0.1", 0)
-    heard: list[bytes] = []
+    frames: list[bytes] = []
 
-    async def say(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, message: bytes) -> bytes:
+    async def exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, message: bytes) -> bytes:
         writer.write(len(message).to_bytes(4, "big") + message)
-        answer = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
-        heard.extend((message, answer))
-        return answer
+        response = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
+        frames.extend((message, response))
+        return response
 
     async def connect() -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         return await asyncio.open_connection("127.0.0.1", port)
@@ -146,18 +146,18 @@ async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent()
         first = await connect()
 
         async def hello(proof: Proof) -> memoryview:
-            answer = await say(*first, hello_message(ME, 1, proof))
-            body = answer.partition(b"\x0b\x00\x03")[2]
+            response = await exchange(*first, hello_message(ME, 1, proof))
+            body = response.partition(b"\x0b\x00\x03")[2]
             return memoryview(body)[4 : 4 + int.from_bytes(body[:4], "big")]
 
-        await client_handshake(ME, knows(SECRET), world.random, hello)
-        assert len(heard) == 4
-        assert not any(SECRET.encode() in one for one in heard)
-        overheard = heard[0], heard[2]
+        await client_handshake(ME, with_secret(SECRET), world.random, hello)
+        assert len(frames) == 4
+        assert not any(SECRET.encode() in frame for frame in frames)
+        overheard = frames[0], frames[2]
         second = await connect()
         for message in overheard:
-            answer = await say(*second, message)
-        assert b"cluster_secret_file must have the same content" in answer
+            response = await exchange(*second, message)
+        assert b"cluster_secret_file must have the same content" in response
         for _, writer in (first, second):
             writer.close()
     finally:
@@ -169,24 +169,24 @@ async def test_a_proof_is_good_for_one_connection_and_the_secret_is_never_sent()
 
 
 @pytest.mark.slow(seconds=11)
-def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
+def test_node_without_the_secret_is_rejected_with_a_configuration_hint(
     new_cluster: Callable[..., Processes], secret: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with new_cluster(nodes=2, replication=2, cluster_secret_file=secret) as cluster:
-        assert written(cluster.ports[0], 1) == 1
-        strangers = ByHand(tmp_path / "strangers", cluster.loopback.offset, {})
+        assert insert_and_count(cluster.ports[0], 1) == 1
+        strangers = ManualNodes(tmp_path / "strangers", cluster.loopback.offset, {})
         try:
             seeds = ",".join(member.seed for member in cluster.members)
             strangers.write(3, seed_nodes=seeds)
-            code, said = strangers.fails(3, "-a")
+            code, output = strangers.fails(3, "-a")
             assert code == 3
-            assert "this cluster has a secret: set cluster_secret_file" in said
+            assert "this cluster has a secret: set cluster_secret_file" in output
 
             (tmp_path / "wrong").write_text("x" * 32)
             strangers.write(3, seed_nodes=seeds, cluster_secret_file=tmp_path / "wrong")
-            code, said = strangers.fails(3, "-a")
+            code, output = strangers.fails(3, "-a")
             assert code == 3
-            assert "cluster_secret_file must have the same content on all nodes" in said
+            assert "cluster_secret_file must have the same content on all nodes" in output
         finally:
             strangers.close()
 
@@ -195,9 +195,9 @@ def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
         assert "set cluster_secret_file" in capsys.readouterr().err
 
         assert cluster.add() == 3, "with the secret"
-        assert written(cluster.ports[2], 2) == 2
+        assert insert_and_count(cluster.ports[2], 2) == 2
         assert remove(["127.0.0.1", str(cluster.member(3).meta_port), "-c", str(cluster.member(1).conf)]) == 0
-        assert written(cluster.ports[0], 3) == 3
+        assert insert_and_count(cluster.ports[0], 3) == 3
         assert f"every user of this machine can read {secret}: run chmod 600" in cluster.log(1)
         for number in (1, 2, 3):
             assert SECRET not in cluster.log(number)
@@ -205,20 +205,22 @@ def test_nodes_without_the_secret_are_refused_and_told_what_to_set(
 
 
 @pytest.mark.slow(seconds=8)
-def test_a_founder_without_the_secret_leaves_the_others_alone(nodes: ByHand, secret: Path) -> None:
+def test_initial_member_without_the_secret_does_not_block_bootstrap(nodes: ManualNodes, secret: Path) -> None:
     for number in (1, 2, 3):
         nodes.write(number, **({} if number == 3 else {"cluster_secret_file": secret}))
     nodes.start(1)
-    nodes.until_said(1, "waiting for a quorum")
-    code, said = nodes.fails(3)
+    nodes.wait_for_output(1, "waiting for a quorum")
+    code, output = nodes.fails(3)
     assert code == 3
-    assert "set cluster_secret_file" in said
+    assert "set cluster_secret_file" in output
     nodes.start(2)
     nodes.until_serving(1, 2)
 
 
 @pytest.mark.slow(seconds=8)
-def test_a_member_that_lost_the_secret_says_what_it_lacks(new_cluster: Callable[..., Processes], secret: Path) -> None:
+def test_member_restarted_without_the_secret_logs_the_missing_key(
+    new_cluster: Callable[..., Processes], secret: Path
+) -> None:
     with new_cluster(nodes=2, replication=2, cluster_secret_file=secret) as cluster:
         cluster.kill(2)
         file = cluster.member(2).conf / "iotdb-cluster.properties"
@@ -234,7 +236,7 @@ def test_a_member_that_lost_the_secret_says_what_it_lacks(new_cluster: Callable[
         file.write_text(whole)
         cluster.launch(2)
         cluster.wait()
-        assert written(cluster.ports[1], 1) == 1
+        assert insert_and_count(cluster.ports[1], 1) == 1
 
 
 def set_keys(conf: Path, **keys: object) -> None:
@@ -247,16 +249,16 @@ def test_the_secret_is_introduced_node_by_node_while_clients_write(
     new_cluster: Callable[..., Processes], secret: Path, tmp_path: Path
 ) -> None:
     with new_cluster(nodes=3) as cluster:
-        rows = written(cluster.ports[0], 0)
+        rows = insert_and_count(cluster.ports[0], 0)
         for number in (1, 2, 3):
             set_keys(cluster.member(number).conf, cluster_secret_file=secret, internal_security_optional="true")
             cluster.loopback.stop([cluster.member(number)], quietly=True)
             rows += 1
-            assert written(cluster.ports[number % 3], rows) == rows
+            assert insert_and_count(cluster.ports[number % 3], rows) == rows
             cluster.launch(number)
             cluster.wait()
             rows += 1
-            assert written(cluster.ports[number - 1], rows) == rows
+            assert insert_and_count(cluster.ports[number - 1], rows) == rows
         for number in (1, 2, 3):
             set_keys(cluster.member(number).conf, internal_security_optional="false")
             session = Session("127.0.0.1", cluster.ports[number - 1], "root", "root")
@@ -264,14 +266,14 @@ def test_the_secret_is_introduced_node_by_node_while_clients_write(
             assert session.execute_non_query_statement("LOAD CONFIGURATION") == 0
             session.close()
             rows += 1
-            assert written(cluster.ports[number - 1], rows) == rows
-        strangers = ByHand(tmp_path / "strangers", cluster.loopback.offset, {})
+            assert insert_and_count(cluster.ports[number - 1], rows) == rows
+        strangers = ManualNodes(tmp_path / "strangers", cluster.loopback.offset, {})
         try:
             strangers.write(4, seed_nodes=cluster.member(1).seed)
-            code, said = strangers.fails(4, "-a")
+            code, output = strangers.fails(4, "-a")
         finally:
             strangers.close()
-        assert (code, "set cluster_secret_file" in said) == (3, True)
+        assert (code, "set cluster_secret_file" in output) == (3, True)
         try:
             added = script("start-cluster.sh", "--add", "--data", cluster.directory)
         finally:
@@ -283,7 +285,9 @@ def test_the_secret_is_introduced_node_by_node_while_clients_write(
     ("content", "text"),
     [(None, "No such file or directory"), ("short", "the secret must have 16 to 4096 bytes, not 5")],
 )
-def test_a_file_that_holds_no_secret_is_named(nodes: ByHand, tmp_path: Path, content: str | None, text: str) -> None:
+def test_missing_or_short_secret_file_fails_the_start_with_its_path(
+    nodes: ManualNodes, tmp_path: Path, content: str | None, text: str
+) -> None:
     path = tmp_path / "secret"
     if content:
         path.write_text(content)

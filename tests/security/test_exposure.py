@@ -24,23 +24,23 @@ def listening(pid: int) -> dict[int, str]:
         for link in Path(f"/proc/{pid}/fd").iterdir()
         if link.is_symlink() and str(link.readlink()).startswith("socket:")
     }
-    found = {}
+    addresses = {}
     for table in ("tcp", "tcp6"):
         for line in Path(f"/proc/{pid}/net/{table}").read_text().splitlines()[1:]:
             words = line.split()
             if words[3] == _LISTENS and words[9] in sockets:
                 address, port = words[1].split(":")
-                found[int(port, 16)] = address
-    return found
+                addresses[int(port, 16)] = address
+    return addresses
 
 
-def test_every_port_of_a_local_cluster_is_open_to_this_machine_alone(new_cluster: Callable[..., Processes]) -> None:
+def test_local_cluster_listens_only_on_loopback(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=2) as cluster:
         cluster.add()
         for member in cluster.members:
-            found = listening(cluster.pid(member.number))
-            assert set(found) == {*member.needed_ports, member.nodetool_port, member.web_port}
-            assert set(found.values()) == {"0100007F"}, "127.0.0.1"
+            addresses = listening(cluster.pid(member.number))
+            assert set(addresses) == {*member.needed_ports, member.nodetool_port, member.web_port}
+            assert set(addresses.values()) == {"0100007F"}, "127.0.0.1"
             assert ADVICE not in cluster.log(member.number)
             (line,) = [line for line in cluster.log(member.number).splitlines() if "cluster_secret_file" in line]
             assert " INFO " in line
@@ -49,7 +49,7 @@ def test_every_port_of_a_local_cluster_is_open_to_this_machine_alone(new_cluster
         assert "warning" not in cluster.nodetool("status").stdout
 
 
-def test_a_node_that_others_reach_says_so_until_root_has_another_password(
+def test_exposed_node_warns_until_the_root_password_is_changed(
     new_cluster: Callable[..., Processes],
 ) -> None:
     with new_cluster(nodes=1, rpc_address="0.0.0.0") as cluster:
@@ -63,9 +63,9 @@ def test_a_node_that_others_reach_says_so_until_root_has_another_password(
         assert lines[1].endswith("->        on")
         assert lines[2].startswith("warning: other machines can connect")
         assert ADVICE in lines[2]
-        told = json.loads(status("--json").stdout)
-        assert told["nodes"] == [[cluster.member(1).seed, "on"]]
-        assert ADVICE in told["warnings"][0]
+        report = json.loads(status("--json").stdout)
+        assert report["nodes"] == [[cluster.member(1).seed, "on"]]
+        assert ADVICE in report["warnings"][0]
         assert len(re.findall(re.escape(ADVICE), cluster.log(1))) == 1
         assert re.search(" WARNING .* without cluster_secret_file, anyone who can reach ports", cluster.log(1))
 

@@ -46,14 +46,14 @@ async def code_of_login(host: str, port: int, user: str, password: str) -> int:
         writer.write(struct.pack(">I", len(body)) + body)
         (length,) = struct.unpack(">I", await reader.readexactly(4))
         frame = await reader.readexactly(length)
-        answer = decode(BINARY, idl.TSIService.openSession_result, frame, BINARY.message(frame, 0).body)
-        return int(answer.success.status.code)
+        response = decode(BINARY, idl.TSIService.openSession_result, frame, BINARY.message(frame, 0).body)
+        return int(response.success.status.code)
     finally:
         writer.close()
 
 
 @pytest.mark.slow(seconds=14)
-async def test_guesses_take_ever_longer_and_cost_only_their_address(new_cluster: Callable[..., Processes]) -> None:
+async def test_failed_logins_delay_only_the_same_user_and_address(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1, rpc_address="0.0.0.0") as cluster:
         (port,) = cluster.ports
         works_within(5, "127.0.0.1", port, "root", "root")
@@ -110,7 +110,7 @@ def checked() -> Iterator[Logins]:
 
 
 @pytest.mark.slow(seconds=4)
-async def test_nobody_waits_for_ever_behind_guesses(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_login_queued_behind_failed_attempts_times_out(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_FREE", 0)
     monkeypatch.setattr(logins, "LOGIN_PAUSE_MS_FIRST", 2_000)
     monkeypatch.setattr(logins, "LOGIN_WAIT_MS_MAX", 500)
@@ -135,7 +135,9 @@ async def test_clients_with_an_outdated_password_do_not_lock_out_their_address(c
     assert checked.accepted == 1
 
 
-async def test_devices_that_connect_at_once_share_one_hash(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_logins_with_the_same_password_are_verified_once(
+    checked: Logins, monkeypatch: pytest.MonkeyPatch
+) -> None:
     verify = Mock(wraps=passwords.verify_password)
     monkeypatch.setattr(passwords, "verify_password", verify)
     current = [checked.check("root", "right", f"10.0.0.{number % 20}:1") for number in range(1_000)]
@@ -153,7 +155,7 @@ async def test_queued_logins_with_a_verified_password_pass_together(checked: Log
 
 
 @pytest.mark.slow(seconds=3)
-async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_login_tracking_is_bounded(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_TRACKED_MAX", 10)
     await checked.check("root", "right", "10.0.0.1:5000")
     assert checked.tracked_count == 0
@@ -180,5 +182,5 @@ async def test_what_is_remembered_of_failures_has_a_limit(checked: Logins, monke
         ("node1:5000", "node1"),
     ],
 )
-def test_a_place_is_what_one_owner_has(address: str, host: str) -> None:
+def test_clients_are_grouped_by_ipv4_address_or_ipv6_prefix(address: str, host: str) -> None:
     assert client_host(address) == host

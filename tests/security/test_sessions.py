@@ -16,7 +16,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.support import mqtt_packets as mqtt
-from tests.support.http_calls import Caller
+from tests.support.http_calls import HttpCaller
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import PASSWORD, Target, connect, rows_of, until
@@ -39,7 +39,7 @@ def recreate(target: Target, user: str, password: str = PASSWORD) -> None:
 @pytest.mark.parametrize(("path", "body", "success"), ROUTES)
 def test_an_open_http_connection_needs_the_current_password(target: Target, path: str, body: str, success: int) -> None:
     user = target.user()
-    with closing(Caller(target.cluster.member(1).web_port)) as web:
+    with closing(HttpCaller(target.cluster.member(1).web_port)) as web:
 
         def statuses(*passwords: str) -> list[int]:
             return [web.call("POST", path, body, f"{user}:{password}")[0] for password in passwords]
@@ -81,7 +81,7 @@ def test_drop_user_ends_mqtt_connections_and_persistent_sessions(target: Target)
         assert new.connack == b"\x20\x02\x00\x00"  # accepted, without a session
 
 
-def test_a_new_user_does_not_inherit_continuous_queries() -> None:
+def test_recreated_user_does_not_inherit_continuous_queries() -> None:
     with Trial(1, 1, replication=1) as trial:
         root, anna = (SqlSession(trial, user=user, tables=False) for user in ("root", "anna"))
         root("INSERT INTO root.s.d(time, v) VALUES (1, 1)")
@@ -99,7 +99,7 @@ def test_a_new_user_does_not_inherit_continuous_queries() -> None:
         assert [row[2] for row in root("SHOW CQS")] == ["INACTIVE"]
 
 
-def test_a_node_that_learns_of_the_new_user_by_snapshot_ends_the_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sessions_end_when_a_recreated_user_arrives_by_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(meta_replica, "CHECKPOINT_ENTRIES", 2)
     monkeypatch.setattr(meta_replica, "KEPT_ENTRIES", 0)
     with Trial(2, write_timeout_ms=60_000) as trial:

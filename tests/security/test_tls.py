@@ -30,7 +30,7 @@ from iotdb_cluster.server.credentials import read_credentials
 from tests.support import processes
 from tests.support.certificates import make_authority, make_certificate
 from tests.support.commands import run_iotdb
-from tests.support.manual_nodes import ByHand, script
+from tests.support.manual_nodes import ManualNodes, script
 from tests.support.processes import Processes
 
 pytestmark = [
@@ -62,7 +62,7 @@ def internal_keys(files: dict[str, Path]) -> dict[str, Path]:
     return {f"internal_tls_{name}": files[name] for name in ("certificate", "key", "ca")}
 
 
-def rows(port: int, time: int) -> int:
+def insert_and_count(port: int, time: int) -> int:
     """Insert a row with the stock client and return the new row count."""
     session = iotdb.Session.Session("127.0.0.1", port, "root", "root")
     session.open(False)
@@ -73,7 +73,7 @@ def rows(port: int, time: int) -> int:
     return count
 
 
-def test_clients_by_tls(
+def test_clients_connect_only_over_tls_with_a_trusted_certificate(
     new_cluster: Callable[..., Processes],
     files: dict[str, Path],
     others: dict[str, Path],
@@ -85,7 +85,7 @@ def test_clients_by_tls(
         with monkeypatch.context() as patched:
             secure = functools.partial(TSSLSocket.TSSLSocket, cert_reqs=ssl.CERT_REQUIRED, ca_certs=str(files["ca"]))
             patched.setattr(iotdb.Session, "TSocket", SimpleNamespace(TSocket=secure))
-            assert [rows(port, 1), rows(port, 2)] == [1, 2]
+            assert [insert_and_count(port, 1), insert_and_count(port, 2)] == [1, 2]
 
         with client_context(
             idl().TSIService, "127.0.0.1", port, cafile=str(files["ca"]), certfile=None, keyfile=None,
@@ -132,27 +132,27 @@ def test_certificates_are_renewed_while_the_node_serves(
         assert run_iotdb("cli", *words, files["ca"], "-e", "SHOW VERSION").returncode == 1
 
 
-def test_nodes_by_tls(
+def test_internal_tls_replicates_and_rejects_untrusted_nodes(
     new_cluster: Callable[..., Processes], files: dict[str, Path], others: dict[str, Path], tmp_path: Path
 ) -> None:
     with new_cluster(nodes=3, **internal_keys(files)) as cluster:
-        assert rows(cluster.ports[0], 1) == 1
+        assert insert_and_count(cluster.ports[0], 1) == 1
         cluster.kill(3)
-        assert rows(cluster.ports[1], 2) == 2
+        assert insert_and_count(cluster.ports[1], 2) == 2
         cluster.launch(3)
         cluster.wait()
-        assert rows(cluster.ports[2], 3) == 3
+        assert insert_and_count(cluster.ports[2], 3) == 3
 
-        strangers = ByHand(tmp_path / "strangers", cluster.loopback.offset, {"start_timeout_ms": 3_000})
+        strangers = ManualNodes(tmp_path / "strangers", cluster.loopback.offset, {"start_timeout_ms": 3_000})
         try:
             strangers.write(4, seed_nodes=cluster.member(1).seed)
-            code, said = strangers.fails(4, "-a")
+            code, output = strangers.fails(4, "-a")
             assert code == 3
-            assert "accept only TLS connections: set internal_tls_certificate" in said
+            assert "accept only TLS connections: set internal_tls_certificate" in output
             strangers.write(4, seed_nodes=cluster.member(1).seed, **internal_keys(others))
-            code, said = strangers.fails(4, "-a")
+            code, output = strangers.fails(4, "-a")
             assert code == 2
-            assert re.search("TLS handshake failed .*CERTIFICATE_VERIFY_FAILED", said)
+            assert re.search("TLS handshake failed .*CERTIFICATE_VERIFY_FAILED", output)
         finally:
             strangers.close()
         assert cluster.complaints() == []
@@ -160,7 +160,7 @@ def test_nodes_by_tls(
 
 def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Processes], files: dict[str, Path]) -> None:
     with new_cluster(nodes=3) as cluster:
-        count = rows(cluster.ports[0], 0)
+        count = insert_and_count(cluster.ports[0], 0)
         for number in (1, 2, 3):
             file = cluster.member(number).conf / "iotdb-cluster.properties"
             keys = {**internal_keys(files), "internal_security_optional": "true"}
@@ -169,16 +169,18 @@ def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Processes], f
             cluster.launch(number)
             cluster.wait()
             count += 1
-            assert rows(cluster.ports[number - 1], count) == count
+            assert insert_and_count(cluster.ports[number - 1], count) == count
         for number in (1, 2, 3):
             file = cluster.member(number).conf / "iotdb-cluster.properties"
             file.write_text(file.read_text().replace("internal_security_optional=true\n", ""))
             assert run_iotdb("cli", "-p", cluster.ports[number - 1], "-e", "LOAD CONFIGURATION").returncode == 0
             count += 1
-            assert rows(cluster.ports[number - 1], count) == count
+            assert insert_and_count(cluster.ports[number - 1], count) == count
 
 
-async def test_silent_strangers_hold_up_nobody(files: dict[str, Path], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_tls_handshakes_do_not_block_other_peers(
+    files: dict[str, Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """This runs on asyncio's default loop, whereas nodes use uvloop if it is installed."""
     monkeypatch.setattr(tls, "TLS_HANDSHAKES_MAX", 5)
     monkeypatch.setattr(tls, "TLS_HANDSHAKE_MS_MAX", 2_000)
@@ -209,13 +211,15 @@ async def test_silent_strangers_hold_up_nobody(files: dict[str, Path], monkeypat
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[ByHand]:
-    made = ByHand(tmp_path, processes.free_offset(), processes.KEYS)
-    yield made
-    made.close()
+def nodes(tmp_path: Path) -> Iterator[ManualNodes]:
+    manual_nodes = ManualNodes(tmp_path, processes.free_offset(), processes.KEYS)
+    yield manual_nodes
+    manual_nodes.close()
 
 
-def test_files_that_cannot_be_used_are_named(nodes: ByHand, files: dict[str, Path], others: dict[str, Path]) -> None:
+def test_invalid_tls_files_fail_the_start_with_a_specific_error(
+    nodes: ManualNodes, files: dict[str, Path], others: dict[str, Path]
+) -> None:
     for keys, text in (
         ({"rpc_tls_certificate": "/nowhere.pem"}, "rpc_tls_certificate=/nowhere.pem: No such file"),
         (

@@ -52,7 +52,7 @@ def reachable_ports(settings: Settings) -> set[int]:
     return {port for port, host in listeners.items() if host in ("", "0.0.0.0")}
 
 
-def test_the_image_installs_the_lock_file_which_has_every_dependency() -> None:
+def test_docker_image_installs_all_dependencies_from_lock_file() -> None:
     assert all((ROOT / source).exists() for *sources, _ in copies() for source in sources)
     assert "--require-hashes --requirement /source/requirements/server.lock" in instructions("RUN")[0]
     assert "--no-deps /source " in instructions("RUN")[1]
@@ -71,7 +71,7 @@ def test_the_exposed_ports_of_the_image_are_reachable(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_compose_publishes_those_ports_on_loopback(tmp_path: Path, name: str) -> None:
+def test_compose_publishes_listening_ports_on_loopback(tmp_path: Path, name: str) -> None:
     settings = container_settings([str(word) for word in SERVICES[name]["command"]], tmp_path)
     assert settings.processes == 1  # more would add members to an existing deployment
     assert settings.address.host == name
@@ -84,7 +84,7 @@ def test_compose_publishes_those_ports_on_loopback(tmp_path: Path, name: str) ->
 
 
 @pytest.mark.parametrize("target", ["/mnt/share/backup", "/var/backups/iotdb/monday", "/tmp/backup"])
-def test_the_service_can_write_a_backup_that_outlives_it(target: str) -> None:
+def test_systemd_unit_permits_writing_to_backup_directories(target: str) -> None:
     unit = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / "deploy/iotdb.service").read_text(), re.MULTILINE))
     assert unit["ProtectSystem"] == "strict"
     assert "PrivateTmp" not in unit
@@ -96,7 +96,7 @@ def test_every_command_is_documented(command: str) -> None:
     assert f"`iotdb {command}`" in (ROOT / "docs/tools.md").read_text().partition("\n## ")[0]
 
 
-def test_failures_are_retried_without_limit_but_a_removed_node_is_not_restarted() -> None:
+def test_deployments_restart_failed_nodes_but_not_removed_ones() -> None:
     unit = (ROOT / "deploy/iotdb.service").read_text().splitlines()
     assert {"StartLimitIntervalSec=0", "Restart=on-failure", "RestartPreventExitStatus=3"} <= set(unit)
     for service in SERVICES.values():

@@ -14,7 +14,7 @@ import pytest
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.ports import HeldPorts
 from tests.support import processes
-from tests.support.manual_nodes import ByHand, script
+from tests.support.manual_nodes import ManualNodes, script
 
 
 @pytest.fixture(autouse=True)
@@ -26,14 +26,14 @@ def loopback() -> None:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[ByHand]:
-    made = ByHand(tmp_path, processes.free_offset(), {"default_replica_num": 1}, host="[::1]")
-    yield made
-    made.close()
+def nodes(tmp_path: Path) -> Iterator[ManualNodes]:
+    manual_nodes = ManualNodes(tmp_path, processes.free_offset(), {"default_replica_num": 1}, host="[::1]")
+    yield manual_nodes
+    manual_nodes.close()
 
 
 @pytest.mark.slow(seconds=11)
-def test_a_cluster_at_ipv6_addresses(nodes: ByHand) -> None:
+def test_cluster_and_commands_work_with_ipv6_addresses(nodes: ManualNodes) -> None:
     for number in (1, 2):
         nodes.write(number, seeds=2)
         nodes.start(number)
@@ -42,8 +42,8 @@ def test_a_cluster_at_ipv6_addresses(nodes: ByHand) -> None:
     ring = script("nodetool.sh", "-p", first.nodetool_port, "ring").stdout
     assert f"[::1]:{first.meta_port}:{first.data_port}:{first.client_port}" in ring
     for host in ("::1", "[::1]"):
-        said = script("start-cli.sh", "-h", host, "-p", second.client_port, "-e", "SHOW STORAGE GROUP")
-        assert said.returncode == 0, said
+        query = script("start-cli.sh", "-h", host, "-p", second.client_port, "-e", "SHOW STORAGE GROUP")
+        assert query.returncode == 0, query
     seeds = f"[0:0::1]:{first.meta_port}"
     for target in (("::1", second.meta_port), (f"[::1]:{second.data_port}",)):
         removed: subprocess.CompletedProcess[str] = script(
@@ -54,17 +54,17 @@ def test_a_cluster_at_ipv6_addresses(nodes: ByHand) -> None:
     assert nodes.ended(2)[0] == 3
 
 
-def test_a_name_with_nothing_but_an_ipv6_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listen_and_connect_work_with_ipv6_only_host_name(monkeypatch: pytest.MonkeyPatch) -> None:
     resolve = socket.getaddrinfo
 
-    def only(host: Any, port: Any, family: int = 0, *rest: Any, **more: Any) -> Any:
+    def resolve_ipv6_only(host: Any, port: Any, family: int = 0, *rest: Any, **more: Any) -> Any:
         if host == "six.example":
             if family == socket.AF_INET:
                 raise socket.gaierror(socket.EAI_NONAME, "no address of this family")
             host = "::1"
         return resolve(host, port, family, *rest, **more)
 
-    monkeypatch.setattr(socket, "getaddrinfo", only)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_ipv6_only)
     port = 55_560 + processes.free_offset()
 
     async def main() -> None:

@@ -10,7 +10,9 @@ from tests.support.simulated_cluster import Trial
     ("is_working", "is_serving", "checks"),
     [(False, True, 40), (False, False, 40), (True, True, 600), (True, False, None)],
 )
-def test_a_silent_process_gets_more_time_while_it_works(is_working: bool, is_serving: bool, checks: int | None) -> None:
+def test_watchdog_waits_longer_for_busy_unresponsive_process(
+    is_working: bool, is_serving: bool, checks: int | None
+) -> None:
     watchdog = Watchdog(20_000)
     for _ in range(2):
         hung = (check for check in range(10_000) if watchdog.is_hung(is_working=is_working, is_serving=is_serving))
@@ -21,7 +23,7 @@ def test_a_silent_process_gets_more_time_while_it_works(is_working: bool, is_ser
 @pytest.mark.parametrize(
     ("replication", "after_one_failure"), [(3, ""), (1, "the node cannot reach a quorum of these data groups: 3")]
 )
-def test_readiness_follows_the_quorums(replication: int, after_one_failure: str) -> None:
+def test_node_is_ready_only_while_it_reaches_all_quorums(replication: int, after_one_failure: str) -> None:
     with Trial(1, replication=replication) as trial:
 
         def reason() -> str:

@@ -86,7 +86,9 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 @pytest.mark.slow(seconds=2)
-async def test_small_writes_run_together_and_are_never_evicted(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+async def test_active_small_writes_are_not_evicted_at_connection_limit(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
     writes = [await node.post() for _ in range(ALLOWED)]
     await until(lambda: len(node.bodies) == ALLOWED)
     for _ in range(70):
@@ -106,7 +108,7 @@ async def test_the_file_limit_is_shared_between_clients_and_ports(node: Node) ->
     assert b" 204 " in await (await node.post()).readline()
 
 
-async def test_long_uploads_have_a_lower_limit(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_large_uploads_over_limit_are_closed(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "UPLOADS_MAX", 3)
     short = await node.post(missing=1)
     stalled = [await node.post(b"#" * 20 * KIB, missing=1) for _ in range(5)]
@@ -114,7 +116,7 @@ async def test_long_uploads_have_a_lower_limit(node: Node, monkeypatch: pytest.M
     assert not short.at_eof()
 
 
-async def test_a_full_backlog_refuses_only_long_messages(node: Node) -> None:
+async def test_full_mqtt_backlog_refuses_only_large_messages(node: Node) -> None:
     async def publish(size: int) -> asyncio.StreamReader:
         return await node.send(node.mqtt_port, mqtt.connect() + mqtt.publish(1, b"m v=1" + b" " * size))
 

@@ -28,7 +28,7 @@ SERVICE = "0::/system.slice/iotdb.service\n"
         ),
     ],
 )
-def test_the_lowest_limit_counts(groups: str, limits: dict[str, int], tmp_path: Path) -> None:
+def test_usable_memory_is_lowest_cgroup_limit(groups: str, limits: dict[str, int], tmp_path: Path) -> None:
     files = {"proc/self/cgroup": groups, "sys/fs/cgroup/cgroup.controllers": "memory\n"}
     files |= {f"sys/fs/cgroup/{name}": f"{size * MIB}\n" for name, size in limits.items()}
     for name, text in files.items():
@@ -37,7 +37,7 @@ def test_the_lowest_limit_counts(groups: str, limits: dict[str, int], tmp_path: 
     assert usable_bytes(tmp_path) == 64 * MIB
 
 
-def test_without_a_limit_it_is_the_machine_s(tmp_path: Path) -> None:
+def test_usable_memory_without_cgroup_limit_is_machine_memory(tmp_path: Path) -> None:
     (tmp_path / "sys/fs/cgroup").mkdir(parents=True)
     (tmp_path / "sys/fs/cgroup/memory.max").write_text("max\n")
     assert usable_bytes(tmp_path) > 64 * MIB

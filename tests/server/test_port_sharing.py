@@ -78,7 +78,7 @@ def assert_logged(node: Target, text: str) -> None:
     assert until(lambda: text in node.cluster.log(1))
 
 
-def test_more_collectors_than_connections_are_all_served(node: Target, stack: ExitStack) -> None:
+def test_all_writers_are_served_beyond_connection_limit(node: Target, stack: ExitStack) -> None:
     responses = [stack.enter_context(post(node, stack, "/write?db=d", "c v=1").getresponse()) for _ in range(15)]
     assert {response.status for response in responses} == {204}
     assert responses[-1].will_close
@@ -86,7 +86,7 @@ def test_more_collectors_than_connections_are_all_served(node: Target, stack: Ex
     assert_logged(node, "web_max_connections: closing connections after their response")
 
 
-def test_stalled_uploads_on_all_connections(node: Target, stack: ExitStack) -> None:
+def test_stalled_uploads_do_not_block_writes_or_probes(node: Target, stack: ExitStack) -> None:
     for _ in range(100):
         post(node, stack, "/write?db=d", "c v=", missing=100)
     write(node)
@@ -94,7 +94,7 @@ def test_stalled_uploads_on_all_connections(node: Target, stack: ExitStack) -> N
     assert_logged(node, "web_max_connections: closing idle and stalled connections")
 
 
-def test_stalled_uploads_lose_their_memory_to_writes_that_exceed_the_budget(node: Target, stack: ExitStack) -> None:
+def test_stalled_uploads_are_evicted_when_writes_need_memory(node: Target, stack: ExitStack) -> None:
     for _ in range(5):
         post(node, stack, "/write?db=d", "#" * 300 * KIB, missing=100)
     assert_logged(node, "transfers wait for memory")

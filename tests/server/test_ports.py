@@ -16,20 +16,20 @@ from tests.support.processes import Processes
 def connected(port: int) -> tuple[socket.socket, socket.socket, str]:
     """Open a connection from the given source port. Return both sockets and the destination address."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
-        there = listening.getsockname()
-        near = socket.create_connection(there, source_address=("127.0.0.1", port))
+        destination = listening.getsockname()
+        near = socket.create_connection(destination, source_address=("127.0.0.1", port))
         far, _ = listening.accept()
-    return near, far, f"127.0.0.1:{there[1]}"
+    return near, far, f"127.0.0.1:{destination[1]}"
 
 
-def test_a_port_is_held_until_its_connection_is_gone() -> None:
+def test_port_is_reserved_once_outgoing_connection_releases_it() -> None:
     port = 55_560 + processes.free_offset()
-    near, far, there = connected(port)
+    near, far, destination = connected(port)
     assert port_taken(port)
-    assert connection_on(port) == there
+    assert connection_on(port) == destination
     held = HeldPorts([("127.0.0.1", port)])
     waiting = held.wait()
-    assert next(waiting) == [f"port {port} is held by a connection to {there}"]
+    assert next(waiting) == [f"port {port} is held by a connection to {destination}"]
     far.close()  # closing the remote end first avoids TIME_WAIT
     near.close()
     assert list(waiting) == []
@@ -39,7 +39,7 @@ def test_a_port_is_held_until_its_connection_is_gone() -> None:
     held.close()
 
 
-def test_a_port_on_which_a_program_listens_is_not_waited_for() -> None:
+def test_startup_does_not_wait_for_port_with_a_listener() -> None:
     with socket.create_server(("127.0.0.1", 55_560 + processes.free_offset())) as listening:
         port = listening.getsockname()[1]
         with socket.create_connection(("127.0.0.1", port)):
@@ -47,7 +47,7 @@ def test_a_port_on_which_a_program_listens_is_not_waited_for() -> None:
             assert list(HeldPorts([("127.0.0.1", port)]).wait()) == []
 
 
-def test_waiting_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_for_occupied_port_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "WAIT_S", 0.1)
     port = 55_560 + processes.free_offset()
     near, far, _ = connected(port)
@@ -58,12 +58,12 @@ def test_waiting_ends(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_cluster_starts_when_the_connection_is_gone(
+def test_cluster_start_waits_for_port_used_by_outgoing_connection(
     new_cluster: Callable[..., Processes], capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = new_cluster(nodes=1)
-    near, far, there = connected(cluster.ports[0])
+    near, far, destination = connected(cluster.ports[0])
     threading.Timer(1, lambda: (far.close(), near.close())).start()
     cluster.loopback.start()
-    assert f"port {cluster.ports[0]} is held by a connection to {there}" in capsys.readouterr().err
+    assert f"port {cluster.ports[0]} is held by a connection to {destination}" in capsys.readouterr().err
     assert cluster.pid(1) is not None

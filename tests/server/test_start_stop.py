@@ -13,15 +13,15 @@ import pytest
 from iotdb_cluster.cli.client.admin_client import send_admin_request
 from tests.support import processes
 from tests.support.commands import run_iotdb
-from tests.support.manual_nodes import ByHand, script
-from tests.support.replay import Peer
+from tests.support.manual_nodes import ManualNodes, script
+from tests.support.replay import TranscriptSession
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[ByHand]:
-    made = ByHand(tmp_path, processes.free_offset(), processes.KEYS, "localhost")
-    yield made
-    made.close()
+def nodes(tmp_path: Path) -> Iterator[ManualNodes]:
+    manual_nodes = ManualNodes(tmp_path, processes.free_offset(), processes.KEYS, "localhost")
+    yield manual_nodes
+    manual_nodes.close()
 
 
 # --- arguments and configuration: exit code 1 -------------------------------------------------------------------------
@@ -39,14 +39,14 @@ def nodes(tmp_path: Path) -> Iterator[ByHand]:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_bad_word_on_the_command_line(nodes: ByHand, words: list[str], text: str) -> None:
+def test_start_node_rejects_invalid_option(nodes: ManualNodes, words: list[str], text: str) -> None:
     run = script("start-node.sh", "-c", nodes.write(1).conf, *words)
     assert (run.returncode, run.stdout) == (1, "")
     assert text in run.stderr
     assert "Traceback" not in run.stderr
 
 
-def test_a_bad_value_is_named_with_file_and_line(nodes: ByHand) -> None:
+def test_invalid_config_value_is_reported_with_file_and_line(nodes: ManualNodes) -> None:
     conf = nodes.write(1, default_replica_num="three").conf
     lines = (conf / "iotdb-cluster.properties").read_text().splitlines()
     line = lines.index("default_replica_num=three") + 1
@@ -55,14 +55,14 @@ def test_a_bad_value_is_named_with_file_and_line(nodes: ByHand) -> None:
     assert f"iotdb-cluster.properties:{line}: default_replica_num=three" in run.stderr
 
 
-def test_a_key_that_breaks_a_promise_is_refused(nodes: ByHand) -> None:
+def test_disabling_raft_log_persistence_is_rejected(nodes: ManualNodes) -> None:
     run = script("start-node.sh", "-c", nodes.write(1, is_enable_raft_log_persistence="false").conf)
     assert run.returncode == 1
     assert "is_enable_raft_log_persistence=false is not supported" in run.stderr
 
 
 @pytest.mark.slow(seconds=1)
-def test_a_conf_directory_that_is_not_there(tmp_path: Path) -> None:
+def test_start_node_rejects_directory_without_config_files(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "nowhere"):
         run = script("start-node.sh", "-c", directory)
         assert run.returncode == 1
@@ -70,44 +70,44 @@ def test_a_conf_directory_that_is_not_there(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_node_that_is_no_seed_is_refused_with_3(nodes: ByHand) -> None:
+def test_new_node_missing_from_seed_list_exits_with_3(nodes: ManualNodes) -> None:
     nodes.write(1, seed_nodes=f"{nodes.member(2).seed},{nodes.member(3).seed}")
-    code, said = nodes.fails(1)
+    code, output = nodes.fails(1)
     assert code == 3
-    assert "is not among the seed nodes" in said
+    assert "is not among the seed nodes" in output
 
 
 # --- one node ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow(seconds=6)
-def test_one_node_started_used_twice_and_stopped(nodes: ByHand) -> None:
-    one = nodes.write(1, seeds=1, default_replica_num=1)
+def test_running_node_blocks_second_start_and_stops_cleanly(nodes: ManualNodes) -> None:
+    member = nodes.write(1, seeds=1, default_replica_num=1)
     first = nodes.start(1)
     nodes.until_serving(1)
-    assert one.pid == first.pid
+    assert member.pid == first.pid
 
-    code, said = nodes.fails(1)  # the same directory again
+    code, output = nodes.fails(1)  # the same directory again
     assert code == 4
-    assert f"is in use by the node with pid {first.pid}" in said
+    assert f"is in use by the node with pid {first.pid}" in output
     assert nodes.serves(1)
 
-    other = nodes.write(2, seeds=1, cluster_rpc_port=one.client_port, internal_meta_port=one.meta_port)
+    other = nodes.write(2, seeds=1, cluster_rpc_port=member.client_port, internal_meta_port=member.meta_port)
     run = script("start-node.sh", "-c", other.conf)  # its ports are taken
     assert run.returncode == 1
     assert "Traceback" not in run.stdout
-    assert str(one.meta_port) in run.stdout
+    assert str(member.meta_port) in run.stdout
 
-    stopped = script("stop-node.sh", one.conf)
+    stopped = script("stop-node.sh", member.conf)
     assert (stopped.returncode, stopped.stdout) == (0, f"the node (pid {first.pid}) has stopped\n")
     assert first.wait(5) == 0
-    assert not (one.directory / "node.pid").exists()
-    again = script("stop-node.sh", one.conf)
+    assert not (member.directory / "node.pid").exists()
+    again = script("stop-node.sh", member.conf)
     assert (again.returncode, again.stdout) == (1, "No IoTDB server to stop\n")
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_node_is_stopped_by_its_nodetool_port(nodes: ByHand) -> None:
+def test_a_node_is_stopped_by_its_nodetool_port(nodes: ManualNodes) -> None:
     port = nodes.write(1, seeds=1).nodetool_port
     nodes.start(1, "-default_replica_num", "1")
     nodes.until_serving(1)
@@ -118,21 +118,21 @@ def test_a_node_is_stopped_by_its_nodetool_port(nodes: ByHand) -> None:
 
 
 @pytest.mark.slow(seconds=4)
-def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ByHand) -> None:
+def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ManualNodes) -> None:
     nodes.write(1)
     process = nodes.start(1)
-    nodes.until_said(1, "waiting for a quorum of the seed nodes (1 of 3 are up); missing:")
+    nodes.wait_for_output(1, "waiting for a quorum of the seed nodes (1 of 3 are up); missing:")
     process.terminate()
     assert process.wait(5) == 0
-    assert "Traceback" not in nodes.said(1)
+    assert "Traceback" not in nodes.output(1)
 
 
 @pytest.mark.slow(seconds=8)
-def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
+def test_nodetool_status_lists_missing_seed_nodes(nodes: ManualNodes) -> None:
     member = nodes.write(1)
     nodes.write(2)
     nodes.start(1)
-    nodes.until_said(1, "missing")
+    nodes.wait_for_output(1, "missing")
     run = script("nodetool.sh", "-p", member.nodetool_port, "status")
     missing = ", ".join(f"{nodes.host}:{nodes.member(number).meta_port}" for number in (2, 3))
     assert (run.returncode, run.stdout) == (
@@ -146,34 +146,34 @@ def test_nodetool_says_whom_a_node_waits_for(nodes: ByHand) -> None:
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_pid_file_left_behind_is_nobody(nodes: ByHand) -> None:
-    one = nodes.write(1, seeds=1, default_replica_num=1)
-    (one.directory / "node.pid").write_text(f"{os.getpid()}\n")  # the test's own process, which must not be stopped
-    assert script("stop-node.sh", one.conf).returncode == 1
+def test_stale_pid_file_is_ignored(nodes: ManualNodes) -> None:
+    member = nodes.write(1, seeds=1, default_replica_num=1)
+    (member.directory / "node.pid").write_text(f"{os.getpid()}\n")  # the test's own process, which must not be stopped
+    assert script("stop-node.sh", member.conf).returncode == 1
     nodes.start(1)
     nodes.until_serving(1)
-    assert one.pid == nodes.running[1].pid
+    assert member.pid == nodes.running[1].pid
 
 
 # --- three nodes ------------------------------------------------------------------------------------------------------
 
 
 def insert(port: int, time_ms: int) -> list[str]:
-    peer = Peer("127.0.0.1", port, {})
-    answer: list[str] = peer.answer(f"INSERT INTO root.hand.d1(timestamp, s1) VALUES ({time_ms}, {time_ms})")
+    peer = TranscriptSession("127.0.0.1", port, {})
+    response: list[str] = peer.answer(f"INSERT INTO root.hand.d1(timestamp, s1) VALUES ({time_ms}, {time_ms})")
     peer.close()
-    return answer
+    return response
 
 
 def rows(port: int) -> list[str]:
-    peer = Peer("127.0.0.1", port, {})
-    answer: list[str] = peer.answer("SELECT s1 FROM root.hand.d1")
+    peer = TranscriptSession("127.0.0.1", port, {})
+    response: list[str] = peer.answer("SELECT s1 FROM root.hand.d1")
     peer.close()
-    return answer[1:]
+    return response[1:]
 
 
 @pytest.mark.slow(seconds=8)
-def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is_refused(nodes: ByHand) -> None:
+def test_cluster_bootstraps_with_quorum_admits_late_seed_and_refuses_wiped_node(nodes: ManualNodes) -> None:
     for number in (1, 2, 3):
         nodes.write(number)
     nodes.start(3)
@@ -194,36 +194,36 @@ def test_a_quorum_forms_by_host_names_the_third_comes_later_and_an_empty_disk_is
     assert nodes.running[2].wait(5) == 0
     print(f"SIGTERM to the end: {time.monotonic() - began:.2f} s")
     shutil.rmtree(nodes.directory / "node2" / "data")
-    code, said = nodes.fails(2)
+    code, output = nodes.fails(2)
     assert code == 3
-    assert "lists this node as a member that had data, but its disks are now empty" in said
+    assert "lists this node as a member that had data, but its disks are now empty" in output
     assert insert(nodes.member(1).client_port, 3) == ["ok"]  # the other nodes keep serving
 
 
 @pytest.mark.slow(seconds=5)
-def test_seeds_that_disagree_name_the_key_with_both_values(nodes: ByHand) -> None:
+def test_seed_config_mismatch_reports_key_and_both_values(nodes: ManualNodes) -> None:
     nodes.write(1, default_replica_num=2)
     nodes.write(2, default_replica_num=3)
     nodes.start(1)
     nodes.start(2)
-    for number in nodes.until_one_ends():  # the first node to connect is refused; the other waits for a quorum
-        code, said = nodes.ended(number)
+    for number in nodes.wait_for_any_exit():  # the first node to connect is refused; the other waits for a quorum
+        code, output = nodes.ended(number)
         assert code == 3
-        mine, theirs = (2, 3) if number == 1 else (3, 2)
-        assert f"default_replica_num is {mine} on this node and {theirs} on the other node" in said
+        local, remote = (2, 3) if number == 1 else (3, 2)
+        assert f"default_replica_num is {local} on this node and {remote} on the other node" in output
 
 
 @pytest.mark.slow(seconds=4)
-def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
+def test_seed_with_different_cluster_name_is_refused(nodes: ManualNodes) -> None:
     nodes.write(1, cluster_name="one")
     nodes.write(2, cluster_name="two")
     nodes.start(1)
     nodes.start(2)
-    for number in nodes.until_one_ends():
-        code, said = nodes.ended(number)
+    for number in nodes.wait_for_any_exit():
+        code, output = nodes.ended(number)
         assert code == 3
-        assert "'one'" in said
-        assert "'two'" in said
+        assert "'one'" in output
+        assert "'two'" in output
 
 
 # --- a corrupt log ----------------------------------------------------------------------------------------------------
@@ -231,11 +231,11 @@ def test_another_cluster_name_is_refused(nodes: ByHand) -> None:
 
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["only in the log", "in files too"])
-def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flushed: bool, left: int) -> None:
+def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, flushed: bool, left: int) -> None:
     nodes.write(1, seeds=1, default_replica_num=1)
     nodes.start(1)
     nodes.until_serving(1)
-    peer = Peer("127.0.0.1", nodes.member(1).client_port, {})
+    peer = TranscriptSession("127.0.0.1", nodes.member(1).client_port, {})
     for time_ms in range(1, 7):
         assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({time_ms}, {time_ms})") == ["ok"]
     if flushed:
@@ -244,25 +244,25 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
     nodes.running[1].kill()
     nodes.running[1].wait()
     log = nodes.directory / "node1" / "data" / "wal"
-    told = run_iotdb("raft-log", "--json", "-d", log)
-    facts = [json.loads(line) for line in told.stdout.splitlines()]
-    inserts = [fact["index"] for fact in facts if fact["what"] == "entry" and "insert of" in fact["text"]]
-    appends = {fact["first"]: fact["batch"] for fact in facts if fact["what"] == "record" and fact["kind"] == "append"}
-    batch = next(f for f in facts if f["what"] == "batch" and f["sequence"] == appends[inserts[3]])
+    dump = run_iotdb("raft-log", "--json", "-d", log)
+    items = [json.loads(line) for line in dump.stdout.splitlines()]
+    inserts = [item["index"] for item in items if item["what"] == "entry" and "insert of" in item["text"]]
+    appends = {item["first"]: item["batch"] for item in items if item["what"] == "record" and item["kind"] == "append"}
+    batch = next(f for f in items if f["what"] == "batch" and f["sequence"] == appends[inserts[3]])
     with Path(batch["path"]).open("r+b") as segment:
         segment.seek(batch["offset"] + batch["bytes"] - 1)
         last = segment.read(1)[0]
         segment.seek(-1, 1)
         segment.write(bytes([last ^ 1]))
     assert run_iotdb("raft-log", log).returncode == 4
-    code, said = nodes.fails(1)
+    code, output = nodes.fails(1)
     assert code == 4
-    assert f"{batch['path']} offset {batch['offset']}" in said
-    assert "--accept-loss" in said
+    assert f"{batch['path']} offset {batch['offset']}" in output
+    assert "--accept-loss" in output
     for words in (["--accept-loss"], []):
         nodes.start(1, *words)
         nodes.until_serving(1)
-        peer = Peer("127.0.0.1", nodes.member(1).client_port, {})
+        peer = TranscriptSession("127.0.0.1", nodes.member(1).client_port, {})
         assert peer.answer("SELECT count(s) FROM root.loss.d")[1] == str(left)
         assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({left + 1}, 0)") == ["ok"]
         left += 1
@@ -273,7 +273,7 @@ def test_a_damaged_log_is_refused_until_the_loss_is_accepted(nodes: ByHand, flus
 
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("port_owners", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
-def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, port_owners: tuple[int, ...]) -> None:
+def test_cluster_recovers_after_all_nodes_change_address(nodes: ManualNodes, port_owners: tuple[int, ...]) -> None:
     """This happens when machines are assigned their addresses in the order in which they start."""
     for number in (1, 2, 3):
         nodes.write(number)
@@ -282,29 +282,29 @@ def test_all_nodes_change_their_addresses_at_once(nodes: ByHand, port_owners: tu
     client = nodes.member(1).client_port
     insert = "INSERT INTO root.moved.d(timestamp, s) VALUES (1, 2.5)"
     assert run_iotdb("cli", "-p", client, "-e", insert).returncode == 0
-    places = [nodes.member(place) for place in port_owners]
-    seeds = ",".join(place.seed.replace("127.0.0.1", nodes.host) for place in places)
+    targets = [nodes.member(target) for target in port_owners]
+    seeds = ",".join(target.seed.replace("127.0.0.1", nodes.host) for target in targets)
     for number in (1, 2, 3):
         assert nodes.end(number) == 0
-    for number, place in enumerate(places, 1):
+    for number, target in enumerate(targets, 1):
         ports = {
-            "internal_meta_port": place.meta_port,
-            "internal_data_port": place.data_port,
-            "cluster_rpc_port": place.client_port,
+            "internal_meta_port": target.meta_port,
+            "internal_data_port": target.data_port,
+            "cluster_rpc_port": target.client_port,
         }
         nodes.write(number, seed_nodes=seeds, **ports)
         nodes.start(number)
     nodes.until_serving(1, 2, 3)
-    for place in places:
-        said = run_iotdb("cli", "-p", place.client_port, "-e", "SELECT s FROM root.moved.d")
-        assert "2.5" in said.stdout, said
+    for target in targets:
+        output = run_iotdb("cli", "-p", target.client_port, "-e", "SELECT s FROM root.moved.d")
+        assert "2.5" in output.stdout, output
 
-    def told() -> list[str]:
+    def ring_addresses() -> list[str]:
         """Return the addresses of nodes 1 to 3 according to the ring."""
-        answer = send_admin_request("127.0.0.1", nodes.member(1).nodetool_port, {"command": "ring"})
-        return [text.rsplit(":", 2)[0] for _, text, _ in answer["nodes"]]
+        response = send_admin_request("127.0.0.1", nodes.member(1).nodetool_port, {"command": "ring"})
+        return [text.rsplit(":", 2)[0] for _, text, _ in response["nodes"]]
 
     deadline = time.monotonic() + 30
-    while told() != [f"{nodes.host}:{place.meta_port}" for place in places]:
-        assert time.monotonic() < deadline, told()
+    while ring_addresses() != [f"{nodes.host}:{target.meta_port}" for target in targets]:
+        assert time.monotonic() < deadline, ring_addresses()
         time.sleep(0.1)

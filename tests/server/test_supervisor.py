@@ -73,9 +73,9 @@ class Machine:
         with (self.conf / "iotdb-cluster.properties").open("a") as file:
             file.writelines(f"{key}={value}\n" for key, value in values.items())
 
-    def start(self, *words: str, by: str = "start-node.sh") -> subprocess.Popen[bytes]:
+    def start(self, *arguments: str, by: str = "start-node.sh") -> subprocess.Popen[bytes]:
         with (self.home / "console.log").open("wb") as console:
-            command = [str(ROOT / "sbin" / by), "-c", str(self.conf), *words]
+            command = [str(ROOT / "sbin" / by), "-c", str(self.conf), *arguments]
             self.started.append(subprocess.Popen(command, stdout=console, stderr=console, start_new_session=True))
         return self.started[-1]
 
@@ -141,7 +141,7 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
         yield [stack.enter_context(closing(Machine(tmp_path, offset, index))) for index in (1, 2, 3)]
 
 
-def test_one_address_a_killed_process_and_removal_of_the_machine(machines: list[Machine]) -> None:
+def test_supervisor_shares_ports_restarts_killed_process_and_exits_on_removal(machines: list[Machine]) -> None:
     first, second, _ = machines
     first.configure(seed_nodes=first.seed, default_replica_num=1, enable_mqtt_service="true", enable_influx_port="true")
     supervisor = first.start("--processes", "3")
@@ -195,7 +195,7 @@ def test_one_address_a_killed_process_and_removal_of_the_machine(machines: list[
     assert "Traceback" not in first.log() + second.log()
 
 
-def test_a_node_gets_more_processes_but_not_fewer(machines: list[Machine], tmp_path: Path) -> None:
+def test_process_count_can_be_increased_but_not_decreased(machines: list[Machine], tmp_path: Path) -> None:
     machine = machines[0]
     authority = make_authority(tmp_path)
     tls = {f"rpc_tls_{name}": path for name, path in make_certificate(tmp_path).items()}
@@ -226,7 +226,7 @@ def test_a_node_gets_more_processes_but_not_fewer(machines: list[Machine], tmp_p
 
 def test_three_machines_form_a_cluster_from_one_seed_list(machines: list[Machine]) -> None:
     for machine, count in zip(machines, (2, 2, 1), strict=True):
-        machine.configure(seed_nodes=",".join(each.seed for each in machines), processes=count)
+        machine.configure(seed_nodes=",".join(seed_machine.seed for seed_machine in machines), processes=count)
         machine.start()
 
     def accepts_clients() -> bool:

@@ -47,7 +47,7 @@ def make_member(machine: Settings, number: int) -> Settings:
 @pytest.mark.parametrize(
     ("text", "count"), [("4", 4), ("auto", AUTO_PROCESSES), ("0", None), ("65", None), ("x", None)]
 )
-def test_the_option_overrides_the_key(tmp_path: Path, text: str, count: int | None) -> None:
+def test_processes_option_overrides_config_key(tmp_path: Path, text: str, count: int | None) -> None:
     (tmp_path / "iotdb-cluster.properties").write_text("processes=2\n")
     assert read_settings(parse_arguments(["-c", str(tmp_path)])).settings.processes == 2
     arguments = parse_arguments(["-c", str(tmp_path), "--processes", text])
@@ -58,7 +58,7 @@ def test_the_option_overrides_the_key(tmp_path: Path, text: str, count: int | No
         assert read_settings(arguments).settings.processes == count
 
 
-def test_auto_is_limited_by_cores_and_memory(tmp_path: Path) -> None:
+def test_auto_process_count_is_limited_by_cores_and_memory(tmp_path: Path) -> None:
     machines = [(8, 64 * GIB), (8, 3 * GIB + 1), (8, 512 * MIB), (192, 1024 * GIB)]
     assert [layout.auto_count(*machine) for machine in machines] == [8, 3, 1, 32]
     quota = tmp_path / "sys/fs/cgroup/cpu.max"
@@ -69,16 +69,16 @@ def test_auto_is_limited_by_cores_and_memory(tmp_path: Path) -> None:
         assert usable_cores(tmp_path) == cores
 
 
-def test_process_1_keeps_its_place_and_no_others_collide() -> None:
+def test_processes_get_distinct_ports_and_directories() -> None:
     machine = configured(wal_dir="/ssd/wal", enable_mqtt_service="true")
-    every = [layout.process_settings(machine, number, PROCESSES_MAX) for number in range(1, PROCESSES_MAX + 1)]
-    paths = [(each.wal_path, each.system_path, *each.data_paths) for each in every]
-    assert every[0].address == machine.address
+    all_settings = [layout.process_settings(machine, number, PROCESSES_MAX) for number in range(1, PROCESSES_MAX + 1)]
+    paths = [(item.wal_path, item.system_path, *item.data_paths) for item in all_settings]
+    assert all_settings[0].address == machine.address
     assert paths[0] == ("/ssd/wal", "/home/data/system", "/home/data/data")
     assert paths[1] == ("/ssd/wal/process2", "/home/data/process2/system", "/home/data/process2/data")
-    assert every[2].address == ("127.0.0.1", 9007, 40014, 55560)
-    assert len({path for three in paths for path in three}) == 3 * PROCESSES_MAX
-    assert len({port for each in every for *_, port in layout.own_ports(each)}) == 6 * PROCESSES_MAX
+    assert all_settings[2].address == ("127.0.0.1", 9007, 40014, 55560)
+    assert len({path for directories in paths for path in directories}) == 3 * PROCESSES_MAX
+    assert len({port for item in all_settings for *_, port in layout.own_ports(item)}) == 6 * PROCESSES_MAX
     layout.check_port_ranges(machine, PROCESSES_MAX)
 
 
@@ -90,14 +90,14 @@ def test_process_1_keeps_its_place_and_no_others_collide() -> None:
         ({"internal_data_port": "65532"}, "from internal_data_port exceed 65535"),
     ],
 )
-def test_port_ranges_that_do_not_fit_are_refused(keys: dict[str, str], message: str) -> None:
+def test_overlapping_or_out_of_range_process_ports_are_rejected(keys: dict[str, str], message: str) -> None:
     layout.check_port_ranges(configured(**keys), 2)
     with pytest.raises(BadConfiguration, match=message):
         layout.check_port_ranges(configured(**keys), 3)
 
 
 @pytest.mark.parametrize(("total", "shares"), [(8_000, (2_000, 2_000)), (400, (100, 384)), (40, (40, 40))])
-def test_memory_is_divided_down_to_what_a_node_needs(total: int, shares: tuple[int, int]) -> None:
+def test_memory_is_divided_among_processes_with_a_minimum(total: int, shares: tuple[int, int]) -> None:
     machine = configured(memtable_memory_mb=str(total), node_query_memory_mb=str(total))
     settings = layout.process_settings(machine, 2, 4)
     assert (settings.memtable_bytes_max // MIB, settings.node_query_memory_bytes // MIB) == shares
@@ -113,7 +113,7 @@ def test_memory_is_divided_down_to_what_a_node_needs(total: int, shares: tuple[i
         (THREE_MACHINES, True, [], 0),
     ],
 )
-def test_initial_members(
+def test_initial_member_processes_follow_seed_list(
     tmp_path: Path, keys: dict[str, str], joins: bool, initial_members: list[int], local: int
 ) -> None:
     ProcessInventory(configured(tmp_path)).choose_initial_members(6)  # an earlier attempt that formed no cluster
@@ -123,7 +123,7 @@ def test_initial_members(
     assert inventory.local_initial_members() == local
 
 
-def test_members_are_never_left_stopped(tmp_path: Path) -> None:
+def test_process_count_that_would_omit_a_member_is_rejected(tmp_path: Path) -> None:
     machine = configured(tmp_path)
     inventory = ProcessInventory(machine)
     inventory.choose_initial_members(3)
@@ -140,7 +140,7 @@ def test_members_are_never_left_stopped(tmp_path: Path) -> None:
     inventory.check_count(3)
 
 
-def test_new_processes_join_through_their_machine() -> None:
+def test_new_process_joins_through_local_process() -> None:
     machine = configured(**THREE_MACHINES)
     serving = {1: Serving(2, {"db1:9003": 9, "db1:9005": 4, "db2:9003": 2})}
     joining = sponsored_join(machine, 2, 3, serving, first=True).settings(machine)
@@ -156,7 +156,7 @@ def test_new_processes_join_through_their_machine() -> None:
     assert [direct_start(lossy, 1, 3, 0, restart=restart).accept_loss for restart in (False, True)] == [True, False]
 
 
-def test_restarts() -> None:
+def test_supervisor_restarts_transient_failures_with_exponential_backoff() -> None:
     restarted = [Exit(-9, 1), Exit(0, 1), Exit(2, 1), Exit(4, 1, served=True), Exit(3, 300, timed_out_joining=True)]
     final = [Exit(1, 1), Exit(3, 1), Exit(3, 1, served=True), Exit(4, 1), Exit(2, 300, first_start=True)]
     assert all(map(should_restart, restarted))
@@ -172,15 +172,15 @@ class Receivers:
     """A shared port with three fake receiving processes. Each client sends its index."""
 
     def __init__(self, port: int, *, sticky: bool = False) -> None:
-        self.place = ("127.0.0.1", port)
-        self.shared = SharedPort(self.place, 3, {1, 2, 3}, sticky=sticky)
+        self.address = ("127.0.0.1", port)
+        self.shared = SharedPort(self.address, 3, {1, 2, 3}, sticky=sticky)
         self.clients: list[socket.socket] = []
         for number in (1, 2, 3):
             self.shared.add(number)
 
     def connect(self, count: int) -> None:
         for _ in range(count):
-            self.clients.append(socket.create_connection(self.place, 10))
+            self.clients.append(socket.create_connection(self.address, 10))
             self.clients[-1].sendall(bytes([len(self.clients)]))
 
     async def pick_up(self, numbers: list[int], count: int) -> dict[int, list[int]]:
@@ -263,5 +263,5 @@ def test_doctor_reports_a_machine_once_with_all_its_ports() -> None:
     report |= {"disk_free_bytes": GIB, "disk_reserve_bytes": 0, "sync_ms": 1}
     addresses = ["a:9003:40010:55560", "a:9005:40012:55560", "b:9003:40010:55560"]
     rows = [{"id": i, "node": text, "clock_offset_ms": 0, "report": report} for i, text in enumerate(addresses)]
-    advice = [each.do.split()[2] for each in findings({"nodes": rows}, {"groups": []}) if "reserved" in each.do]
+    advice = [item.do.split()[2] for item in findings({"nodes": rows}, {"groups": []}) if "reserved" in item.do]
     assert [text.partition("=")[2] for text in advice] == ["9003-9006,40010-40013,55560", "9003-9004,40010-40011,55560"]

@@ -76,7 +76,7 @@ async def _write(world: World, rng: random.Random, history: _History, writer: in
         await asyncio.sleep(rng.uniform(0.0, 0.05))
 
 
-async def _harm(simulation: Simulation, rng: random.Random, absence_ms: float = 0.0) -> int:
+async def _inject_faults(simulation: Simulation, rng: random.Random, absence_ms: float = 0.0) -> int:
     """Inject crashes and network faults, and return the number of crashes. One node is down for the first
     `absence_ms`.
     """
@@ -108,7 +108,7 @@ async def _harm(simulation: Simulation, rng: random.Random, absence_ms: float = 
     return crashes
 
 
-def _snapshots(simulation: Simulation) -> int:
+def _count_snapshots(simulation: Simulation) -> int:
     """Count the replicas that were installed from a snapshot. Their directory names end with 20 digits."""
     names = [name for node in simulation.nodes.values() for name in node.disk.list("/data/data")]
     return sum(name[-20:].isdigit() for name in names)
@@ -133,7 +133,7 @@ def run_smoke(seed: int, *, faults: bool = True, debug: bool = False, small_logs
         crashes = 0
         if faults:
             simulation.network.faults = NetworkFaults(stall_rate=0.002, break_rate=0.0005)
-            crashes = simulation.run(_harm(simulation, rng, FAULTS_MS if small_logs else 0.0), FAULTS_MS * 4)
+            crashes = simulation.run(_inject_faults(simulation, rng, FAULTS_MS if small_logs else 0.0), FAULTS_MS * 4)
             simulation.network.faults = NetworkFaults()
             simulation.network.heal()
             for name in NAMES:
@@ -147,5 +147,5 @@ def run_smoke(seed: int, *, faults: bool = True, debug: bool = False, small_logs
         simulation.run(verify(world, history), SERVES_AGAIN_MS)
         return SmokeResult(
             seed, simulation.digest(), simulation.events, simulation.now_ms, history.count(), history.unknown,
-            history.refused, crashes, _snapshots(simulation),
+            history.refused, crashes, _count_snapshots(simulation),
         )  # fmt: skip

@@ -32,23 +32,23 @@ from iotdb_cluster.simulation.linearizability import (
 WIDTH = 2
 
 
-def by_trying_all(operations: list[ClientOperation], width: int) -> bool:
+def brute_force_check(operations: list[ClientOperation], width: int) -> bool:
     """Decide linearizability by trying every order with every subset of the operations whose outcome is unknown."""
-    answered = [one for one in operations if one.returned is not None]
-    unknown = [one for one in operations if one.returned is None]
+    completed = [operation for operation in operations if operation.returned is not None]
+    unknown = [operation for operation in operations if operation.returned is None]
     for size in range(len(unknown) + 1):
-        for some in combinations(unknown, size):
-            if any(is_right(order, width) for order in permutations([*answered, *some])):
+        for subset in combinations(unknown, size):
+            if any(is_valid_order(order, width) for order in permutations([*completed, *subset])):
                 return True
     return False
 
 
-def is_right(order: tuple[ClientOperation, ...], width: int) -> bool:
+def is_valid_order(order: tuple[ClientOperation, ...], width: int) -> bool:
     state: CellValues | None = (None,) * width
-    for at, one in enumerate(order):
-        if any(later.returned is not None and later.returned < one.invoked for later in order[at + 1 :]):
+    for index, operation in enumerate(order):
+        if any(later.returned is not None and later.returned < operation.invoked for later in order[index + 1 :]):
             return False
-        state = one.action.apply(state or ())
+        state = operation.action.apply(state or ())
         if state is None:
             return False
     return True
@@ -71,20 +71,20 @@ ACTIONS: st.SearchStrategy[Action] = st.one_of(
 def histories(draw: st.DrawFn) -> list[ClientOperation]:
     """Generate short histories of arbitrary operations, most of which are not linearizable."""
     count = draw(st.integers(1, 6))
-    moments = draw(st.permutations(range(2 * count)))
-    found = []
-    for at in range(count):
+    timestamps = draw(st.permutations(range(2 * count)))
+    history = []
+    for index in range(count):
         action = draw(ACTIONS)
-        invoked, returned = sorted(moments[2 * at : 2 * at + 2])
+        invoked, returned = sorted(timestamps[2 * index : 2 * index + 2])
         known = not isinstance(action, WriteCell | DeleteCells) or draw(st.integers(0, 2))
-        found.append(ClientOperation(f"c{at}", invoked, returned if known else None, action))
-    return found
+        history.append(ClientOperation(f"c{index}", invoked, returned if known else None, action))
+    return history
 
 
 @settings(max_examples=500, deadline=None)
 @given(histories())
-def test_agrees_with_every_order_there_is(operations: list[ClientOperation]) -> None:
-    assert is_linearizable(operations, WIDTH) == by_trying_all(operations, WIDTH)
+def test_linearizability_checker_matches_brute_force_on_arbitrary_histories(operations: list[ClientOperation]) -> None:
+    assert is_linearizable(operations, WIDTH) == brute_force_check(operations, WIDTH)
 
 
 def atomic_history(rng: random.Random, count: int, width: int, known: float = 0.97) -> list[ClientOperation]:
@@ -93,17 +93,17 @@ def atomic_history(rng: random.Random, count: int, width: int, known: float = 0.
     """
     state: CellValues = (None,) * width
     running: dict[str, tuple[int, Action | str, Action | None]] = {}
-    found: list[ClientOperation] = []
+    history: list[ClientOperation] = []
     now = 0
-    while len(found) < count:
+    while len(history) < count:
         now += 1
         client = f"c{rng.randrange(5)}"
         if client not in running:
-            wish = rng.choice(["write", "write", "delete", "point", "all", "last", "count"])
-            action: Action | str = wish
-            if wish == "write":
+            kind = rng.choice(["write", "write", "delete", "point", "all", "last", "count"])
+            action: Action | str = kind
+            if kind == "write":
                 action = WriteCell(rng.randrange(width), float(now))
-            elif wish == "delete":
+            elif kind == "delete":
                 first = rng.randrange(width)
                 action = DeleteCells(first, rng.randrange(first, width))
             running[client] = (now, action, None)
@@ -111,74 +111,76 @@ def atomic_history(rng: random.Random, count: int, width: int, known: float = 0.
         invoked, wanted, done = running[client]
         if done is None:
             if isinstance(wanted, str):
-                done = seen(state, wanted, rng)
+                done = read_action(state, wanted, rng)
             else:
                 done = wanted
                 if rng.random() < known:
                     state = done.apply(state) or state
                 elif rng.random() < 0.5:  # unknown outcome, not applied
-                    found.append(ClientOperation(client, invoked, None, done))
+                    history.append(ClientOperation(client, invoked, None, done))
                     del running[client]
                     continue
                 else:  # unknown outcome, applied
                     state = done.apply(state) or state
-                    found.append(ClientOperation(client, invoked, None, done))
+                    history.append(ClientOperation(client, invoked, None, done))
                     del running[client]
                     continue
             running[client] = (invoked, wanted, done)
             continue
-        found.append(ClientOperation(client, invoked, now, done))
+        history.append(ClientOperation(client, invoked, now, done))
         del running[client]
     for client, (invoked, wanted, _) in running.items():
         if isinstance(wanted, WriteCell | DeleteCells):
-            found.append(ClientOperation(client, invoked, None, wanted))
-    return found
+            history.append(ClientOperation(client, invoked, None, wanted))
+    return history
 
 
-def seen(state: CellValues, wish: str, rng: random.Random) -> Action:
-    if wish == "point":
+def read_action(state: CellValues, kind: str, rng: random.Random) -> Action:
+    if kind == "point":
         cell = rng.randrange(len(state))
         return ReadCells(cell, (state[cell],))
-    if wish == "last":
+    if kind == "last":
         cell = max((cell for cell, value in enumerate(state) if value is not None), default=-1)
         return ReadLast(cell, state[cell] if cell >= 0 else None)
-    if wish == "count":
+    if kind == "count":
         return CountCells(0, len(state) - 1, sum(value is not None for value in state))
     return ReadCells(0, state)
 
 
 @pytest.mark.slow(seconds=5)
-def test_agrees_on_what_is_almost_right() -> None:
+def test_linearizability_checker_matches_brute_force_on_nearly_valid_histories() -> None:
     """Many outcomes are unknown, and half of the histories have one altered read."""
     rng = random.Random(1)
-    answers = []
+    verdicts = []
     for _ in range(200):
         operations = atomic_history(rng, 7, WIDTH, known=0.4)[:8]
-        reads = [at for at, one in enumerate(operations) if isinstance(one.action, ReadCells)]
+        reads = [index for index, operation in enumerate(operations) if isinstance(operation.action, ReadCells)]
         if reads and rng.randrange(2):
-            at = rng.choice(reads)
-            one = operations[at]
-            assert isinstance(one.action, ReadCells)
+            index = rng.choice(reads)
+            operation = operations[index]
+            assert isinstance(operation.action, ReadCells)
             written = [other.action.value for other in operations if isinstance(other.action, WriteCell)]
-            values = tuple(rng.choice([None, *written]) for _ in one.action.values)
-            operations[at] = ClientOperation(one.client, one.invoked, one.returned, ReadCells(one.action.first, values))
-        answers.append(is_linearizable(operations, WIDTH))
-        assert answers[-1] == by_trying_all(operations, WIDTH), operations
-    assert 0.05 < answers.count(False) / len(answers) < 0.5
+            values = tuple(rng.choice([None, *written]) for _ in operation.action.values)
+            operations[index] = ClientOperation(
+                operation.client, operation.invoked, operation.returned, ReadCells(operation.action.first, values)
+            )
+        verdicts.append(is_linearizable(operations, WIDTH))
+        assert verdicts[-1] == brute_force_check(operations, WIDTH), operations
+    assert 0.05 < verdicts.count(False) / len(verdicts) < 0.5
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_a_register_did_is_accepted(seed: int) -> None:
+def test_checker_accepts_long_linearizable_histories(seed: int) -> None:
     rng = random.Random(seed)
     check_history("a", SeriesHistory(3, True, atomic_history(rng, 400, 3)))
 
 
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("seed", range(20))
-def test_a_stale_read_in_a_long_history_is_found(seed: int) -> None:
+def test_checker_detects_a_stale_read_in_a_long_history(seed: int) -> None:
     rng = random.Random(seed)
     operations = atomic_history(rng, 400, 1)
-    now = max(one.returned or one.invoked for one in operations)
+    now = max(operation.returned or operation.invoked for operation in operations)
     operations += [
         ClientOperation("x", now + 1, now + 2, WriteCell(0, 9001.0)),
         ClientOperation("x", now + 3, now + 4, WriteCell(0, 9002.0)),
@@ -239,7 +241,7 @@ WRITTEN = [ClientOperation("a", 1, 2, WriteCell(0, 1.0)), ClientOperation("b", 3
         ),
     ],
 )
-def test_planted(more: list[ClientOperation], right: bool) -> None:
+def test_checker_classifies_handwritten_valid_and_invalid_histories(more: list[ClientOperation], right: bool) -> None:
     history = SeriesHistory(1, True, [*WRITTEN, *more])
     if right:
         check_history("a", history)
@@ -248,7 +250,7 @@ def test_planted(more: list[ClientOperation], right: bool) -> None:
             check_history("a", history)
 
 
-def test_a_narrow_series_is_read_at_one_instant() -> None:
+def test_checker_requires_atomic_reads_only_for_series_marked_atomic() -> None:
     operations = [
         ClientOperation("a", 1, 2, WriteCell(0, 1.0)),
         ClientOperation("a", 3, 4, WriteCell(1, 2.0)),
@@ -259,7 +261,7 @@ def test_a_narrow_series_is_read_at_one_instant() -> None:
         check_history("narrow", SeriesHistory(2, True, operations))
 
 
-def test_projection() -> None:
+def test_projecting_a_history_keeps_the_operations_on_one_cell() -> None:
     operations = [
         ClientOperation("a", 1, 2, WriteCell(1, 1.0)),
         ClientOperation("a", 3, 4, DeleteCells(0, 1)),
@@ -267,14 +269,14 @@ def test_projection() -> None:
         ClientOperation("a", 7, 8, CountCells(0, 2, 1)),
         ClientOperation("a", 9, 10, ReadLast(1, 1.0)),
     ]
-    assert [one.action for one in project(operations, 1)] == [
+    assert [operation.action for operation in project(operations, 1)] == [
         WriteCell(0, 1.0),
         DeleteCells(0, 0),
         ReadCells(0, (None,)),
     ]
 
 
-def test_what_takes_too_long_is_told() -> None:
-    operations = [ClientOperation(f"c{at}", at, 100 + at, WriteCell(0, float(at))) for at in range(12)]
+def test_checker_raises_when_its_search_limit_is_exceeded() -> None:
+    operations = [ClientOperation(f"c{index}", index, 100 + index, WriteCell(0, float(index))) for index in range(12)]
     with pytest.raises(SearchLimitExceeded):
         is_linearizable([*operations, ClientOperation("r", 200, 201, ReadCells(0, (99.0,)))], 1, steps_max=100)

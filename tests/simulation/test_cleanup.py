@@ -48,14 +48,16 @@ def create_table(trial: Trial, ttl_ms: int) -> SqlSession:
 def before_steps(monkeypatch: pytest.MonkeyPatch, hook: Callable[[EntryBody], Any]) -> None:
     propose = DatabaseCleanup.propose
 
-    async def delayed(self: DatabaseCleanup, group: int, body: EntryBody, *place: int) -> Any:
+    async def delayed(self: DatabaseCleanup, group: int, body: EntryBody, *location: int) -> Any:
         await hook(body)
-        return await propose(self, group, body, *place)
+        return await propose(self, group, body, *location)
 
     monkeypatch.setattr(DatabaseCleanup, "propose", delayed)
 
 
-def test_stray_times_leave_room_for_current_rows_and_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partition_limit_admits_current_rows_and_cleanup_frees_stray_partitions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("iotdb_cluster.data.schema_slot.PARTITIONS_PER_DATABASE_MAX", 6)
     with Trial(1, nodes=1, replication=1, cleanup_interval_ms=200) as trial:
         sql, now = SqlSession(trial), trial.world.clock.wall_ms()
@@ -78,7 +80,9 @@ def test_stray_times_leave_room_for_current_rows_and_are_freed(monkeypatch: pyte
     ("mode", "devices", "series"),
     [("none", ["labelled", "live", "plain"], 2), ("tags_only", ["labelled", "live"], 2), ("all", ["live"], 1)],
 )
-def test_expiry_frees_partitions_and_the_chosen_devices(mode: str, devices: list[str], series: int) -> None:
+def test_expiry_removes_partitions_and_devices_according_to_the_removal_mode(
+    mode: str, devices: list[str], series: int
+) -> None:
     with Trial(1, nodes=1, replication=1, expired_device_removal=mode) as trial:
         sql, tree, now = create_table(trial, 3_000), SqlSession(trial, tables=False), trial.world.clock.wall_ms()
         later = now + 10**7
@@ -98,7 +102,7 @@ def test_expiry_frees_partitions_and_the_chosen_devices(mode: str, devices: list
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("retires", [True, False], ids=["empty partition", "only empty devices"])
-def test_a_write_before_any_step_is_kept(retires: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_before_any_step_of_a_cleanup_is_kept(retires: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     with Trial(2, nodes=2, replication=1, **SHARDED) as trial:
         sql, rows = create_table(trial, CENTURY_MS), [("a", 1), ("b", 1), ("c", 1)]
         writes: list[asyncio.Future[list[int]]] = []
@@ -126,7 +130,7 @@ def test_a_write_before_any_step_is_kept(retires: bool, monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow(seconds=4)
-def test_retired_partitions_return_with_other_layouts_after_slot_moves() -> None:
+def test_retired_partitions_can_be_written_again_after_slot_moves() -> None:
     with cluster_of(2, cleanup_interval_ms=200) as cluster:
         for change in (cluster.join, cluster.remove_last):
             cluster.fill(range(3))
@@ -139,7 +143,7 @@ def test_retired_partitions_return_with_other_layouts_after_slot_moves() -> None
         cluster.check()
 
 
-def test_a_cached_result_notices_a_partition_that_replaces_another() -> None:
+def test_cached_result_is_invalidated_when_a_new_partition_replaces_a_retired_one() -> None:
     with Trial(1, nodes=1, replication=1, cleanup_interval_ms=2_000) as trial:
         tree, query = SqlSession(trial, tables=False), "SELECT count(s) FROM root.a.d WHERE time >= 1000"
         tree("INSERT INTO root.a.d (time, s) VALUES (1, 1), (1000, 1)")
@@ -168,7 +172,7 @@ def run_with_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
                 expected.update(rows)
             trial.simulation.run_until(random.uniform(0, 400))
             if step % 13 == 7:
-                trial.crash_and_return(node, 100)
+                trial.crash_and_restart(node, 100)
                 trial.until_serving()
                 trial.simulation.run_until(3_000)
             elif step % 13 == 3:

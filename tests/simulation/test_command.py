@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from iotdb_cluster.simulation.__main__ import main
 
 
-def test_seeds_that_do_not_start_in_time_are_a_failure() -> None:
+def test_simulation_command_fails_if_time_runs_out_before_all_seeds_start() -> None:
     result = CliRunner().invoke(main, ["--seeds", "3", "--minutes", "-1", "--log", "warning"])
     summary = json.loads(result.output.splitlines()[-1])
     assert (result.exit_code, summary["ok"]) == (1, False)

@@ -17,16 +17,16 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.world import Simulation
 
-LASTS_S = 60
-PER_S = 4  # source points per second
+DURATION_S = 60
+POINTS_PER_S = 4  # source points per second
 CREATE = "CREATE CQ c BEGIN SELECT count(v), sum(v) INTO root.out.d(n, s) FROM root.src.d GROUP BY(1s) END"
 
 
 async def fill(client: SimulatedClient, start: int, second: int) -> None:
     """Insert source points with future timestamps, so that no window depends on when it is computed."""
-    for at in range(LASTS_S):
-        step = second // PER_S
-        rows = ", ".join(f"({start + at * second + part * step}, {at + part}.5)" for part in range(PER_S))
+    for index in range(DURATION_S):
+        step = second // POINTS_PER_S
+        rows = ", ".join(f"({start + index * second + part * step}, {index + part}.5)" for part in range(POINTS_PER_S))
         await client.execute(f"INSERT INTO root.src.d(time, v) VALUES {rows}")
 
 
@@ -34,12 +34,12 @@ async def rows_of(client: SimulatedClient, sql: str) -> list[tuple[int, float, f
     return [(time, float(count or 0), float(total or 0)) for time, (count, total) in await client.query(sql)]
 
 
-async def until_written(client: SimulatedClient, moment: int) -> list[tuple[int, float, float]]:
+async def until_written(client: SimulatedClient, timestamp: int) -> list[tuple[int, float, float]]:
     """Wait until the continuous query has written a row at or after `timestamp`, and return all its rows."""
     while True:
         try:
             rows = await rows_of(client, "SELECT n, s FROM root.out.d")
-            if rows and rows[-1][0] >= moment:
+            if rows and rows[-1][0] >= timestamp:
                 return rows
         except CallerError:
             pass
@@ -53,7 +53,7 @@ def median_s(simulation: Simulation) -> int:
 
 @pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize(("seed", "precision", "skew_ms"), [(1, "ms", 100.0), (3, "us", 60_000.0)])
-def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
+def test_continuous_query_writes_every_window_despite_leader_crashes(seed: int, precision: str, skew_ms: float) -> None:
     second = 1_000 * PER_MS[precision]
     with Simulation(seed, skew_ms=skew_ms) as simulation:
         for name in NAMES:
@@ -64,25 +64,25 @@ def test_fail_over(seed: int, precision: str, skew_ms: float) -> None:
         start = (median_s(simulation) - 2) * second
         simulation.run(fill(client, start, second))
         simulation.run(client.execute(CREATE))
-        for at, name in enumerate(NAMES * 2):  # every second round crashes a majority for several windows
-            away = [name, NAMES[(at + 1) % 3]] if at % 2 else [name]
-            simulation.run_until(2_500 + 130 * at)
-            for one in away:
-                simulation.crash(one)
-            simulation.run_until(3_500 if at % 2 else 1_500)
-            for one in away:
-                simulation.restart(one)
+        for index, name in enumerate(NAMES * 2):  # every second round crashes a majority for several windows
+            victims = [name, NAMES[(index + 1) % 3]] if index % 2 else [name]
+            simulation.run_until(2_500 + 130 * index)
+            for victim in victims:
+                simulation.crash(victim)
+            simulation.run_until(3_500 if index % 2 else 1_500)
+            for victim in victims:
+                simulation.restart(victim)
         simulation.run(until_serving(world), SERVES_AGAIN_MS)
         written = simulation.run(until_written(client, median_s(simulation) * second))
         first, last = written[0][0], written[-1][0]
         assert last - first >= 20 * second
         assert last <= median_s(simulation) * second  # even if a leader's clock is ahead
-        asked = f"SELECT count(v), sum(v) FROM root.src.d GROUP BY([{first}, {last + second}), 1s)"
-        assert written == simulation.run(rows_of(client, asked))
+        query = f"SELECT count(v), sum(v) FROM root.src.d GROUP BY([{first}, {last + second}), 1s)"
+        assert written == simulation.run(rows_of(client, query))
 
 
 @pytest.mark.slow(seconds=3)
-def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_continuous_query_with_discard_policy_skips_windows_that_keep_failing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Windows have no result until the query's owner is granted the privilege to write."""
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.continuous.CONTINUOUS_QUERIES_MAX", 1)
     with Simulation(7) as simulation:
@@ -107,7 +107,7 @@ def test_what_fails_is_left_out_after_some_attempts(monkeypatch: pytest.MonkeyPa
         assert start + 10_000 < rows[0][0] <= allowed + 6_000
 
 
-def test_the_forms_of_0_13_run_and_are_listed() -> None:
+def test_continuous_queries_in_0_13_syntax_run_and_are_listed() -> None:
     with Simulation(5) as simulation:
         simulation.add_node(NAMES[0], node_main(node_settings(NAMES[0], NAMES[:1], replication=1)))
         world = simulation.world("client")

@@ -83,10 +83,10 @@ class Fleet:
         assert sum(count for row in total for count in row.values()) == len(visible)
 
 
-def recording(answer: Any, requests: list[type]) -> Any:
+def recording(execute: Any, requests: list[type]) -> Any:
     def record(reads: Any, request: Any) -> Any:
         requests.append(type(request))
-        return answer(reads, request)
+        return execute(reads, request)
 
     return record
 
@@ -123,7 +123,7 @@ def test_users_see_only_the_series_that_they_may_read(fleet: Fleet) -> None:
 
 
 @pytest.mark.slow(seconds=3)
-def test_cached_results_follow_every_change(fleet: Fleet) -> None:
+def test_cached_results_are_invalidated_by_writes_deletes_and_ttl(fleet: Fleet) -> None:
     fleet.check(fleet.admin)
     fleet.trial.simulation.run_until(500)  # results are cached once this node's replicas have caught up
     fleet.check(fleet.admin)
@@ -158,7 +158,7 @@ def test_cached_results_follow_every_change(fleet: Fleet) -> None:
     fleet.check(fleet.admin)
 
 
-def test_a_waiting_query_is_killed_or_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_query_can_be_killed_or_time_out_and_frees_its_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=False)
     read_points, stalled = points.PointServing.points, [True]
 

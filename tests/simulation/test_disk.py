@@ -15,7 +15,7 @@ def content(disk: SimulatedDisk, path: str) -> bytes:
     return file.read(0, file.size())
 
 
-def make(disk: SimulatedDisk, path: str, data: bytes) -> None:
+def write_synced(disk: SimulatedDisk, path: str, data: bytes) -> None:
     file = disk.open(path, create=True)
     file.write(0, data)
     file.sync()
@@ -43,16 +43,16 @@ def test_synced_data_survives_and_unsynced_may_be_lost_torn_or_kept() -> None:
     assert len(outcomes) > 20
 
 
-def test_names_survive_once_their_directory_is_synced() -> None:
+def test_directory_entries_are_durable_only_after_a_directory_sync() -> None:
     seen = set()
     for seed in range(60):
         disk = SimulatedDisk(random.Random(seed))
         disk.make_directories("/a/b")
         disk.sync_directory("/")
         disk.sync_directory("/a")
-        make(disk, "/a/b/one", b"1")
+        write_synced(disk, "/a/b/one", b"1")
         disk.sync_directory("/a/b")
-        make(disk, "/a/b/two.tmp", b"2")
+        write_synced(disk, "/a/b/two.tmp", b"2")
         disk.rename("/a/b/two.tmp", "/a/b/two")
         disk.remove("/a/b/one")
         disk.power_cut()
@@ -64,12 +64,12 @@ def test_names_survive_once_their_directory_is_synced() -> None:
     assert {("one",), ("two",), ("one", "two")} <= seen
 
 
-def test_a_directory_that_is_not_synced_in_its_parent_goes_with_all_in_it() -> None:
+def test_power_cut_may_lose_a_directory_whose_parent_was_not_synced() -> None:
     lost = 0
     for seed in range(20):
         disk = SimulatedDisk(random.Random(seed))
         disk.make_directories("/a")
-        make(disk, "/a/f", b"1")
+        write_synced(disk, "/a/f", b"1")
         disk.sync_directory("/a")
         disk.power_cut()
         lost += not disk.exists("/a")
@@ -78,15 +78,15 @@ def test_a_directory_that_is_not_synced_in_its_parent_goes_with_all_in_it() -> N
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_replacing_a_file_is_atomic_at_every_call(seed: int) -> None:
+def test_file_replacement_by_rename_is_atomic_under_power_cuts(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(rng, directories=("/d",))
-    make(disk, "/d/f", b"old")
+    write_synced(disk, "/d/f", b"old")
     disk.sync_directory("/d")
     disk.cut_at = disk.calls + rng.randint(1, 7)
     done = False
     try:
-        make(disk, "/d/f.tmp", b"new")
+        write_synced(disk, "/d/f.tmp", b"new")
         disk.rename("/d/f.tmp", "/d/f")
         disk.sync_directory("/d")
         done = True
@@ -99,11 +99,11 @@ def test_replacing_a_file_is_atomic_at_every_call(seed: int) -> None:
     assert content(disk, "/d/f") in ((b"new",) if done else (b"old", b"new"))
 
 
-def test_injected_errors_and_reads_after_a_failed_sync() -> None:
+def test_data_of_a_failed_sync_stays_readable_but_may_be_lost_in_a_power_cut() -> None:
     reverted = 0
     for seed in range(20):
         disk = SimulatedDisk(random.Random(seed), directories=("/d",))
-        make(disk, "/d/f", b"old")
+        write_synced(disk, "/d/f", b"old")
         disk.sync_directory("/d")
         file = disk.open("/d/f")
         file.write(0, b"new")
@@ -119,7 +119,7 @@ def test_injected_errors_and_reads_after_a_failed_sync() -> None:
     assert reverted
 
 
-def test_capacity() -> None:
+def test_full_simulated_disk_raises_enospc_until_space_is_freed() -> None:
     disk = SimulatedDisk(capacity=10 * 4096)
     file = disk.open("/f", create=True)
     file.write(0, bytes(8 * 4096))
@@ -134,7 +134,7 @@ def test_capacity() -> None:
     assert disk.free_bytes("/") == 10 * 4096
 
 
-def test_locks_and_the_usual_errors() -> None:
+def test_simulated_disk_raises_the_standard_lock_and_path_errors() -> None:
     disk = SimulatedDisk(directories=("/d",))
     held = disk.lock("/d/lock")
     with pytest.raises(BlockingIOError):
@@ -148,17 +148,17 @@ def test_locks_and_the_usual_errors() -> None:
             call()
     with pytest.raises(IsADirectoryError):
         disk.open("/d")
-    make(disk, "/d/f", b"1")
+    write_synced(disk, "/d/f", b"1")
     with pytest.raises(FileExistsError):
         disk.make_directories("/d/f")
     disk.remove_tree("/d")
     assert disk.list("/") == []
 
 
-def test_mount_ends_with_its_run() -> None:
+def test_disk_mount_is_unusable_after_a_process_crash() -> None:
     disk = SimulatedDisk(directories=("/d",))
     mount = disk.mount()
-    make(disk, "/d/f", b"1")
+    write_synced(disk, "/d/f", b"1")
     assert mount.list("/d") == ["f"]
     disk.process_crash()
     with pytest.raises(PowerCut):
@@ -167,7 +167,7 @@ def test_mount_ends_with_its_run() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_reads_equal_a_naive_model(seed: int) -> None:
+def test_simulated_file_matches_a_bytearray_model(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(rng)
     file = disk.open("/f", create=True)
@@ -202,13 +202,13 @@ def test_reads_equal_a_naive_model(seed: int) -> None:
     assert content(disk, "/f") == synced
 
 
-def test_equal_seeds_lose_alike() -> None:
+def test_power_cut_data_loss_is_deterministic_for_a_seed() -> None:
     def run() -> bytes:
         disk = SimulatedDisk(random.Random(5), directories=("/d",))
         file = disk.open("/d/f", create=True)
         disk.sync_directory("/d")
-        for at in range(30):
-            file.write(at * 3_000, bytes([at + 1]) * 3_000)
+        for index in range(30):
+            file.write(index * 3_000, bytes([index + 1]) * 3_000)
         disk.power_cut(random.Random(9))
         return content(disk, "/d/f")
 

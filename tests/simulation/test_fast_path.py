@@ -40,8 +40,8 @@ QUERIES = [
     "SELECT s FROM root.a.d WHERE time = 1234 FILL(double[previous, 5s])",
     "SELECT count(s) FROM root.a.gone",
 ]
-NOT_OF_1_0 = "SELECT s FROM root.a.d WHERE time = 1234"  # FILL of one instant
-OF_1_0 = [
+LEGACY_ONLY_PREFIX = "SELECT s FROM root.a.d WHERE time = 1234"  # FILL of one instant
+MODERN_QUERIES = [
     "SELECT s * 2 + t, abs(s) FROM root.a.d WHERE s BETWEEN 2 AND 6",
     "SELECT count(s) FROM root.** GROUP BY ([0, 9000), 1s) HAVING count(s) > 1",
     "SELECT s FROM root.** ALIGN BY DEVICE",
@@ -59,19 +59,19 @@ def cluster(simulation: Simulation, leader_lease: bool = False) -> list[Simulate
 
 async def fill(client: SimulatedClient) -> None:
     for device in ("root.a.d", "root.b.d"):
-        for at in range(40):
-            await client.execute(f"INSERT INTO {device}(time, s, t) VALUES ({at * 211}, {at % 9}.5, {at})")
+        for index in range(40):
+            await client.execute(f"INSERT INTO {device}(time, s, t) VALUES ({index * 211}, {index % 9}.5, {index})")
     await client.execute("DELETE FROM root.a.d.s WHERE time > 2000 AND time < 2600")
 
 
-def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    short: list[bool] = []
-    answer = LocalQueries.try_execute
+def test_fast_path_and_distributed_path_return_the_same_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    used_fast_path: list[bool] = []
+    try_execute = LocalQueries.try_execute
 
-    async def watched(self: LocalQueries, *asked: Any) -> Any:
-        found = await answer(self, *asked)
-        short.append(found is not None)
-        return found
+    async def watched(self: LocalQueries, *arguments: Any) -> Any:
+        result = await try_execute(self, *arguments)
+        used_fast_path.append(result is not None)
+        return result
 
     monkeypatch.setattr(LocalQueries, "try_execute", watched)
     monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)  # retry the fast path at once after a slow query
@@ -79,18 +79,18 @@ def test_both_ways_give_the_same_answers(monkeypatch: pytest.MonkeyPatch) -> Non
         clients = cluster(simulation)
         world = simulation.world("client")
         simulation.run(fill(clients[0]))
-        later = [SimulatedClient(world, name, CLIENT_PORT, version="V_1_0") for name in NAMES]
-        plain = [sql for sql in QUERIES if not sql.startswith(NOT_OF_1_0)]
-        for clients_of, statements in ((clients, QUERIES), (later, plain + OF_1_0)):
+        modern = [SimulatedClient(world, name, CLIENT_PORT, version="V_1_0") for name in NAMES]
+        plain = [sql for sql in QUERIES if not sql.startswith(LEGACY_ONLY_PREFIX)]
+        for clients_of, statements in ((clients, QUERIES), (modern, plain + MODERN_QUERIES)):
             for sql in statements:
                 for client in clients_of:
                     set_fast_path(monkeypatch, works=False)
-                    long_way = simulation.run(client.query(sql))
+                    distributed = simulation.run(client.query(sql))
                     set_fast_path(monkeypatch, works=True)
-                    short.clear()
+                    used_fast_path.clear()
                     # the space bypasses the result cache
-                    assert simulation.run(client.query(f"{sql} ")) == long_way, sql
-                    assert short == [True], sql
+                    assert simulation.run(client.query(f"{sql} ")) == distributed, sql
+                    assert used_fast_path == [True], sql
 
 
 async def insert(client: SimulatedClient, value: float) -> None:
@@ -107,7 +107,7 @@ async def insert(client: SimulatedClient, value: float) -> None:
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("leader_lease", [False, True])
 @pytest.mark.parametrize("away", range(3))
-def test_a_member_that_is_cut_off_gives_no_old_answer(
+def test_node_cut_off_from_the_majority_serves_no_stale_read(
     monkeypatch: pytest.MonkeyPatch, away: int, leader_lease: bool
 ) -> None:
     set_fast_path(monkeypatch, works=True)
@@ -124,7 +124,7 @@ def test_a_member_that_is_cut_off_gives_no_old_answer(
         assert simulation.run(clients[away].query("SELECT s FROM root.a.d")) == [(1, (2.0,))]
 
 
-ASKED = "SELECT count(s), sum(s), last_value(t) FROM root.*.d"
+CACHED_QUERY = "SELECT count(s), sum(s), last_value(t) FROM root.*.d"
 CHANGES = [
     "INSERT INTO root.a.d(time, s) VALUES (1, 70.25)",
     "INSERT INTO root.a.d(time, s) VALUES (99000000000, 1.25)",  # another shard
@@ -135,29 +135,29 @@ CHANGES = [
 ]
 
 
-def watch(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def record_paths(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return a list that records the execution path of every later query."""
-    found: list[str] = []
+    paths: list[str] = []
     run_inline, begin = SimulatedWorkers.inline, StatementReads.begin
 
-    def short_way(self: SimulatedWorkers, work: Any) -> Any:
-        found.append("short")
+    def inline(self: SimulatedWorkers, work: Any) -> Any:
+        paths.append("short")
         return run_inline(self, work)
 
-    async def long_way(self: StatementReads) -> None:
-        found.append("long")
+    async def distributed(self: StatementReads) -> None:
+        paths.append("long")
         await begin(self)
 
-    monkeypatch.setattr(SimulatedWorkers, "inline", short_way)
-    monkeypatch.setattr(StatementReads, "begin", long_way)
-    return found
+    monkeypatch.setattr(SimulatedWorkers, "inline", inline)
+    monkeypatch.setattr(StatementReads, "begin", distributed)
+    return paths
 
 
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("short", [True, False])
-def test_a_result_is_remembered_until_something_changes_it(monkeypatch: pytest.MonkeyPatch, short: bool) -> None:
+def test_query_result_is_cached_until_its_data_changes(monkeypatch: pytest.MonkeyPatch, short: bool) -> None:
     set_fast_path(monkeypatch, works=short)
-    computed = watch(monkeypatch)
+    computed = record_paths(monkeypatch)
     with Simulation(12) as simulation:
         clients = cluster(simulation)
         simulation.run(fill(clients[0]))
@@ -166,26 +166,26 @@ def test_a_result_is_remembered_until_something_changes_it(monkeypatch: pytest.M
             simulation.run(clients[number % 3].execute(change))
             for client in clients:
                 computed.clear()
-                answer = simulation.run(client.query(ASKED))
+                rows = simulation.run(client.query(CACHED_QUERY))
                 assert computed, change
-                assert answer == simulation.run(client.query(f"{ASKED} {' ' * number}")), change  # a new cache key
-                assert answer not in before, change
+                assert rows == simulation.run(client.query(f"{CACHED_QUERY} {' ' * number}")), change  # a new cache key
+                assert rows not in before, change
                 computed.clear()
-                assert simulation.run(client.query(ASKED)) == answer
+                assert simulation.run(client.query(CACHED_QUERY)) == rows
                 assert bool(computed) == ("TTL" in change), change  # with a TTL, the result depends on the time
-            before.append(answer)
+            before.append(rows)
         simulation.run(clients[0].execute("UNSET TTL TO root.a"))
-        simulation.run(clients[0].query(ASKED))
+        simulation.run(clients[0].query(CACHED_QUERY))
         computed.clear()
         simulation.run(clients[0].execute("FLUSH"))
-        simulation.run(clients[0].query(ASKED))
+        simulation.run(clients[0].query(CACHED_QUERY))
         assert not computed  # a flush does not change the points
         simulation.run(clients[1].execute("CLEAR CACHE"))
-        simulation.run(clients[0].query(ASKED))
+        simulation.run(clients[0].query(CACHED_QUERY))
         assert computed
 
 
-def test_one_text_with_another_meaning_is_computed_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_that_uses_now_is_not_served_from_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=True)
     with Simulation(13) as simulation:
         client = cluster(simulation)[0]
@@ -196,27 +196,27 @@ def test_one_text_with_another_meaning_is_computed_again(monkeypatch: pytest.Mon
         assert simulation.run(client.query(recent)) == [(0, (0,))]
 
 
-def test_remembered_results_have_a_bound() -> None:
-    known = ResultCache(10_000)
+def test_result_cache_stays_within_its_byte_limit() -> None:
+    cache = ResultCache(10_000)
     rows = RowBatch(np.arange(3), [Column(DataType.INT64, np.arange(3))])
     header = ResultHeader(["a"], [DataType.INT64], None, "")
     statement, dependencies = Statement(), Dependencies(1, (), (), ())
     for number in range(20):
-        known.add(number, statement, dependencies, header, rows)
-        assert known.get(0) is not None  # a recently used entry is not evicted
-    assert 2 <= len(known) < 5
-    assert known.bytes <= 10_000
+        cache.add(number, statement, dependencies, header, rows)
+        assert cache.get(0) is not None  # a recently used entry is not evicted
+    assert 2 <= len(cache) < 5
+    assert cache.bytes <= 10_000
     long = RowBatch(np.arange(5_000), [Column(DataType.INT64, np.arange(5_000))])
-    known.add(0, statement, dependencies, header, long)
-    assert known.get(0) is None
-    known.pop(19)
-    known.pop(18)
-    known.pop(17)
-    known.pop(16)
-    assert (len(known), known.bytes) == (0, 0)
+    cache.add(0, statement, dependencies, header, long)
+    assert cache.get(0) is None
+    cache.pop(19)
+    cache.pop(18)
+    cache.pop(17)
+    cache.pop(16)
+    assert (len(cache), cache.bytes) == (0, 0)
 
 
-def test_series_created_during_the_confirmation_cause_no_further_round(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_series_created_during_a_read_barrier_cause_no_second_barrier(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=True)
     rounds: list[set[int]] = []
     confirm = local_queries.wait_until_current

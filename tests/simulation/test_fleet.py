@@ -107,6 +107,8 @@ def test_fleet_data_is_restored_from_a_backup() -> None:
         ([(1, 2, WriteCell(0, 1.0)), (21, 22, DeleteCells(0, 1)), (23, 24, WriteCell(1, 2.0))], (1, 1)),
     ],
 )
-def test_the_bounds_of_a_count_between_moments_10_and_20(changes: list[tuple], bounds: tuple[int, int]) -> None:
+def test_count_bounds_allow_for_concurrent_and_unacknowledged_operations(
+    changes: list[tuple], bounds: tuple[int, int]
+) -> None:
     history = SeriesHistory(2, True, [ClientOperation("client", *change) for change in changes])
     assert count_bounds(history, 10, 20) == bounds

@@ -81,7 +81,7 @@ class World:
         self.disk = SimulatedDisk()
         self.running = {"a": self._node(self.a), "b": self._node(self.b)}
         self.invariants = InvariantChecker(self, self.running)  # type: ignore[arg-type]
-        self.look()
+        self.check()
 
     @staticmethod
     def _node(replica: Replica) -> Any:
@@ -95,30 +95,30 @@ class World:
     def is_running(self, _: str) -> bool:
         return True
 
-    def look(self) -> None:
+    def check(self) -> None:
         for _ in range(CHECK_TURNS):
             self.invariants.turn()
 
     def restart(self, name: str, replica: Replica) -> None:
         self.running[name] = self._node(replica)
-        self.look()
+        self.check()
 
 
 def entries(first: int, *payloads: bytes, term: int = 1) -> Entries:
     return Entries(first, [term] * len(payloads), [0] * len(payloads), list(payloads))
 
 
-def test_two_leaders_of_a_term() -> None:
+def test_checker_detects_two_leaders_in_one_term() -> None:
     world = World()
     world.a.raw.is_leader = True
-    world.look()
+    world.check()
     world.a.raw.is_leader = False
     world.b.raw.is_leader = True
     with pytest.raises(AssertionError, match="both led group 1 in term 1"):
-        world.look()
+        world.check()
 
 
-def test_another_entry_at_an_applied_index() -> None:
+def test_checker_detects_different_entries_applied_at_one_index() -> None:
     world = World()
     world.a.machine.apply(entries(1, b"x", b"y"))
     world.b.machine.apply(entries(1, b"x"))
@@ -126,7 +126,7 @@ def test_another_entry_at_an_applied_index() -> None:
         world.b.machine.apply(entries(2, b"z"))
 
 
-def test_an_entry_applied_twice_or_left_out() -> None:
+def test_checker_detects_an_entry_that_is_applied_twice_or_skipped() -> None:
     world = World()
     world.a.machine.apply(entries(1, b"x"))
     for first in (1, 3):
@@ -134,7 +134,7 @@ def test_an_entry_applied_twice_or_left_out() -> None:
             world.a.machine.apply(entries(first, b"x"))
 
 
-def test_content_that_differs_at_an_index() -> None:
+def test_checker_detects_replicas_with_different_content_at_one_index() -> None:
     world = World()
     run = entries(1, *[b"x"] * (DIGEST_ENTRIES + 3))
     world.a.machine.apply(run)
@@ -143,7 +143,7 @@ def test_content_that_differs_at_an_index() -> None:
         world.b.machine.apply(run)
 
 
-def test_runs_of_any_length_are_compared_at_the_same_indexes() -> None:
+def test_checker_compares_digests_at_the_same_indexes_for_any_batch_size() -> None:
     world = World()
     many = [b"%d" % number for number in range(3 * DIGEST_ENTRIES)]
     world.a.machine.apply(entries(1, *many))
@@ -152,16 +152,16 @@ def test_runs_of_any_length_are_compared_at_the_same_indexes() -> None:
     assert world.invariants.compared == 6
 
 
-def test_a_log_that_does_not_match() -> None:
+def test_checker_detects_different_log_entries_with_equal_index_and_term() -> None:
     world = World()
     world.a.log.terms, world.a.log.payloads = [1, 1, 2], [b"", b"x", b"y"]
-    world.look()
+    world.check()
     world.b.log.terms, world.b.log.payloads = [1, 1, 2], [b"", b"x", b"z"]
     with pytest.raises(AssertionError, match="entry 2 of term 2"):
-        world.look()
+        world.check()
 
 
-def test_the_log_of_an_earlier_life_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checker_tolerates_the_unreadable_log_of_a_crashed_process(monkeypatch: pytest.MonkeyPatch) -> None:
     """Just after a restart, the checker still refers to the replicas of the previous process."""
 
     def gone(*_: Any) -> Entries:
@@ -170,25 +170,25 @@ def test_the_log_of_an_earlier_life_is_not_looked_at(monkeypatch: pytest.MonkeyP
     world = World()
     world.a.log.terms, world.a.log.payloads = [1, 1], [b"", b"x"]
     monkeypatch.setattr(Log, "read", gone)
-    world.look()
+    world.check()
 
 
-def test_another_predecessor() -> None:
+def test_checker_detects_equal_log_entries_with_different_predecessors() -> None:
     world = World()
     world.a.log.terms, world.a.log.payloads = [1, 1, 3], [b"", b"x", b"y"]
-    world.look()
+    world.check()
     world.b.log.terms, world.b.log.payloads = [1, 2, 3], [b"", b"w", b"y"]
     with pytest.raises(AssertionError, match="after term 2"):
-        world.look()
+        world.check()
 
 
-def test_a_commit_index_that_goes_back() -> None:
+def test_checker_detects_a_decreasing_commit_index() -> None:
     world = World()
     world.a.raw.commit = 5
-    world.look()
+    world.check()
     world.a.raw.commit = 4
     with pytest.raises(AssertionError, match="went back"):
-        world.look()
+        world.check()
 
 
 @pytest.mark.parametrize(
@@ -199,38 +199,38 @@ def test_a_commit_index_that_goes_back() -> None:
         (HardState(4, 7, 0), HardState(4, 0, 0), "did not keep its vote for 7"),
     ],
 )
-def test_promises_that_a_restart_breaks(before: HardState, after: HardState, what: str) -> None:
+def test_checker_detects_a_term_or_vote_lost_in_a_restart(before: HardState, after: HardState, what: str) -> None:
     world = World()
     world.a.log.hard_state = before
-    world.look()
+    world.check()
     with pytest.raises(AssertionError, match=what):
         world.restart("a", Replica(log=Log(after)))
 
 
-def test_a_vote_that_the_core_forgets_though_its_log_has_it() -> None:
+def test_checker_detects_a_stored_vote_that_the_raft_core_did_not_load() -> None:
     world = World()
     world.a.log.hard_state = HardState(4, 7, 0)
-    world.look()
+    world.check()
     with pytest.raises(AssertionError, match="lost its vote for 7"):
         world.restart("a", Replica(raw=Raw(4, 0), log=Log(HardState(4, 7, 0))))
 
 
-def test_a_restart_that_keeps_its_promises() -> None:
+def test_checker_accepts_a_restart_in_a_later_term() -> None:
     world = World()
     world.a.log.hard_state = HardState(4, 7, 0)
-    world.look()
+    world.check()
     world.restart("a", Replica(log=Log(HardState(5, 0, 0))))
 
 
-def test_committed_entries_that_a_restart_loses() -> None:
+def test_checker_detects_committed_entries_lost_in_a_restart() -> None:
     world = World()
     world.a.log.terms, world.a.log.payloads, world.a.raw.commit = [1, 1, 1], [b"", b"x", b"y"], 2
-    world.look()
+    world.check()
     with pytest.raises(AssertionError, match="up to 1; 2 was committed"):
         world.restart("a", Replica(log=Log(terms=[1, 1], payloads=[b"", b"x"])))
 
 
-def _come_back(content: str) -> World:
+def _restart_and_catch_up(content: str) -> World:
     """Let replica A apply `2 * DIGEST_ENTRIES` entries, then restart B at entry 3 with `content` and let it catch
     up.
     """
@@ -243,16 +243,16 @@ def _come_back(content: str) -> World:
     return world
 
 
-def test_content_is_compared_only_from_where_files_may_have_been_ahead() -> None:
-    assert _come_back("b'x'" * 3).invariants.compared == 4  # A at 23, 47 and 48; B only at 48
+def test_checker_skips_digests_of_a_restarted_replica_until_it_catches_up() -> None:
+    assert _restart_and_catch_up("b'x'" * 3).invariants.compared == 4  # A at 23, 47 and 48; B only at 48
 
 
-def test_content_is_compared_where_a_replica_that_came_back_meets_the_others() -> None:
+def test_checker_detects_different_content_after_a_restarted_replica_catches_up() -> None:
     with pytest.raises(AssertionError, match=f"a and b differ in group 1, both at entry {2 * DIGEST_ENTRIES}"):
-        _come_back("ahead")
+        _restart_and_catch_up("ahead")
 
 
-def _fetch_ahead(content: str, last: bytes) -> World:
+def _repair_and_catch_up(content: str, last: bytes) -> World:
     """Restart replica B at entry 3, repair it with `content` as of entry 9, and let it apply up to that entry."""
     world = World()
     run = entries(1, *[b"x"] * 8, last)
@@ -267,23 +267,23 @@ def _fetch_ahead(content: str, last: bytes) -> World:
     return world
 
 
-def test_content_is_compared_only_from_where_a_unit_that_was_fetched_anew_may_have_been_ahead() -> None:
-    assert _fetch_ahead("b'x'" * 8 + "b'y'", b"y").invariants.compared == 3  # A at 5 and 9; B only at 9
+def test_checker_skips_digests_of_a_repaired_replica_until_it_catches_up() -> None:
+    assert _repair_and_catch_up("b'x'" * 8 + "b'y'", b"y").invariants.compared == 3  # A at 5 and 9; B only at 9
 
 
-def test_content_is_compared_where_a_replica_meets_the_unit_that_it_fetched_anew() -> None:
+def test_checker_detects_different_content_after_a_repaired_replica_catches_up() -> None:
     with pytest.raises(AssertionError, match="a and b differ in group 1, both at entry 9"):
-        _fetch_ahead("b'x'" * 9, b"y")
+        _repair_and_catch_up("b'x'" * 9, b"y")
 
 
-def test_content_is_compared_where_a_snapshot_is_that_of_where_the_others_stand() -> None:
+def test_checker_detects_an_installed_snapshot_with_different_content() -> None:
     world = World()
     world.a.machine.apply(entries(1, b"x", b"y"))
     with pytest.raises(AssertionError, match="a and b differ in group 1, both at entry 2"):
         world.b.machine.install(RaftSnapshot(2, 1, ConfState(), b"b'x'b'z'"))
 
 
-def test_bits_of_the_log_flip_only_behind_its_end() -> None:
+def test_bit_flip_injection_spares_the_tail_of_the_log() -> None:
     disk = SimulatedDisk(directories=("/data/wal", "/data/data"))
     file = disk.open("/data/wal/segment-00000001.log", create=True)
     for sequence in range(1, 9):
@@ -293,10 +293,10 @@ def test_bits_of_the_log_flip_only_behind_its_end() -> None:
         before = file.read(0, file.size())
         assert flip_random_bit(disk, random.Random(seed))
         after = file.read(0, file.size())
-        (place,) = [at for at in range(len(before)) if before[at] != after[at]]
-        assert 4096 <= place < 4096 * 6
-        disk.flip(file.path, place, (before[place] ^ after[place]).bit_length() - 1)  # type: ignore[attr-defined]
+        (flipped,) = [offset for offset in range(len(before)) if before[offset] != after[offset]]
+        assert 4096 <= flipped < 4096 * 6
+        disk.flip(file.path, flipped, (before[flipped] ^ after[flipped]).bit_length() - 1)  # type: ignore[attr-defined]
 
 
-def test_there_may_be_nothing_to_flip() -> None:
+def test_bit_flip_injection_does_nothing_on_an_empty_disk() -> None:
     assert flip_random_bit(SimulatedDisk(directories=("/data",)), random.Random(1)) == ""

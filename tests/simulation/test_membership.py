@@ -15,7 +15,7 @@ def test_nodes_join_and_leave_under_faults(seed: int) -> None:
     assert result.acknowledged > 20
 
 
-def test_a_sequence_is_a_function_of_its_seed() -> None:
+def test_membership_simulation_is_deterministic_for_a_seed() -> None:
     result = run_sequence(3)
     assert result.acknowledged > 20
     assert run_sequence(3) == result

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow(seconds=33)
 CALLS = range(7, 2_000, 50)
 
 
-def test_a_power_cut_at_any_call_loses_nothing() -> None:
+def test_power_cut_at_any_disk_call_loses_no_acknowledged_write() -> None:
     results: list[CutResult] = []
     cases = [(call, 1 + number % 3) for number, call in enumerate(CALLS)]
     run_cuts(cases, results.append)
@@ -20,7 +20,7 @@ def test_a_power_cut_at_any_call_loses_nothing() -> None:
     assert sum(result.deletes for result in results) > 100
 
 
-def test_a_case_alone_is_the_one_that_was_forked() -> None:
+def test_forked_power_cut_case_gives_the_same_result_as_a_standalone_run() -> None:
     forked: list[CutResult] = []
     run_cuts([(400, 1), (400, 2), (650, 3)], forked.append, jobs=2)
     assert sorted(forked, key=lambda result: result.nodes) == [run_cut(400, 1), run_cut(400, 2), run_cut(650, 3)]

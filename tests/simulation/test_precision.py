@@ -11,9 +11,9 @@ pytestmark = pytest.mark.slow(seconds=24)
 
 
 @pytest.mark.parametrize(("precision", "seed"), [("us", 551), ("us", 552), ("ns", 553), ("ns", 554)])
-def test_a_seed_passes_in_another_unit(precision: str, seed: int) -> None:
+def test_fault_simulation_passes_with_microsecond_and_nanosecond_timestamps(precision: str, seed: int) -> None:
     run_seed(seed, precision)
 
 
-def test_nodes_join_and_leave_in_another_unit() -> None:
+def test_nodes_join_and_leave_with_nanosecond_timestamps() -> None:
     assert run_sequence(9, "ns").acknowledged > 20

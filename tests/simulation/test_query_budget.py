@@ -119,7 +119,7 @@ def test_freed_memory_is_returned_to_the_system(nodes: Cluster, monkeypatch: pyt
     assert trims
 
 
-def test_the_data_group_refuses_strings_that_do_not_fit(nodes: Cluster) -> None:
+def test_string_aggregation_beyond_the_query_memory_budget_is_refused(nodes: Cluster) -> None:
     client = nodes.client(None)
     for time in range(12):
         nodes.run(client.execute(f"INSERT INTO root.a.text(time, t) VALUES ({time}, '{'x' * 100_000}')"))
@@ -131,7 +131,9 @@ def test_the_data_group_refuses_strings_that_do_not_fit(nodes: Cluster) -> None:
     assert nodes.reserved() == 0
 
 
-def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_memory_is_released_on_close_kill_disconnect_and_idle_timeout(
+    nodes: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.CURSOR_IDLE_MS_MAX", 5_000)
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.SMALL_QUERY_BYTES", MIB)
     nodes.set(node_query_memory_bytes=16 * MIB)
@@ -153,13 +155,13 @@ def test_the_node_budget_is_shared_and_released(nodes: Cluster, monkeypatch: pyt
     assert "without a fetch" in nodes.fetch(clients[3], ids[3]).status.message
 
 
-def test_concurrent_queries_queue_instead_of_failing(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_queries_wait_for_memory_instead_of_failing(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.set(node_query_memory_bytes=8 * MIB)
-    answer = StatementReads.execute
+    execute = StatementReads.execute
 
     async def slow(reads: StatementReads, request: Any) -> Any:
         await asyncio.sleep(0.1)
-        return await answer(reads, request)
+        return await execute(reads, request)
 
     monkeypatch.setattr(StatementReads, "execute", slow)
     monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))
@@ -173,7 +175,7 @@ def test_concurrent_queries_queue_instead_of_failing(nodes: Cluster, monkeypatch
     assert nodes.reserved() == 0
 
 
-def test_unread_results_make_room_starting_with_the_session_that_holds_most(nodes: Cluster) -> None:
+def test_memory_pressure_closes_unread_results_of_the_largest_session_first(nodes: Cluster) -> None:
     nodes.set(node_query_memory_bytes=24 * MIB)
     careless, modest = nodes.client(), nodes.client()
     unread = [nodes.open(careless, SORTED) for _ in range(6)]
@@ -192,7 +194,7 @@ def test_a_query_that_exceeds_the_node_budget_alone_is_refused(nodes: Cluster) -
     assert nodes.reserved() == 0
 
 
-def test_one_deadline_covers_a_call_but_not_the_time_between_fetches(
+def test_query_timeout_covers_a_whole_call_but_not_the_time_between_fetches(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = nodes.client()
@@ -201,11 +203,11 @@ def test_one_deadline_covers_a_call_but_not_the_time_between_fetches(
     nodes.run(asyncio.sleep(3))
     assert len(nodes.fetch(client, opened.queryId).queryDataSet.time) == 8 * 20_000
     client.disconnect()
-    answer = StatementReads.execute
+    execute = StatementReads.execute
 
     async def slow(reads: StatementReads, request: Any) -> Any:
         await asyncio.sleep(0.3)
-        return await answer(reads, request)
+        return await execute(reads, request)
 
     monkeypatch.setattr(StatementReads, "execute", slow)
     monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))

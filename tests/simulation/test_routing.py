@@ -41,7 +41,7 @@ def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
     return partitions
 
 
-def test_latest_points_are_found_in_any_round(cluster: Cluster, opened: set[int]) -> None:
+def test_last_query_finds_points_in_any_round_of_its_partition_search(cluster: Cluster, opened: set[int]) -> None:
     for end in range(PARTITION_MS, (PARTITIONS + 1) * PARTITION_MS, PARTITION_MS):
         opened.clear()
         rows = cluster.select(f"SELECT LAST v FROM root.f.* WHERE time < {end}")

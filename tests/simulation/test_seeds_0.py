@@ -11,5 +11,5 @@ pytestmark = pytest.mark.slow(seconds=43)
 
 
 @pytest.mark.parametrize("seed", part(0))
-def test_a_seed_passes(seed: int) -> None:
+def test_cluster_stays_linearizable_under_random_faults(seed: int) -> None:
     run_seed(seed)

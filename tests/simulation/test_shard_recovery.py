@@ -31,9 +31,9 @@ def stored_points(cluster: Cluster, groups: list[int]) -> set[tuple[str, int]]:
     points = set()
     for name in cluster.names:
         for number, machine in cluster.nodes[name].context.machines.items():
-            for unit in machine.data.store.shards() if number in groups else ():
-                with machine.data.store.reader(unit) as reader:
-                    time = key_partition(unit.shard_key) * PARTITION_MS
+            for shard in machine.data.store.shards() if number in groups else ():
+                with machine.data.store.reader(shard) as reader:
+                    time = key_partition(shard.shard_key) * PARTITION_MS
                     points |= {(device, time) for device, _, _ in reader.series()}
     return points
 
@@ -143,8 +143,8 @@ def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptu
         cluster.fill(range(2))
         cluster.execute("FLUSH")
         stores = [machine.data.store for machine in cluster.nodes["node2"].context.machines.values()]
-        files = [(unit, info.path) for store in stores for unit, info in store.all_files()]
-        assert any(key_bucket(unit.shard_key) for unit, _ in files)
+        files = [(shard, info.path) for store in stores for shard, info in store.all_files()]
+        assert any(key_bucket(shard.shard_key) for shard, _ in files)
         cluster.fill(range(2))  # stays in memory
         content = cluster.nodetool("content")
         cluster.simulation.crash("node2")
@@ -165,4 +165,4 @@ def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptu
         assert all(group["equal"] and len(group["digests"]) == 2 for group in digest["groups"] if group["group"])
         assert cluster.nodetool("content") == content
         cluster.check()
-        assert caplog.text.count("is repaired with a copy") == len({unit for unit, _ in files})
+        assert caplog.text.count("is repaired with a copy") == len({shard for shard, _ in files})

@@ -95,16 +95,16 @@ class Cluster:
             self.write(cells, tablets=call == 2)
 
     def nodetool(self, command: str, **fields: Any) -> dict[str, Any]:
-        answer = self.simulation.run(send_nodetool_command(self.world, self.names[0], command, **fields))
-        assert "error" not in answer, answer
-        return answer
+        response = self.simulation.run(send_nodetool_command(self.world, self.names[0], command, **fields))
+        assert "error" not in response, response
+        return response
 
     def _wait(self, command: str, done: Any) -> dict[str, Any]:
         for _ in range(600):
             self.simulation.run(asyncio.sleep(0.3))
-            if done(answer := self.nodetool(command)):
-                return answer
-        raise AssertionError(answer)
+            if done(response := self.nodetool(command)):
+                return response
+        raise AssertionError(response)
 
     def job(self, command: str, **fields: Any) -> None:
         self.nodetool(command, **fields)
@@ -113,11 +113,13 @@ class Cluster:
     def join(self) -> None:
         self.names.append(node_name(len(self.nodes) + 1))
         self._start(self.names[-1], joins=True)
-        self._wait("migration", lambda answer: answer["change"] is None and len(answer["nodes"]) == len(self.names))
+        self._wait(
+            "migration", lambda response: response["change"] is None and len(response["nodes"]) == len(self.names)
+        )
 
     def remove_last(self) -> None:
         self.nodetool("remove-node", target=f"{self.names.pop()}:{META_PORT}")
-        self._wait("migration", lambda answer: answer["change"] is None)
+        self._wait("migration", lambda response: response["change"] is None)
 
     def shards(self) -> dict[int, list[int]]:
         """Return the keys of the open shards, by data group."""
@@ -181,7 +183,7 @@ def test_shards_survive_deletes_restarts_and_changes_of_the_cluster() -> None:
         cluster.check()
 
 
-def test_digests_and_backups_do_not_depend_on_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_content_digests_and_backups_do_not_depend_on_the_shard_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.maintenance.digests.PAGE_BYTES", 1)
     monkeypatch.setattr("iotdb_cluster.storage.read.digest.DEVICES_PER_PAGE_STEP", 3)
     with cluster_of(1) as single:
@@ -238,7 +240,7 @@ def test_a_query_may_read_more_shards_than_a_node_has_cursors(monkeypatch: pytes
     assert evictions
 
 
-def test_one_device_is_read_and_redirected_at_its_own_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_and_write_redirects_for_a_device_go_to_the_owner_of_its_shard(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=False)
     read: list[int] = []
     points = GroupReader.read_points
@@ -291,14 +293,14 @@ def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pyt
         cluster.simulation.run(asyncio.sleep(10))
         cluster.check()
         files = [
-            (key_bucket(unit.shard_key), info)
-            for unit, info in cluster.nodes["node1"].context.machines[1].data.store.all_files()
+            (key_bucket(shard.shard_key), info)
+            for shard, info in cluster.nodes["node1"].context.machines[1].data.store.all_files()
         ]
         shared = {(info.path, bucket) for bucket, info in files if info.part_of}
         assert len(shared) == len({path for path, _ in shared}) >= 3
 
 
-def test_expired_points_leave_all_shards() -> None:
+def test_ttl_removes_expired_points_from_all_shards() -> None:
     with cluster_of(2) as cluster:
         cluster.fill(range(2))
         cluster.execute("FLUSH")
@@ -313,7 +315,7 @@ def test_expired_points_leave_all_shards() -> None:
     [({"shard_min_devices": 24}, "f"), ({"replication": 2}, "f"), ({"slot_strategy": "round_robin"}, "f_1")],
     ids=["few devices", "all data on every node", "round robin"],
 )
-def test_some_databases_keep_one_shard(settings: dict[str, Any], database: str) -> None:
+def test_small_fully_replicated_or_round_robin_database_is_not_sharded(settings: dict[str, Any], database: str) -> None:
     with cluster_of(2, **settings) as cluster:
         cluster.write([(device.replace(".f.", f".{database}."), 0) for device in DEVICES])
         assert [key for keys in cluster.shards().values() for key in keys] == [0]

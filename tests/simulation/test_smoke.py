@@ -10,7 +10,7 @@ from tests.simulation.smoke import run_smoke
 
 
 @pytest.mark.slow(seconds=5)
-def test_a_seed_repeats_event_for_event() -> None:
+def test_smoke_simulation_is_deterministic_for_a_seed() -> None:
     first, second = run_smoke(1), run_smoke(1)
     assert first == second
     assert first.acknowledged > 100
@@ -19,19 +19,19 @@ def test_a_seed_repeats_event_for_event() -> None:
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", [9, 20])
-def test_what_was_acknowledged_is_there(seed: int) -> None:
+def test_acknowledged_writes_survive_crashes_and_network_faults(seed: int) -> None:
     assert run_smoke(seed).acknowledged > 100
 
 
 @pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("seed", [3, 8])
-def test_a_node_that_was_away_for_long_gets_snapshots(seed: int) -> None:
+def test_node_catches_up_by_snapshot_after_a_long_outage(seed: int) -> None:
     result = run_smoke(seed, small_logs=True)
     assert result.acknowledged > 100
     assert result.snapshots >= 3
 
 
 @pytest.mark.slow(seconds=3)
-def test_without_faults_nothing_is_refused() -> None:
+def test_no_write_fails_in_a_simulation_without_faults() -> None:
     result = run_smoke(5, faults=False)
     assert (result.refused, result.unknown) == (0, 0)

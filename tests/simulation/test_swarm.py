@@ -24,13 +24,13 @@ LATE_S = 0.5
 
 
 @pytest.mark.slow(seconds=8)
-def test_a_seed_repeats_event_for_event() -> None:
+def test_fault_simulation_is_deterministic_for_a_seed() -> None:
     first, second = run_seed(1), run_seed(1)
     assert first == second
     assert first.crashes > 0
 
 
-def test_the_first_run_of_a_process_does_not_build_a_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sql_parsers_are_built_before_the_simulation_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Building a parser during a run would draw random numbers, so the first run of a process would differ."""
     current_parser.cache_clear()
     warm: list[bool] = []
@@ -40,25 +40,25 @@ def test_the_first_run_of_a_process_does_not_build_a_parser(monkeypatch: pytest.
 
 
 @pytest.mark.slow(seconds=8)
-def test_five_nodes() -> None:
+def test_fault_simulation_passes_with_five_nodes() -> None:
     assert run_seed(FIVE_NODES).acknowledged > 30
 
 
 @pytest.mark.slow(seconds=10)
-def test_without_faults_nothing_is_unknown() -> None:
+def test_every_operation_has_a_known_outcome_without_faults() -> None:
     result = run_seed(3, faults=False)
     assert result.acknowledged > 50
     assert result.unknown == 0
 
 
-def test_a_disk_that_forgets_what_was_synced_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_disk_that_loses_synced_data(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimulatedDisk, "sync_data", lambda *_: None)
     with pytest.raises(SwarmFailure, match="make sim SEED=1"):
         run_seed(1)
 
 
 @pytest.mark.slow(seconds=8)
-def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_write_acknowledged_before_its_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     """A majority loses power after one of its nodes has acknowledged an entry that is not synced yet."""
     sync = SimulatedDisk.sync_data
 
@@ -80,12 +80,12 @@ def test_an_acknowledgement_before_the_sync_is_found(monkeypatch: pytest.MonkeyP
         run_some()
 
 
-def test_every_kind_of_fault_does_something() -> None:
+def test_every_fault_kind_has_an_injector() -> None:
     with Simulation(1) as simulation:
         nemesis = Nemesis(simulation, random.Random(1), (), {}, Swarm(1).plan, lambda *_: None, {})
     assert set(nemesis.injectors) == {kind.removeprefix("leader ") for kind in (*FAULT_KINDS, *DOMAIN_KINDS)}
 
 
-def test_every_kind_of_fault_is_drawn() -> None:
+def test_random_fault_plans_cover_every_fault_kind() -> None:
     drawn = {kind for seed in range(30) for kind in FaultPlan.draw(random.Random(seed)).kinds}
     assert drawn == set(FAULT_KINDS)

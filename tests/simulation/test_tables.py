@@ -49,5 +49,5 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
 
 @pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("model", MODELS)
-def test_a_workload_agrees_with_its_model(model: type[TableWorkload]) -> None:
+def test_table_workload_matches_its_model_despite_coordinator_crashes(model: type[TableWorkload]) -> None:
     run_workload(model, seed=1)

@@ -68,7 +68,7 @@ async def connect(world: World, host: str, timeout_ms: float = 1_000) -> tuple[A
 
 
 @pytest.mark.parametrize("debug", [False, True])
-def test_virtual_time(debug: bool) -> None:
+def test_virtual_loop_advances_time_without_waiting(debug: bool) -> None:
     loop = VirtualLoop()
     loop.set_debug(debug)
 
@@ -85,7 +85,7 @@ def test_virtual_time(debug: bool) -> None:
     loop.close()
 
 
-def test_a_dead_simulation_is_told() -> None:
+def test_virtual_loop_detects_a_deadlock() -> None:
     loop = VirtualLoop()
 
     async def wait() -> None:
@@ -102,7 +102,7 @@ def test_a_dead_simulation_is_told() -> None:
 # --- network ----------------------------------------------------------------------------------------------------------
 
 
-def test_streams_keep_their_order_whatever_happens_on_the_way() -> None:
+def test_simulated_connection_preserves_byte_order_despite_stalls_and_splits() -> None:
     for seed in range(10):
         with Simulation(seed, debug=True) as simulation:
             simulation.network.faults.stall_rate = 0.1
@@ -114,11 +114,11 @@ def test_streams_keep_their_order_whatever_happens_on_the_way() -> None:
             async def talk(client: World = client, data: bytes = data) -> bytes:
                 await asyncio.sleep(0.1)
                 transport, protocol = await connect(client, "a")
-                at = 0
-                while at < len(data):
+                offset = 0
+                while offset < len(data):
                     size = client.random.randint(1, 5_000)
-                    transport.write(data[at : at + size])
-                    at += size
+                    transport.write(data[offset : offset + size])
+                    offset += size
                     await asyncio.sleep(client.random.choice((0, 0.001)))
                 while len(protocol.data) < len(data):
                     protocol.changed.clear()
@@ -132,7 +132,7 @@ def test_streams_keep_their_order_whatever_happens_on_the_way() -> None:
             assert simulation.network.open_endpoints == 0
 
 
-def test_back_pressure() -> None:
+def test_slow_reader_pauses_and_resumes_the_simulated_writer() -> None:
     class Slow(Collector):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)
@@ -159,7 +159,7 @@ def test_back_pressure() -> None:
         simulation.run(talk())
 
 
-def test_refused_timed_out_and_address_in_use() -> None:
+def test_simulated_network_reports_refused_connections_timeouts_and_ports_in_use() -> None:
     with Simulation(2) as simulation:
         simulation.add_node("a", serve)
         client = simulation.world("client")
@@ -187,7 +187,7 @@ def test_refused_timed_out_and_address_in_use() -> None:
         simulation.run(talk())
 
 
-def test_some_ports_are_blocked_and_blocks_are_counted() -> None:
+def test_blocked_port_stays_blocked_until_every_block_is_removed() -> None:
     with Simulation(3) as simulation:
         simulation.add_node("a", serve)
         client = simulation.world("client")
@@ -223,13 +223,13 @@ def test_some_ports_are_blocked_and_blocks_are_counted() -> None:
         simulation.run(talk())
 
 
-def test_a_slow_disk_is_slow_in_every_life_until_it_is_not() -> None:
-    took: list[float] = []
+def test_slow_disk_setting_persists_across_restarts_until_reset() -> None:
+    durations: list[float] = []
 
     async def main(world: World) -> None:
         before = world.clock.monotonic_ms()
         await world.workers.run(int)
-        took.append(world.clock.monotonic_ms() - before)
+        durations.append(world.clock.monotonic_ms() - before)
         await asyncio.sleep(3_600)
 
     with Simulation(4) as simulation:
@@ -241,10 +241,10 @@ def test_a_slow_disk_is_slow_in_every_life_until_it_is_not() -> None:
             simulation.crash("a")
             simulation.restart("a")
             simulation.run_until(2_000.0)
-    assert [one > 500.0 for one in took] == [True, True, False]
+    assert [duration > 500.0 for duration in durations] == [True, True, False]
 
 
-def test_a_one_way_partition_stalls_and_heals_or_breaks() -> None:
+def test_network_partition_stalls_a_connection_until_it_heals_or_times_out() -> None:
     with Simulation(3) as simulation:
         simulation.add_node("a", serve)
         client = simulation.world("client")
@@ -268,7 +268,7 @@ def test_a_one_way_partition_stalls_and_heals_or_breaks() -> None:
         simulation.run(talk())
 
 
-def test_breaking_connections_tells_both_ends() -> None:
+def test_dropped_connection_is_reported_to_both_ends() -> None:
     ends: list[Collector] = []
 
     def factory() -> Collector:
@@ -297,13 +297,13 @@ def test_breaking_connections_tells_both_ends() -> None:
         simulation.run(talk())
 
 
-def test_streams_api_and_a_protocols_mistake() -> None:
+def test_simulated_network_supports_asyncio_streams_and_resets_on_protocol_errors() -> None:
     class Wrong(asyncio.Protocol):
         def data_received(self, data: bytes) -> None:
             raise ValueError(data)
 
     async def lines(world: World) -> None:
-        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             while line := await reader.readline():
                 writer.write(line.upper())
                 await writer.drain()
@@ -312,7 +312,7 @@ def test_streams_api_and_a_protocols_mistake() -> None:
         loop = asyncio.get_running_loop()
 
         def factory() -> asyncio.StreamReaderProtocol:
-            return asyncio.StreamReaderProtocol(asyncio.StreamReader(loop=loop), answer, loop=loop)
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(loop=loop), reply, loop=loop)
 
         await world.network.listen("", PORT, factory)
         await world.network.listen("", PORT + 1, Wrong)
@@ -365,7 +365,7 @@ def read_count(simulation: Simulation, name: str) -> int:
     return int(disk.open("/data/count").read(0, 20) or b"0") if disk.exists("/data/count") else 0
 
 
-def test_crash_and_restart() -> None:
+def test_simulated_node_keeps_synced_data_across_crashes() -> None:
     for seed in range(10):
         with Simulation(seed, debug=True) as simulation:
             simulation.add_node("a", counter)
@@ -382,7 +382,7 @@ def test_crash_and_restart() -> None:
             simulation.run_until(lambda goal=goal, simulation=simulation: read_count(simulation, "a") > goal)
 
 
-def test_power_cut_at_a_call_crashes_the_node() -> None:
+def test_power_cut_at_a_disk_call_crashes_the_node() -> None:
     with Simulation(6) as simulation:
         disk = simulation.add_node("a", counter)
         disk.cut_at = disk.calls + 40
@@ -396,14 +396,14 @@ def test_power_cut_at_a_call_crashes_the_node() -> None:
         simulation.crash("a", power_cut=False)
 
 
-def test_others_learn_of_a_crash_and_nothing_of_the_old_life_goes_on() -> None:
-    said: list[str] = []
+def test_node_crash_resets_its_connections_and_cancels_its_timers() -> None:
+    ticks: list[str] = []
 
     async def talker(world: World) -> None:
         life = world.random.random()
 
         def tick() -> None:
-            said.append(f"{life}")
+            ticks.append(f"{life}")
             asyncio.get_running_loop().call_later(0.01, tick)
 
         tick()
@@ -418,19 +418,19 @@ def test_others_learn_of_a_crash_and_nothing_of_the_old_life_goes_on() -> None:
             _, protocol = await connect(client, "a")
             simulation.crash("a")
             await asyncio.sleep(0.01)
-            before = len(said)
+            before = len(ticks)
             await asyncio.sleep(4)
-            assert len(said) == before
+            assert len(ticks) == before
             assert isinstance(protocol.lost[0], ConnectionResetError)
             simulation.restart("a")
             await asyncio.sleep(1)
-            assert len(set(said[before:])) == 1
-            assert said[0] not in said[before:]
+            assert len(set(ticks[before:])) == 1
+            assert ticks[0] not in ticks[before:]
 
         simulation.run(talk())
 
 
-def test_failures_of_nodes_are_told() -> None:
+def test_unexpected_node_exception_fails_the_simulation() -> None:
     async def broken(world: World) -> None:  # noqa: ARG001
         await asyncio.sleep(1)
         raise ValueError("no")
@@ -453,7 +453,7 @@ def test_failures_of_nodes_are_told() -> None:
             simulation.run_until(lambda: False, 1_000)
 
 
-def test_invariants_at_every_turn() -> None:
+def test_failing_invariant_check_stops_the_simulation() -> None:
     def broken() -> None:
         assert simulation.now_ms < 50, "too late"
 
@@ -464,7 +464,7 @@ def test_invariants_at_every_turn() -> None:
             simulation.run_until(1_000)
 
 
-def test_clocks_differ_and_jump() -> None:
+def test_simulated_wall_clocks_skew_and_jump_without_affecting_monotonic_time() -> None:
     with Simulation(10, skew_ms=500, drift=0.01) as simulation:
         clocks = []
         for name in "abc":
@@ -480,7 +480,7 @@ def test_clocks_differ_and_jump() -> None:
         assert clocks[0].monotonic_ms() == before
 
 
-def test_equal_seeds_give_equal_runs() -> None:
+def test_simulation_events_are_deterministic_for_a_seed() -> None:
     def run(seed: int) -> tuple[str, int]:
         with Simulation(seed) as simulation:
             for name in "abc":
@@ -509,7 +509,7 @@ def test_equal_seeds_give_equal_runs() -> None:
     assert run(11)[1] > 500
 
 
-def test_a_paused_node_stands_still_and_goes_on() -> None:
+def test_paused_node_does_nothing_until_resumed() -> None:
     with Simulation(1) as simulation:
         beats: list[float] = []
 
@@ -533,14 +533,14 @@ def test_a_paused_node_stands_still_and_goes_on() -> None:
         before = len(beats)
         assert before > 5
         simulation.pause("a")
-        answer = simulation.spawn(talk(simulation.world("client")))
+        reply = simulation.spawn(talk(simulation.world("client")))
         simulation.run_until(500.0)
         assert len(beats) == before
-        assert not answer.done()
+        assert not reply.done()
         simulation.resume("a")
         simulation.run_until(100.0)
         assert len(beats) > before + 5
-        assert answer.result() == b"hello"[: len(answer.result())] != b""
+        assert reply.result() == b"hello"[: len(reply.result())] != b""
         simulation.pause("a")
         simulation.run_until(50.0)
         simulation.crash("a")

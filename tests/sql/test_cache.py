@@ -73,23 +73,25 @@ def outcome(read: Parse, text: str, dialect: Dialect) -> object:
 @settings(max_examples=400, deadline=None)
 @given(form=st.sampled_from(FORMS), numbers=st.lists(NUMBERS.map(str), min_size=6, max_size=6))
 @pytest.mark.parametrize("dialect", DIALECTS, ids=repr)
-def test_other_numbers_in_the_same_words(dialect: Dialect, form: str, numbers: list[str]) -> None:
-    first = filled(form, [str(1_600_000_000_000 + at) for at in range(6)])
+def test_cached_statement_with_other_numbers_matches_full_parse(
+    dialect: Dialect, form: str, numbers: list[str]
+) -> None:
+    first = filled(form, [str(1_600_000_000_000 + index) for index in range(6)])
     then = filled(form, numbers)
     for text in (first, then, first):
         assert outcome(parse, text, dialect) == outcome(parse_by_grammar, text, dialect)
 
 
-def test_one_entry_serves_all_times_and_numbered_names() -> None:
+def test_statements_differing_in_numbers_share_one_cache_entry() -> None:
     cache = StatementCache()
-    for at in range(100):
-        times = f"time >= {10**12 + at} and time < {10**12 + 2 * at + 1}"
-        text = f"select one_entry{at % 7} from root.a.d{at} where {times}"
+    for index in range(100):
+        times = f"time >= {10**12 + index} and time < {10**12 + 2 * index + 1}"
+        text = f"select one_entry{index % 7} from root.a.d{index} where {times}"
         assert parse(text, CONTEXT, cache=cache) == parse_by_grammar(text, CONTEXT)
     assert len(cache) == 1
 
 
-def test_a_repeated_text_with_timestamps_is_not_substituted_again() -> None:
+def test_repeated_statement_returns_same_cached_object() -> None:
     cache = StatementCache()
     text = "select avg(s1) from root.a group by ([1600000000000, 1600000100000), 1h)"
     _, second, third = (parse(text, CONTEXT, cache=cache) for _ in range(3))
@@ -98,7 +100,7 @@ def test_a_repeated_text_with_timestamps_is_not_substituted_again() -> None:
 
 
 @pytest.mark.parametrize("text", ["time > #", "time > # and time < 1600000000000"])
-def test_a_typed_sign_is_no_number(text: str) -> None:
+def test_literal_hash_sign_does_not_match_cache_placeholder(text: str) -> None:
     """The cache uses # as its placeholder for numbers."""
     parse("select s from root.a where time > 1600000000000", CONTEXT)
     parse("select s from root.a where time > 1600000000000 and time < 1600000000001", CONTEXT)
@@ -106,8 +108,8 @@ def test_a_typed_sign_is_no_number(text: str) -> None:
         parse(f"select s from root.a where {text}", CONTEXT)
 
 
-def test_a_short_number_is_one_of_the_words() -> None:
+def test_cache_does_not_confuse_literal_with_equal_digit_in_name() -> None:
     """In `s5 > 5`, changing the name's digit must not change the literal."""
-    for at in (5, 1):
-        text = f"select short from root.a where s{at} > 5 and time < 1600000000000"
+    for index in (5, 1):
+        text = f"select short from root.a where s{index} > 5 and time < 1600000000000"
         assert parse(text, CONTEXT) == parse_by_grammar(text, CONTEXT)

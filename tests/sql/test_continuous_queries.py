@@ -20,26 +20,31 @@ CONTEXT = ParseContext(now_ms=1_000_005_000)
 BODY = "SELECT avg(v) INTO root.o(m) FROM root.d GROUP BY(10s)"
 
 
-def created(text: str, dialect: Dialect = V1_0) -> CreateContinuousQuery:
-    found = parse(text, CONTEXT, dialect)
-    assert isinstance(found, CreateContinuousQuery)
-    return found
+def parse_create(text: str, dialect: Dialect = V1_0) -> CreateContinuousQuery:
+    statement = parse(text, CONTEXT, dialect)
+    assert isinstance(statement, CreateContinuousQuery)
+    return statement
 
 
-def test_every_clause() -> None:
+def test_create_cq_parses_all_clauses() -> None:
     text = (
         "create continuous query `a ``b` resample every 30s boundary 1000 range 40s, 10s timeout policy discard "
         f"begin {BODY} end ;"
     )
-    assert created(text) == CreateContinuousQuery("a `b", text, BODY, 30_000, 1_000, 40_000, 10_000, True)
+    assert parse_create(text) == CreateContinuousQuery("a `b", text, BODY, 30_000, 1_000, 40_000, 10_000, True)
 
 
-def test_without_clauses() -> None:
-    found = created(f"CREATE CQ c BEGIN {BODY} END")
-    assert (found.every, found.start_offset, found.end_offset, found.skips) == (10_000, 10_000, 0, False)
-    assert found.boundary == 0
-    assert created(f"CREATE CQ c RESAMPLE BOUNDARY now() BEGIN {BODY} END").boundary == 1_000_005_000
-    assert created(f"CREATE CQ c RESAMPLE BOUNDARY 1970-01-02 00:00:00 BEGIN {BODY} END").boundary == 86_400_000
+def test_create_cq_defaults_to_group_by_interval() -> None:
+    statement = parse_create(f"CREATE CQ c BEGIN {BODY} END")
+    assert (statement.every, statement.start_offset, statement.end_offset, statement.skips) == (
+        10_000,
+        10_000,
+        0,
+        False,
+    )
+    assert statement.boundary == 0
+    assert parse_create(f"CREATE CQ c RESAMPLE BOUNDARY now() BEGIN {BODY} END").boundary == 1_000_005_000
+    assert parse_create(f"CREATE CQ c RESAMPLE BOUNDARY 1970-01-02 00:00:00 BEGIN {BODY} END").boundary == 86_400_000
 
 
 @pytest.mark.parametrize(
@@ -70,28 +75,28 @@ def test_without_clauses() -> None:
         (700, "create cq a begin select" + " " * 60_000),
     ],
 )
-def test_refused_as_by_a_real_server(code: int, text: str) -> None:
+def test_invalid_cq_statement_gets_iotdb_status_code(code: int, text: str) -> None:
     with pytest.raises(CallerError) as caught:
         parse(text, CONTEXT, V1_0)
     assert V1_0.status.code(caught.value) == code
 
 
-def test_the_words_of_0_13() -> None:
+def test_create_cq_accepts_0_13_syntax() -> None:
     text = (
         "CREATE CQ c RESAMPLE EVERY 20s FOR 40s BEGIN SELECT max_value(d) INTO {} FROM root.ex.* GROUP BY time(10s) END"
     )
-    found = created(text.format("mx"), V0_13)
-    assert (found.every, found.start_offset) == (20_000, 40_000)
-    path = created(text.format("root.o.${2}.mx"), V0_13)
+    statement = parse_create(text.format("mx"), V0_13)
+    assert (statement.every, statement.start_offset) == (20_000, 40_000)
+    path = parse_create(text.format("root.o.${2}.mx"), V0_13)
     for stored, current in (
-        (found.select, "SELECT max_value(d) INTO root.::(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
+        (statement.select, "SELECT max_value(d) INTO root.::(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
         (path.select, "SELECT max_value(d) INTO root.o.${2}(mx) FROM root.ex.* GROUP BY (10s) ALIGN BY DEVICE"),
     ):
         assert stored in text.format("mx") + text.format("root.o.${2}.mx")
         assert parse_window(stored, CONTEXT, (5, 25)) == parse_window(current, CONTEXT, (5, 25))
 
 
-def test_a_window() -> None:
+def test_cq_body_is_parsed_with_window_time_range() -> None:
     ten = Duration(0, 10_000, 10_000)
     query = parse_window(BODY, CONTEXT, (5, 25))
     assert query.grouping == GroupByTime(5, 25, ten, ten, left_open=False)
@@ -102,7 +107,7 @@ def test_a_window() -> None:
     assert raw.into == written.into == (IntoTarget("root.o", ("m",)),)
 
 
-def test_the_other_statements() -> None:
+def test_drop_cq_show_cqs_trigger_and_function_statements_parse() -> None:
     assert parse("DROP CONTINUOUS QUERY `a b`", CONTEXT, V1_0) == DropContinuousQuery("a b")
     assert (
         parse("show continuous queries;", CONTEXT, V1_0) == parse("SHOW CQS", CONTEXT, V1_0) == ShowContinuousQueries()

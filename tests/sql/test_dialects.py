@@ -41,7 +41,7 @@ def test_a_string_literal_is_never_read_as_sql(dialect: Dialect, literal: str) -
         "SELECT last_value(s) FROM root.sg GROUP BY ([0, 9), 1y) FILL(int32[previousUntilLast], float[previous])",
     ],
 )  # fmt: skip
-def test_0_13_has_the_select_of_0_12(text: str) -> None:
+def test_0_13_dialect_parses_0_12_select_syntax(text: str) -> None:
     assert query(text, V0_13) == query(text, V0_12)
     if "top_k" not in text:
         with pytest.raises(CallerError) as caught:
@@ -49,7 +49,7 @@ def test_0_13_has_the_select_of_0_12(text: str) -> None:
         assert caught.value.code is Status.SQL_PARSE_ERROR
 
 
-def test_fill_and_into_of_0_13() -> None:
+def test_0_13_dialect_parses_its_fill_and_into_syntax() -> None:
     assert query("SELECT s FROM root.d WHERE time = 1 FILL(previous)", V0_13).type_fills == (Fill("previous"),)
     windows = query("SELECT avg(s) FROM root.d GROUP BY ([0, 9), 1ms) FILL(DOUBLE[previousUntilLast])", V0_13)
     assert (windows.fill, windows.type_fills) == (Fill("until_last", only_type="DOUBLE"), ())
@@ -68,7 +68,7 @@ def test_a_name_may_start_with_a_digit(dialect: Dialect, name: str) -> None:
     assert display_path(f"root.{name}.2e5") == f"root.{name}.`2e5`"
 
 
-def test_optional_forms() -> None:
+def test_optional_time_aligned_escape_and_alias_syntax_parses() -> None:
     grouped = "SELECT avg(*a*) FROM root.*b* GROUP BY {}([0, 40), 20ms)"
     assert query(grouped.format("TIME"), V1_0) == query(grouped.format(""), V1_0)
     assert [
@@ -79,7 +79,7 @@ def test_optional_forms() -> None:
     assert altered == AlterTimeseries("root.d.s", AlterUpsert('"v.raw"'))
 
 
-def test_a_stored_continuous_query_is_not_checked_like_a_new_statement() -> None:
+def test_stored_continuous_query_may_use_names_that_are_now_illegal() -> None:
     stored = "select  max_value(a#b) INTO root.o(m) FROM root.d GROUP BY(1m30s)"
     assert parse_window(stored, CONTEXT, (0, 90_000)).stored
     assert outline(stored, CONTEXT)[1:] == ("max_value(a#b)", "1m30s")

@@ -23,7 +23,7 @@ CONTEXT = ParseContext()
 SECONDS_MAX = 8.0  # the slowest takes about 0.5 s on an idle core
 
 
-def answered(text: str) -> Status | None:
+def parse_status(text: str) -> Status | None:
     """Parse a text and return its error code, or None if it is valid."""
     outcome: Statement | CallerError
     try:
@@ -40,39 +40,39 @@ def answered(text: str) -> Status | None:
 
 
 @given(st.binary(max_size=200))
-def test_bytes(data: bytes) -> None:
-    answered(data.decode("utf-8", errors="replace"))
-    answered(data.decode("latin-1"))
+def test_parser_survives_random_bytes(data: bytes) -> None:
+    parse_status(data.decode("utf-8", errors="replace"))
+    parse_status(data.decode("latin-1"))
 
 
 @given(st.text(alphabet=st.sampled_from(" \n'\"\\()[].,;*-+=<>!|&0123456789aeghmnorst:/T"), max_size=60))
-def test_syntax_characters(text: str) -> None:
-    answered(text)
-    answered("SELECT " + text)
-    answered("SELECT s FROM root.a WHERE " + text)
+def test_parser_survives_random_punctuation(text: str) -> None:
+    parse_status(text)
+    parse_status("SELECT " + text)
+    parse_status("SELECT s FROM root.a WHERE " + text)
 
 
 @settings(max_examples=10, deadline=None)
 @given(st.integers(0, 2**32))
-def test_mutated_statements(statements_ok: list[str], seed: int) -> None:
-    chance = random.Random(seed)
+def test_parser_survives_mutated_statements(statements_ok: list[str], seed: int) -> None:
+    rng = random.Random(seed)
     pieces = [re.findall(r"\s+|\w+|.", text) for text in statements_ok]
-    for words in chance.sample(pieces, 150):
-        changed = list(words)
-        for _ in range(chance.randint(1, 3)):
-            place = chance.randrange(len(changed))
-            match chance.randrange(5):
+    for tokens in rng.sample(pieces, 150):
+        changed = list(tokens)
+        for _ in range(rng.randint(1, 3)):
+            index = rng.randrange(len(changed))
+            match rng.randrange(5):
                 case 0 if len(changed) > 1:
-                    del changed[place]
+                    del changed[index]
                 case 1:
-                    changed.insert(place, changed[chance.randrange(len(changed))])
+                    changed.insert(index, changed[rng.randrange(len(changed))])
                 case 2:
-                    changed[place] = chance.choice(chance.choice(pieces))
+                    changed[index] = rng.choice(rng.choice(pieces))
                 case 3:
-                    changed.insert(place, chr(chance.choice((0, 32, 39, 96, 0x4E2D, chance.randrange(1, 0xD000)))))
+                    changed.insert(index, chr(rng.choice((0, 32, 39, 96, 0x4E2D, rng.randrange(1, 0xD000)))))
                 case _:
-                    changed = changed[: place + 1] + chance.choice(pieces)[-5:]
-        answered("".join(changed))
+                    changed = changed[: index + 1] + rng.choice(pieces)[-5:]
+        parse_status("".join(changed))
 
 
 @pytest.mark.slow(seconds=6)
@@ -108,39 +108,39 @@ def test_mutated_statements(statements_ok: list[str], seed: int) -> None:
     ],
     ids=lambda text: text[:40].strip(),
 )
-def test_megabytes(text: str) -> None:
+def test_huge_invalid_statement_is_rejected_in_bounded_time(text: str) -> None:
     begin = time.monotonic()
-    assert answered(text) in CODES
+    assert parse_status(text) in CODES
     assert time.monotonic() - begin < SECONDS_MAX
 
 
-def test_nesting_up_to_the_bound_and_beyond() -> None:
+def test_parser_accepts_nesting_only_up_to_depth_limit() -> None:
     deep = STATEMENT_DEPTH_MAX
     for opening in ("(", "NOT (", "a > 1 AND (", "a > 1 OR (b > 2 AND NOT ("):
         count = deep // opening.count("(")
         parens = opening.count("(") * count
         inside = f"SELECT a FROM root.a WHERE {opening * count}x > 1{')' * parens}"
-        assert answered(inside) is None
+        assert parse_status(inside) is None
         more = (deep + 1) // opening.count("(") + 1
         beyond = f"SELECT a FROM root.a WHERE {opening * more}x > 1{')' * (opening.count('(') * more)}"
-        assert answered(beyond) is Status.SQL_PARSE_ERROR
+        assert parse_status(beyond) is Status.SQL_PARSE_ERROR
 
 
-def test_the_bound_is_on_depth_not_on_number() -> None:
-    assert answered("SELECT a FROM root.a WHERE " + " OR ".join(["(a > 1)"] * (2 * STATEMENT_DEPTH_MAX))) is None
+def test_sibling_parentheses_do_not_count_towards_depth_limit() -> None:
+    assert parse_status("SELECT a FROM root.a WHERE " + " OR ".join(["(a > 1)"] * (2 * STATEMENT_DEPTH_MAX))) is None
 
 
-def test_deep_statements_need_no_deep_stack() -> None:
+def test_parser_does_not_recurse_on_nested_statement() -> None:
     text = f"SELECT a FROM root.a WHERE {'NOT (' * STATEMENT_DEPTH_MAX}x > 1{')' * STATEMENT_DEPTH_MAX}"
     limit = sys.getrecursionlimit()
     try:
-        sys.setrecursionlimit(len_of_stack() + 60)
+        sys.setrecursionlimit(stack_depth() + 60)
         parse_by_grammar(text, CONTEXT)
     finally:
         sys.setrecursionlimit(limit)
 
 
-def len_of_stack() -> int:
+def stack_depth() -> int:
     depth = 0
     frame: FrameType | None = sys._getframe()
     while frame is not None:

@@ -31,7 +31,7 @@ def test_a_printed_timestamp_means_the_same_in_any_session_zone(dialect: str, pr
         assert parse(text.format(printed), *session) == parse(text.format(1_001), *session)
 
 
-def test_a_query_filters_by_a_time_with_z(trial: Trial) -> None:
+def test_time_filter_accepts_utc_z_suffix(trial: Trial) -> None:
     for sql in (SqlSession(trial, tables=False), SqlSession(trial, tables=False, dialect=DEFAULT_DIALECT)):
         assert sql("SELECT v FROM root.p.d WHERE time >= 1970-01-01T00:00:00.001Z") == [(1.5,), (2.5,)]
     assert SqlSession(trial, tables=False)("SELECT v FROM root.p.d WHERE time <= 1970-01-01T00:00:00Z") == [(0.5,)]
@@ -61,7 +61,7 @@ def test_a_query_filters_by_a_time_with_z(trial: Trial) -> None:
         ("INSERT INTO root.p.d(time, v) VALUES ('2024-01-01', 1)", 701, "without quotes"),
     ],
 )
-def test_errors_keep_their_code_and_give_advice(trial: Trial, statement: str, code: int, advice: str) -> None:
+def test_common_sql_mistakes_get_status_code_and_hint(trial: Trial, statement: str, code: int, advice: str) -> None:
     sql = SqlSession(trial, tables=False)
     with pytest.raises(CallerError, match=advice):
         sql(statement)

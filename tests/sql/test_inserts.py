@@ -35,12 +35,12 @@ blank = st.sampled_from(["", "", "", " ", "\n", "\t "])
 def inserts(draw: st.DrawFn) -> str:
     """Draw an INSERT that is mostly valid: at most one name or value is an arbitrary token."""
     names = draw(st.lists(good_name, min_size=1, max_size=4, unique=True))
-    place = draw(st.integers(0, len(names)))
-    names.insert(place, draw(st.sampled_from(["time", "TIMESTAMP", "s0"])))
+    time_index = draw(st.integers(0, len(names)))
+    names.insert(time_index, draw(st.sampled_from(["time", "TIMESTAMP", "s0"])))
     rows = []
     for _ in range(draw(st.integers(1, 3))):
         row = draw(st.lists(good_value, min_size=len(names), max_size=len(names)))
-        row[place] = draw(good_time)
+        row[time_index] = draw(good_time)
         rows.append(row)
     if draw(st.booleans()):
         spoiled = draw(st.sampled_from([names, *rows]))
@@ -64,12 +64,12 @@ def outcome(text: str, *, fast: bool) -> Statement | tuple[int, int]:
 @pytest.mark.slow(seconds=5)
 @settings(max_examples=1_500)
 @given(inserts())
-def test_the_fast_way_means_the_same(text: str) -> None:
+def test_insert_fast_path_agrees_with_grammar_on_random_statements(text: str) -> None:
     assert outcome(text, fast=True) == outcome(text, fast=False)
 
 
 @pytest.mark.parametrize("text", PIECES)
-def test_every_piece_in_every_place(text: str) -> None:
+def test_insert_fast_path_agrees_with_grammar_for_each_token_and_position(text: str) -> None:
     for whole in (
         f"INSERT INTO root.sg(time, s1) VALUES (1, {text})",
         f"INSERT INTO root.sg(time, {text}) VALUES (1, 1)",
@@ -81,7 +81,7 @@ def test_every_piece_in_every_place(text: str) -> None:
         assert outcome(whole, fast=True) == outcome(whole, fast=False), whole
 
 
-def test_plain_rows_take_the_fast_way() -> None:
+def test_plain_multi_row_insert_uses_fast_path() -> None:
     text = "insert into root.sg.d1(a, time, b) aligned values (1, 2024-01-01, \"x,)\"), (null, -5, 'y') ;"
     expected = Insert("root.sg.d1", ("a", "b"), (DAY, -5), (("1", None), ("'x,)'", "'y'")), aligned=True)
     assert scan_insert(text, CONTEXT, legacy=False) == expected
@@ -102,7 +102,7 @@ def test_plain_rows_take_the_fast_way() -> None:
         ("(time, s) VALUES (1, 2024-01-01)", Insert("root.d", ("s",), (1,), ((DAY,),))),
     ],
 )
-def test_other_forms(text: str, expected: Insert) -> None:
+def test_insert_parses_now_dates_and_quoted_names(text: str, expected: Insert) -> None:
     assert parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT) == expected
 
 
@@ -130,7 +130,7 @@ def test_other_forms(text: str, expected: Insert) -> None:
         ("(time s) VALUES (3, 3)", 0),
     ],
 )
-def test_errors(text: str, code: int) -> None:
+def test_invalid_insert_gets_iotdb_status_code(text: str, code: int) -> None:
     with pytest.raises(CallerError) as caught:
         parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT)
     assert caught.value.detailed_code == code
@@ -145,12 +145,12 @@ def test_errors(text: str, code: int) -> None:
         "(time, s) VALUES (1 + 1, 1)",
     ],
 )
-def test_a_cell_is_a_constant(text: str) -> None:
+def test_insert_rejects_expression_as_value(text: str) -> None:
     with pytest.raises(CallerError) as caught:
         parse(f"INSERT INTO root.d{text}", CONTEXT, CURRENT_DIALECT)
     assert caught.value.detailed_code == 0
 
 
-def test_bytes_and_names_that_are_words() -> None:
-    found = parse("INSERT INTO root.d(time, null, true) VALUES (1, X'0aff', 5)", CONTEXT, CURRENT_DIALECT)
-    assert found == Insert("root.d", ("null", "true"), (1,), (("X'0aff'",), ("5",)))
+def test_insert_accepts_blob_literal_and_keywords_as_names() -> None:
+    statement = parse("INSERT INTO root.d(time, null, true) VALUES (1, X'0aff', 5)", CONTEXT, CURRENT_DIALECT)
+    assert statement == Insert("root.d", ("null", "true"), (1,), (("X'0aff'",), ("5",)))

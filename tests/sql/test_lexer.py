@@ -71,7 +71,7 @@ PIECES = st.sampled_from(
 
 
 @given(st.lists(PIECES, max_size=12).map("".join))
-def test_longest_match(text: str) -> None:
+def test_lexer_agrees_with_longest_match_reference(text: str) -> None:
     expected = naive(text)
     try:
         tokens = list(StatementLexer(None).lex(ParseSource(text, ParseContext())))  # type: ignore[arg-type]
@@ -79,8 +79,8 @@ def test_longest_match(text: str) -> None:
         assert expected is None
         return
     assert expected is not None
-    found = [(token.type.lstrip("_").replace("LAST_AS_NAME", "LAST"), str(token), token.start_pos) for token in tokens]
-    assert found == [(name.lstrip("_"), value, position) for name, value, position in expected]
+    actual = [(token.type.lstrip("_").replace("LAST_AS_NAME", "LAST"), str(token), token.start_pos) for token in tokens]
+    assert actual == [(name.lstrip("_"), value, position) for name, value, position in expected]
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_longest_match(text: str) -> None:
         ("a LAST", "ID _LAST_AS_NAME"),
     ],
 )
-def test_traps(text: str, kinds: str) -> None:
+def test_ambiguous_input_gets_expected_token_types(text: str, kinds: str) -> None:
     tokens = StatementLexer(None).lex(ParseSource(text, ParseContext()))  # type: ignore[arg-type]
     assert " ".join(token.type for token in tokens) == kinds
 
@@ -122,7 +122,9 @@ def test_traps(text: str, kinds: str) -> None:
     st.sampled_from([0, 3, 6]),
     st.booleans(),
 )
-def test_dates(local: datetime, minutes: int, separator: str, middle: str, digits: int, written: bool) -> None:
+def test_datetime_literal_converts_to_epoch_timestamp(
+    local: datetime, minutes: int, separator: str, middle: str, digits: int, written: bool
+) -> None:
     zone = timezone(timedelta(minutes=minutes))
     text = local.strftime(f"%Y{separator}%m{separator}%d{middle}%H:%M:%S").zfill(19)
     if digits:
@@ -145,7 +147,7 @@ UNITS_NS = {
 @given(
     st.lists(st.tuples(st.integers(0, 99), st.sampled_from([*UNITS_NS, "mo"])), min_size=1, max_size=5), st.booleans()
 )
-def test_durations(groups: list[tuple[int, str]], upper: bool) -> None:
+def test_duration_literal_converts_at_each_precision(groups: list[tuple[int, str]], upper: bool) -> None:
     text = "".join(f"{count}{unit}" for count, unit in groups)
     text = text.upper() if upper else text
     for precision, tick in (("ms", 10**6), ("us", 10**3), ("ns", 1)):

@@ -65,25 +65,25 @@ conditions: st.SearchStrategy[Expression] = st.recursive(
 )
 
 
-def written(node: Expression, enclosed: tuple[str, ...] = ()) -> str:
+def to_sql(node: Expression, enclosed: tuple[str, ...] = ()) -> str:
     """Return an expression as SQL, in parentheses if its operator is in `enclosed`."""
     match node:
         case Binary(op) if op in enclosed:
-            return f"({written(node)})"
+            return f"({to_sql(node)})"
         case Binary("&", left, right):
-            return f"{written(left, ('|',))} AND {written(right, ('&', '|'))}"
+            return f"{to_sql(left, ('|',))} AND {to_sql(right, ('&', '|'))}"
         case Binary("|", left, right):
-            return f"{written(left)} or {written(right, ('|',))}"
+            return f"{to_sql(left)} or {to_sql(right, ('|',))}"
         case Binary(op, left, right):
-            return f"{written(left)} {op} {written(right)}"
+            return f"{to_sql(left)} {op} {to_sql(right)}"
         case Unary(_, child):
-            return f"NOT ({written(child)})"
+            return f"NOT ({to_sql(child)})"
         case Match(child, pattern, like):
-            return f"{written(child)} {'LIKE' if like else 'regexp'} '{pattern}'"
+            return f"{to_sql(child)} {'LIKE' if like else 'regexp'} '{pattern}'"
         case Member(child, literals, negated):
-            return f"{written(child)} {'NOT ' if negated else ''}IN ({', '.join(map(written, literals))})"
+            return f"{to_sql(child)} {'NOT ' if negated else ''}IN ({', '.join(map(to_sql, literals))})"
         case Call(name, paths, attributes):
-            arguments = [*map(written, paths), *(f"'{key}'=\"{value}\"" for key, value in attributes)]
+            arguments = [*map(to_sql, paths), *(f"'{key}'=\"{value}\"" for key, value in attributes)]
             return f"{name}({', '.join(arguments)})"
         case Constant(ConstantKind.STRING, text):
             return f'"{text}"' if text == "y" else f"'{text}'"
@@ -109,8 +109,8 @@ def columns(form: st.SearchStrategy[object], named: bool) -> st.SearchStrategy[t
     return st.lists(item, min_size=1, max_size=4).map(tuple)
 
 
-def written_item(item: SelectItem) -> str:
-    return written(item.expression) + ("" if item.alias is None else f" AS {item.alias}")
+def item_to_sql(item: SelectItem) -> str:
+    return to_sql(item.expression) + ("" if item.alias is None else f" AS {item.alias}")
 
 
 @st.composite
@@ -134,21 +134,21 @@ def selects(draw: st.DrawFn) -> tuple[str, Query]:
     else:
         items = draw(columns(raw, named=True))
     from_ = tuple(draw(st.lists(prefix, min_size=1, max_size=3)))
-    text += f"{', '.join(map(written_item, items))} FROM {', '.join(from_)}"
+    text += f"{', '.join(map(item_to_sql, items))} FROM {', '.join(from_)}"
     if kind == "fill":
         where: Expression | None = Binary("=", TimeOperand(), draw(time_literal))
     else:
         where = draw(st.none() | conditions)
     if where is not None:
-        text += f" where {written(where)}"
-    for clause, more in draw(specials(kind)):
+        text += f" where {to_sql(where)}"
+    for clause, more in draw(trailing_clauses(kind)):
         text += clause
         fields |= more
     return text, Query(items=items, from_=from_, where=where, **fields)  # type: ignore[arg-type]
 
 
 @st.composite
-def specials(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
+def trailing_clauses(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
     clauses: list[tuple[str, dict[str, object]]] = []
     if kind in ("by_time", "by_fill"):
         start, end = sorted(draw(st.lists(st.integers(0, 10**12), min_size=2, max_size=2, unique=True)))
@@ -189,7 +189,7 @@ def specials(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, object]]]:
 @pytest.mark.slow(seconds=3)
 @settings(max_examples=300)
 @given(selects())
-def test_select_reads_back(case: tuple[str, Query]) -> None:
+def test_generated_select_parses_to_original_tree(case: tuple[str, Query]) -> None:
     text, expected = case
     assert parse_by_grammar(text, CONTEXT) == expected
 
@@ -236,7 +236,7 @@ def outcome(text: str, *, fast: bool) -> Statement | Status:
 
 
 @pytest.mark.parametrize("text", PIECES)
-def test_each_piece_alone(text: str) -> None:
+def test_0_12_insert_fast_path_agrees_with_grammar_for_each_token(text: str) -> None:
     for whole in (
         f"INSERT INTO root.sg(time, s1) VALUES (1, {text})",
         f"INSERT INTO root.sg(time, {text}) VALUES (1, 1)",
@@ -251,7 +251,7 @@ def test_each_piece_alone(text: str) -> None:
 @pytest.mark.slow(seconds=3)
 @settings(max_examples=500)
 @given(inserts())
-def test_the_fast_way_means_the_same(text: str) -> None:
+def test_0_12_insert_fast_path_agrees_with_grammar_on_random_statements(text: str) -> None:
     expected = outcome(text, fast=False)
     assert outcome(text, fast=True) == expected
     scanned = scan_insert(text, CONTEXT, legacy=True)
@@ -264,7 +264,7 @@ def test_the_fast_way_means_the_same(text: str) -> None:
     st.integers(0, 2**63 - 1),
     st.sampled_from(["root.sg.d1", "root.a"]),
 )
-def test_plain_inserts_take_the_fast_way(pairs: list[tuple[str, str]], time: int, device: str) -> None:
+def test_plain_0_12_insert_uses_fast_path(pairs: list[tuple[str, str]], time: int, device: str) -> None:
     names = tuple(name for name, _ in pairs)
     values = tuple(value for _, value in pairs)
     text = f"insert into {device}(time, {', '.join(names)}) values ({time}, {', '.join(values)})"

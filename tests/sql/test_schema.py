@@ -30,13 +30,13 @@ def read(text: str, dialect: Dialect = V1_0) -> Statement:
     return parse(text, ParseContext(), dialect)
 
 
-def code(text: str) -> int:
+def error_code(text: str) -> int:
     with pytest.raises(CallerError) as caught:
         read(text)
     return V1_0.status.code(caught.value)
 
 
-def one(text: str, dialect: Dialect = V1_0) -> CreateTimeseries:
+def parse_series(text: str, dialect: Dialect = V1_0) -> CreateTimeseries:
     statement = read(text, dialect)
     assert isinstance(statement, CreateSeries)
     (series,) = statement.series
@@ -44,23 +44,23 @@ def one(text: str, dialect: Dialect = V1_0) -> CreateTimeseries:
 
 
 @pytest.mark.parametrize("words", ["CREATE DATABASE", "create storage group", "SET STORAGE GROUP TO"])
-def test_a_database_is_created_by_new_and_old_words(words: str) -> None:
+def test_create_database_and_storage_group_synonyms_parse_alike(words: str) -> None:
     assert read(f"{words} root.`db-1`;") == SetStorageGroup("root.db-1")
     assert read(f"{words} root.a.b WITH TTL=5, DATA_REGION_GROUP_NUM=2") == SetStorageGroup("root.a.b", 5)
 
 
-def test_databases_and_series_are_dropped_by_exact_patterns() -> None:
+def test_drop_database_and_timeseries_parse_to_exact_patterns() -> None:
     for verb in ("DROP", "DELETE"):
         for kind in ("DATABASE", "STORAGE GROUP"):
             assert read(f"{verb} {kind} root.a, root.b.**") == DeleteStorageGroups(("root.a", "root.b.**"), exact=True)
         assert read(f"{verb} TIMESERIES root.a.d*.**.s") == DeleteTimeseries(("root.a.d*.**.s",), exact=True)
 
 
-def test_what_a_series_is_declared_as() -> None:
-    assert one("CREATE TIMESERIES root.a.b.s INT32") == CreateTimeseries(
+def test_create_timeseries_parses_options_and_dialect_defaults() -> None:
+    assert parse_series("CREATE TIMESERIES root.a.b.s INT32") == CreateTimeseries(
         "root.a.b.s", DataType.INT32, Encoding.TS_2DIFF, Compressor.LZ4
     )
-    assert one("CREATE TIMESERIES root.a.b.s INT32", V0_13) == CreateTimeseries(
+    assert parse_series("CREATE TIMESERIES root.a.b.s INT32", V0_13) == CreateTimeseries(
         "root.a.b.s", DataType.INT32, Encoding.RLE, Compressor.SNAPPY
     )
     expected = CreateTimeseries(
@@ -78,10 +78,10 @@ def test_what_a_series_is_declared_as() -> None:
         "WITH DATATYPE=FLOAT, ENCODING=RLE COMPRESSION=gzip, MAX_POINT_NUMBER=3",
         "float encoding=rle compressor=GZIP max_point_number=3",
     ):
-        assert one(f"CREATE TIMESERIES root.a.b.with(tags) {form} {rest}") == expected
+        assert parse_series(f"CREATE TIMESERIES root.a.b.with(tags) {form} {rest}") == expected
 
 
-def test_aligned_series_are_created_together() -> None:
+def test_create_aligned_timeseries_parses_all_series() -> None:
     statement = read(
         "CREATE ALIGNED TIMESERIES root.a.b(s INT32, time_(t) TEXT ENCODING=PLAIN TAGS(a=b), `x y` DOUBLE)"
     )
@@ -91,7 +91,7 @@ def test_aligned_series_are_created_together() -> None:
     assert statement.series[1].alias == "t"
 
 
-def test_a_series_is_altered() -> None:
+def test_alter_timeseries_parses_rename_and_upsert() -> None:
     assert read("ALTER TIMESERIES root.a.set.s RENAME 'x' TO y") == AlterTimeseries(
         "root.a.set.s", AlterRename("x", "y")
     )
@@ -121,68 +121,68 @@ def test_a_series_is_altered() -> None:
         ("DELETE FROM root.a.d.s WHERE time > 3 AND time < 2", 305),
     ],
 )
-def test_refusals_have_the_codes_of_a_real_server(text: str, expected: int) -> None:
-    assert code(text) == expected
+def test_invalid_schema_statement_gets_iotdb_status_code(text: str, expected: int) -> None:
+    assert error_code(text) == expected
 
 
-def test_names_of_digits_are_nodes_for_release_0_13() -> None:
-    assert one("CREATE TIMESERIES root.p.d3.111 WITH DATATYPE=BOOLEAN", V0_13).path == "root.p.d3.111"
+def test_0_13_dialect_accepts_numeric_path_nodes() -> None:
+    assert parse_series("CREATE TIMESERIES root.p.d3.111 WITH DATATYPE=BOOLEAN", V0_13).path == "root.p.d3.111"
 
 
-def test_explain_reads_a_select_and_its_errors_keep_their_place() -> None:
+def test_explain_parses_select_and_reports_error_position() -> None:
     statement = read("EXPLAIN ANALYZE VERBOSE SELECT a FROM root.b.d")
     assert isinstance(statement, Explain)
     assert (statement.analyze, statement.query) == (True, read("SELECT a FROM root.b.d"))
     with pytest.raises(CallerError, match="line 1:17"):
         read("EXPLAIN SELECT a WHERE")
-    assert code("EXPLAIN INSERT INTO root.b.d(time, a) VALUES (1, 1)") == 700
+    assert error_code("EXPLAIN INSERT INTO root.b.d(time, a) VALUES (1, 1)") == 700
 
 
 @pytest.mark.parametrize("name", ["`a b`", "`a privileges`", "`a``b` "])
 @pytest.mark.parametrize("verb", ["GRANT", "REVOKE"])
-def test_a_quoted_name_does_not_decide_the_grammar_of_a_grant(verb: str, name: str) -> None:
+def test_0_13_grant_parses_with_quoted_user_name(verb: str, name: str) -> None:
     statement = read(f"{verb} USER {name}PRIVILEGES READ_TIMESERIES ON root.a.**", V0_13)
     assert isinstance(statement, PrivilegeChange)
     assert statement == PrivilegeChange(verb == "GRANT", False, statement.name, ("READ_TIMESERIES",), "root.a")
 
 
-def test_each_release_has_its_own_form_of_grants() -> None:
+def test_grant_syntax_depends_on_dialect() -> None:
     older = "GRANT USER someone PRIVILEGES INSERT_TIMESERIES, 'READ_TIMESERIES' ON root.a.**"
     assert read(older, V0_13) == PrivilegeChange(
         True, False, "someone", ("INSERT_TIMESERIES", "READ_TIMESERIES"), "root.a"
     )
-    assert code(older) == 700
+    assert error_code(older) == 700
     assert read("GRANT READ ON root.a.**, root.b TO ROLE some WITH GRANT OPTION") == ChangePrivileges(
         True, True, "some", ("READ",), ("root.a.**", "root.b"), True
     )
 
 
 @pytest.mark.parametrize("text", ["CREATE PIPE p", "create view root.a.v.s as select 1", "SET CONFIGURATION a=b"])
-def test_what_this_server_does_not_carry_out_says_so(text: str) -> None:
+def test_unimplemented_statements_parse_as_unsupported(text: str) -> None:
     statement = read(text)
     assert isinstance(statement, Unsupported)
     assert "not supported" in statement.message
 
 
-LEAST, MOST = -(2**63), 2**63 - 1
+TIME_MIN, TIME_MAX = -(2**63), 2**63 - 1
 
 
 @pytest.mark.parametrize(
     ("condition", "times"),
     [
         ("TIME = 7", ((7, 7),)),
-        ("7 < time", ((8, MOST),)),
+        ("7 < time", ((8, TIME_MAX),)),
         ("time > 3 AND time <= 9", ((4, 9),)),
-        ("time < 3 OR time >= 9 OR time IN (3, 5)", ((LEAST, 3), (5, 5), (9, MOST))),
-        ("time != 7", ((LEAST, 6), (8, MOST))),
-        ("NOT (time > 7)", ((LEAST, 7),)),
-        ("time NOT BETWEEN 1 AND 4", ((LEAST, 0), (5, MOST))),
-        ("time NOT IN (3)", ((LEAST, 2), (4, MOST))),
+        ("time < 3 OR time >= 9 OR time IN (3, 5)", ((TIME_MIN, 3), (5, 5), (9, TIME_MAX))),
+        ("time != 7", ((TIME_MIN, 6), (8, TIME_MAX))),
+        ("NOT (time > 7)", ((TIME_MIN, 7),)),
+        ("time NOT BETWEEN 1 AND 4", ((TIME_MIN, 0), (5, TIME_MAX))),
+        ("time NOT IN (3)", ((TIME_MIN, 2), (4, TIME_MAX))),
         ("time > 9 AND time < 3", ()),
     ],
 )
 @pytest.mark.parametrize("command", ["SHOW TIMESERIES", "COUNT TIMESERIES", "SHOW DEVICES", "COUNT DEVICES"])
-def test_series_and_devices_are_chosen_by_the_times_of_their_points(
+def test_show_and_count_convert_time_condition_to_ranges(
     command: str, condition: str, times: tuple[tuple[int, int], ...]
 ) -> None:
     assert getattr(read(f"{command} root.a.** WHERE {condition}"), "times", None) == times
@@ -191,11 +191,11 @@ def test_series_and_devices_are_chosen_by_the_times_of_their_points(
 @pytest.mark.parametrize(
     "condition", ["a > 7", "a = 7", "time = '7'", "time > 3 OR true", "time > 3 GROUP BY LEVEL = 1"]
 )
-def test_a_condition_of_show_and_count_asks_for_nothing_but_the_time(condition: str) -> None:
-    assert code(f"COUNT TIMESERIES root.a.** WHERE {condition}") == 701
+def test_count_timeseries_rejects_condition_not_on_time(condition: str) -> None:
+    assert error_code(f"COUNT TIMESERIES root.a.** WHERE {condition}") == 701
 
 
-def test_the_documented_statements_are_read() -> None:
+def test_documented_schema_statements_parse() -> None:
     page = (Path(__file__).parents[2] / "docs" / "sql-schema.md").read_text()
     statements = [line for block in re.findall(r"```sql\n(.*?)```", page, re.DOTALL) for line in block.splitlines()]
     assert len(statements) > 40

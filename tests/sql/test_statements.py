@@ -80,7 +80,7 @@ def literal(text: str, kind: ConstantKind = ConstantKind.NUMBER) -> Constant:
 
 
 # --- the lists --------------------------------------------------------------------------------------------------------
-def test_every_listed_statement_parses(statements_ok: list[str], context: ParseContext) -> None:
+def test_valid_example_statements_parse(statements_ok: list[str], context: ParseContext) -> None:
     queries = ("select", "show", "count", "list")
     for text in statements_ok:
         statement = parse(text, context)
@@ -103,26 +103,26 @@ def only_plain_values(value: Any) -> bool:
 
 
 @pytest.mark.parametrize("text", lines_of("statements_401.txt"))
-def test_errors_of_syntax(text: str, context: ParseContext) -> None:
+def test_syntax_error_returns_401_with_position(text: str, context: ParseContext) -> None:
     error = refusal(text, context)
     assert error.code is Status.SQL_PARSE_ERROR
     assert re.match(r"Error occurred while parsing SQL to physical plan: line \d+:\d+ \S", error.message)
 
 
 @pytest.mark.parametrize("text", lines_of("statements_303.txt"))
-def test_errors_of_meaning(text: str, context: ParseContext) -> None:
+def test_semantic_error_returns_303(text: str, context: ParseContext) -> None:
     error = refusal(text, context)
     assert error.code is Status.METADATA_ERROR
     assert error.message.startswith("Check metadata error: ")
 
 
-def test_keywords_in_any_case(statements_ok: list[str], context: ParseContext) -> None:
+def test_keywords_are_case_insensitive(statements_ok: list[str], context: ParseContext) -> None:
     for text in statements_ok:
         if re.fullmatch(r"[A-Z ]+", text):
             assert parse(text.lower(), context) == parse(text, context)
 
 
-def test_every_rule_of_the_grammar_has_its_method() -> None:
+def test_every_grammar_rule_has_a_transformer_method() -> None:
     grammar = files("iotdb_cluster.sql.v012").joinpath("grammar.lark").read_text(encoding="utf-8")
     builder = legacy_parser().options.transformer
     rules = re.findall(r"^([!?]*)([a-z]\w*):", grammar, re.MULTILINE)
@@ -145,7 +145,7 @@ def test_every_rule_of_the_grammar_has_its_method() -> None:
         ("SELECT s1 FROM root.a WHERE time = 5 x", "line 1:37 mismatched input 'x' expecting"),
     ],
 )
-def test_syntax_messages(text: str, message: str, context: ParseContext) -> None:
+def test_syntax_error_message_names_position_and_token(text: str, message: str, context: ParseContext) -> None:
     assert f"parsing SQL to physical plan: {message}" in refusal(text, context).message
 
 
@@ -176,17 +176,17 @@ def test_syntax_messages(text: str, message: str, context: ParseContext) -> None
         ),
     ],
 )
-def test_meaning_messages(text: str, message: str, context: ParseContext) -> None:
+def test_semantic_error_message_matches_expected_text(text: str, message: str, context: ParseContext) -> None:
     assert refusal(text, context).message == f"Check metadata error: {message}"
 
 
-def test_syntax_is_told_before_meaning(context: ParseContext) -> None:
+def test_syntax_error_takes_precedence_over_semantic_error(context: ParseContext) -> None:
     assert refusal("SELECT s FROM root.a LIMIT 0 LIMIT 1", context).code is Status.SQL_PARSE_ERROR
     assert refusal("SELECT s FROM root.a LIMIT 0; x", context).code is Status.SQL_PARSE_ERROR
 
 
 # --- values -----------------------------------------------------------------------------------------------------------
-def test_select_values(context: ParseContext) -> None:
+def test_select_with_all_clauses_parses_to_expected_tree(context: ParseContext) -> None:
     statement = select(
         "SELECT COUNT(s1), max_value(a.b) AS most FROM root.a, root.b.* WHERE time >= 10 AND (s = 'x' OR t <> -1.5) "
         "GROUP BY ([0, 100), 10ms, 1mo), LEVEL = 1, 3 ORDER BY TIME DESC LIMIT 5 SLIMIT 2 SOFFSET 1",
@@ -219,11 +219,11 @@ def test_select_values(context: ParseContext) -> None:
         "SELECT * FROM root.a.* ALIGN BY DEVICE",
     ],
 )
-def test_both_grammars_build_the_same_tree(text: str, context: ParseContext) -> None:
+def test_0_12_and_current_grammars_build_same_select_tree(text: str, context: ParseContext) -> None:
     assert parse(text, context) == parse(text, context, CURRENT_DIALECT)
 
 
-def test_forms_of_columns(context: ParseContext) -> None:
+def test_select_list_parses_paths_literals_calls_and_last(context: ParseContext) -> None:
     statement = select("SELECT s1, \"a.b\".c, 'x', f(a, b.*, 'k'=\"v\", \"l\"='') FROM root.a", context)
     assert [item.expression for item in statement.items] == [
         Series("s1"),
@@ -240,7 +240,7 @@ def test_forms_of_columns(context: ParseContext) -> None:
     assert select("SELECT LAST from FROM root.a", context).items == (SelectItem(Series("from")),)
 
 
-def test_conditions(context: ParseContext) -> None:
+def test_where_clause_parses_to_expected_tree(context: ParseContext) -> None:
     where = select(
         "SELECT s FROM root.a WHERE NOT (a LIKE 'x%' AND root.b.c IN (1, 2)) AND Time NOT IN (5) AND "
         "(timestamp = 2021-06-01 AND s >= true)",
@@ -260,7 +260,7 @@ def test_conditions(context: ParseContext) -> None:
     assert not is_full_path("rooty.b")
 
 
-def test_fill_values(context: ParseContext) -> None:
+def test_fill_clause_parses_method_per_type(context: ParseContext) -> None:
     text = "SELECT s FROM root.a WHERE time = 7 FILL (INT32[LINEAR, 1s, 2s], ALL[previous, 1mo], TEXT['x'])"
     statement = select(text, context)
     assert statement.type_fills == (
@@ -311,18 +311,18 @@ def test_fill_values(context: ParseContext) -> None:
         ("CREATE TRIGGER t BEFORE INSERT ON root.a AS 'c' WITH ('k'='v')", CreateTrigger()),
     ],
 )  # fmt: skip
-def test_statement_values(text: str, expected: Statement, context: ParseContext) -> None:
+def test_non_select_statements_parse_to_expected_values(text: str, expected: Statement, context: ParseContext) -> None:
     assert parse(text, context) == expected
     assert parse_by_grammar(f"  debug\n{text} ;", context) == expected
 
 
-def test_paths_keep_their_text(context: ParseContext) -> None:
+def test_parser_preserves_path_spelling(context: ParseContext) -> None:
     path = 'root.d*.*.-5.1h30m.1e5."x.y".limit.a-b:c.a[i]b.2021-01-01.中文.g'
     assert select(f"SELECT s FROM {path}", context).from_ == (path,)
     assert select("SELECT s FROM ROOT . a . now()", context).from_ == ("ROOT.a.now()",)
 
 
-def test_operations(context: ParseContext) -> None:
+def test_statements_report_their_operation_type(context: ParseContext) -> None:
     operations = {
         "INSERT INTO root.a(time, s) VALUES (1, 1)": "INSERT",
         "SELECT s FROM root.a": "QUERY",
@@ -338,7 +338,7 @@ def test_operations(context: ParseContext) -> None:
         assert (operation_of(statement) if isinstance(statement, Query) else statement.operation) == operation
 
 
-def test_unsupported_statements_carry_their_answer(context: ParseContext) -> None:
+def test_unsupported_statement_carries_status_and_message(context: ParseContext) -> None:
     statement = parse("SELECT s FROM root.a WHERE s LIKE (1, 2)", context)
     assert isinstance(statement, Unsupported)
     assert statement.code is Status.QUERY_PROCESS_ERROR
@@ -346,7 +346,7 @@ def test_unsupported_statements_carry_their_answer(context: ParseContext) -> Non
 
 
 # --- the cache --------------------------------------------------------------------------------------------------------
-def test_cache_knows_what_a_meaning_depends_on() -> None:
+def test_statement_cache_respects_time_zone_precision_and_current_time() -> None:
     cache = StatementCache(entries_max=3)
     utc = ParseContext(now_ms=5)
     east = ParseContext(timezone(timedelta(hours=8)), now_ms=5)
@@ -386,7 +386,7 @@ def test_cache_knows_what_a_meaning_depends_on() -> None:
         ("2021-07-15T12:00:00+01:00", "2021-07-15T11:00:00"),
     ],
 )
-def test_a_date_has_the_offset_of_its_own_day(written: str, utc: str, now_ms: int) -> None:
+def test_datetime_literal_uses_utc_offset_of_its_date(written: str, utc: str, now_ms: int) -> None:
     context = ParseContext(ZoneInfo("Europe/Berlin"), now_ms=now_ms)
-    wanted = parse(f"DELETE FROM root.a WHERE time = {utc}", ParseContext(now_ms=now_ms))
-    assert parse(f"DELETE FROM root.a WHERE time = {written}", context) == wanted
+    expected = parse(f"DELETE FROM root.a WHERE time = {utc}", ParseContext(now_ms=now_ms))
+    assert parse(f"DELETE FROM root.a WHERE time = {written}", context) == expected

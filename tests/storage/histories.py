@@ -47,13 +47,13 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--first", type=int, default=0, help="begin with this history")
     parser.add_argument("--jobs", type=int, default=1)
-    given = parser.parse_args()
-    print(f"{given.n} histories of the store against a dict; at most {LIMIT_S // 60} minutes", flush=True)
+    options = parser.parse_args()
+    print(f"{options.n} histories of the store against a dict; at most {LIMIT_S // 60} minutes", flush=True)
     began = time.monotonic()
     done, failures = 0, []
-    numbers = range(given.first, given.first + given.n)
-    with ProcessPoolExecutor(given.jobs) as pool:
-        for failure in pool.map(partial(run_one, given.seed), numbers, chunksize=20):
+    numbers = range(options.first, options.first + options.n)
+    with ProcessPoolExecutor(options.jobs) as pool:
+        for failure in pool.map(partial(run_one, options.seed), numbers, chunksize=20):
             done += 1
             if failure:
                 failures.append(failure)
@@ -61,11 +61,11 @@ def main() -> int:
             if time.monotonic() - began > LIMIT_S or len(failures) >= 10:
                 pool.shutdown(cancel_futures=True)
                 break
-    ok = not failures and done == given.n
+    ok = not failures and done == options.n
     commit = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], cwd=HERE, capture_output=True, text=True, check=False
     ).stdout.strip()
-    figures = {"target": "storage-model", "ok": ok, "histories": done, "failed": len(failures), "seed": given.seed}
+    figures = {"target": "storage-model", "ok": ok, "histories": done, "failed": len(failures), "seed": options.seed}
     print(json.dumps({**figures, "commit": commit, "seconds": round(time.monotonic() - began, 1)}))
     return 0 if ok else 1
 

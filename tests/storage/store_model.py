@@ -155,8 +155,8 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
         if DataType.TEXT not in kinds and nulls == 0.0 and rng.random() < 0.6:
             table = np.zeros(count, shape.row_dtype)
             table["time"] = times
-            for at, column in enumerate(columns):
-                table[f"c{at}"] = column.values
+            for index, column in enumerate(columns):
+                table[f"c{index}"] = column.values
             blocks.append(RowBlock(device, shape, table.tobytes()))
         else:
             blocks.append(Tablet(device, shape, np.array(times, rng.choice(["<i8", ">i8"])), columns))
@@ -168,7 +168,11 @@ def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: 
     if not inside:
         return None
     values = [points[time] for time in inside]
-    found: dict[str, Any] = {"count": len(inside), "times": (inside[0], inside[-1]), "ends": (values[0], values[-1])}
+    statistics: dict[str, Any] = {
+        "count": len(inside),
+        "times": (inside[0], inside[-1]),
+        "ends": (values[0], values[-1]),
+    }
     if kind.is_numeric:
 
         def key(value: Any) -> Any:
@@ -176,8 +180,8 @@ def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: 
                 return (2, 0.0, 0)
             return (1, value, 0 if str(value).startswith("-") else 1)
 
-        found["bounds"] = (min(values, key=key), max(values, key=key))
-    return found
+        statistics["bounds"] = (min(values, key=key), max(values, key=key))
+    return statistics
 
 
 def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
@@ -188,19 +192,19 @@ def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
         if device in DEVICES[2:] and rng.random() < 0.7:  # `check_devices` has compared their points
             continue
         low, high = rng.choice([(MIN, MAX), tuple(sorted((rng.randrange(60), rng.randrange(60))))])
-        want = [(time, bits(kind, points[time])) for time in sorted(points) if low <= time <= high]
+        expected = [(time, bits(kind, points[time])) for time in sorted(points) if low <= time <= high]
         for ascending in (True, False):
             rows = rng.choice([1, 3, 1000])
-            got = []
+            actual = []
             for times, values in reader.read(device, name, kind, low, high, ascending, rows):
                 assert 0 < len(times) == len(values) <= rows
                 assert times.dtype == np.int64
                 if not isinstance(values, TextColumn):
                     assert values.dtype == kind.dtype
                     assert values.flags.c_contiguous
-                got += zip(times.tolist(), [bits(kind, value) for value in values.tolist()], strict=True)
+                actual += zip(times.tolist(), [bits(kind, value) for value in values.tolist()], strict=True)
             # The NaN values used here keep their payload as Python floats.
-            assert got == (want if ascending else want[::-1])
+            assert actual == (expected if ascending else expected[::-1])
         check_points(reader, (device, name, kind), points, rng)
         check_windows(reader, (device, name, kind), points, rng)
     check_rows(reader, model, rng)
@@ -214,10 +218,13 @@ def check_points(reader: ReadInterface, series: Series, points: dict[int, Any], 
     assert (last and (last[0], bits(kind, last[1]))) == (
         None if wanted is None else (wanted, bits(kind, points[wanted]))
     )
-    at, reach = rng.randrange(60), rng.randrange(10)
-    before, after = latest_of(reader, series, at - reach, at), latest_of(reader, series, at, at + reach, earliest=True)
-    assert (before and before[0]) == max((time for time in points if at - reach <= time <= at), default=None)
-    assert (after and after[0]) == min((time for time in points if at <= time <= at + reach), default=None)
+    center, reach = rng.randrange(60), rng.randrange(10)
+    before, after = (
+        latest_of(reader, series, center - reach, center),
+        latest_of(reader, series, center, center + reach, earliest=True),
+    )
+    assert (before and before[0]) == max((time for time in points if center - reach <= time <= center), default=None)
+    assert (after and after[0]) == min((time for time in points if center <= time <= center + reach), default=None)
 
 
 def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any], rng: random.Random) -> None:
@@ -230,37 +237,39 @@ def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any],
         starts, ends = [MIN], [MAX]
     with_values, with_sums = rng.random() < 0.8, rng.random() < 0.8
     needs = None if with_sums or not kind.is_numeric else Needs.ENDS | Needs.EXTREMES
-    got = statistics_of(
+    actual = statistics_of(
         [reader], [series], np.array(starts, np.int64), np.array(ends, np.int64), needs if with_values else Needs.COUNT
     )
-    for at, (low, high) in enumerate(zip(starts, ends, strict=True)):
-        want = expected_statistics(kind, points, low, high)
-        assert int(got.count[at]) == (want["count"] if want else 0)
-        if want is None:
+    for index, (low, high) in enumerate(zip(starts, ends, strict=True)):
+        expected = expected_statistics(kind, points, low, high)
+        assert int(actual.count[index]) == (expected["count"] if expected else 0)
+        if expected is None:
             continue
-        assert (int(got.first_time[at]), int(got.last_time[at])) == want["times"]
+        assert (int(actual.first_time[index]), int(actual.last_time[index])) == expected["times"]
         if not with_values:
             continue
-        assert got.first is not None
-        assert got.last is not None
-        ends_got = got.first[at], got.last[at]
-        assert [bits(kind, value) for value in ends_got] == [bits(kind, value) for value in want["ends"]]
+        assert actual.first is not None
+        assert actual.last is not None
+        ends_got = actual.first[index], actual.last[index]
+        assert [bits(kind, value) for value in ends_got] == [bits(kind, value) for value in expected["ends"]]
         if kind.is_numeric:
-            assert got.low is not None
-            assert got.high is not None
-            for mine, theirs in zip((got.low[at], got.high[at]), want["bounds"], strict=True):
-                assert bits(kind, mine) == bits(kind, theirs) or (mine != mine and theirs != theirs)
+            assert actual.low is not None
+            assert actual.high is not None
+            for bound, expected_bound in zip((actual.low[index], actual.high[index]), expected["bounds"], strict=True):
+                assert bits(kind, bound) == bits(kind, expected_bound) or (
+                    bound != bound and expected_bound != expected_bound
+                )
 
 
 def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
     for device in DEVICES:
-        mine = [(name, kind) for place, name, kind in model.points if place == device]
-        if not mine:
+        keys = [(name, kind) for owner, name, kind in model.points if owner == device]
+        if not keys:
             continue
-        wanted = rng.sample(mine, rng.randint(1, len(mine)))
+        wanted = rng.sample(keys, rng.randint(1, len(keys)))
         maps = [model.points[(device, *key)] for key in wanted]
         times = sorted(set().union(*maps))
-        want = [
+        expected = [
             (
                 time,
                 [
@@ -271,14 +280,16 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
             for time in times
         ]
         ascending = rng.random() < 0.5
-        got = []
+        actual = []
         for batch in reader.read_device(device, wanted, MIN, MAX, ascending, rng.choice([2, 1000])):
             cells = [
                 [None if cell is None else bits(kind, cell) for cell in column.tolist()]
                 for (_, kind), column in zip(wanted, batch.columns, strict=True)
             ]
-            got += [(time, list(row)) for time, row in zip(batch.times.tolist(), zip(*cells, strict=True), strict=True)]
-        assert got == (want if ascending else want[::-1])
+            actual += [
+                (time, list(row)) for time, row in zip(batch.times.tolist(), zip(*cells, strict=True), strict=True)
+            ]
+        assert actual == (expected if ascending else expected[::-1])
 
 
 def check_devices(readers: Sequence[ShardReader], points: dict[Series, dict[int, Any]], rng: random.Random) -> None:
@@ -387,8 +398,8 @@ def tiny_pages() -> Iterator[None]:
         yield
 
 
-def flush(store: Store, units: Sequence[ShardId] | None = None) -> None:
-    for job in store.seal(units):
+def flush(store: Store, shards: Sequence[ShardId] | None = None) -> None:
+    for job in store.seal(shards):
         job.run()
         job.finish()
 

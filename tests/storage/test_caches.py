@@ -17,7 +17,7 @@ from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, FileCache, P
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
-U = ShardId(1, 0)
+SHARD = ShardId(1, 0)
 SERIES = ("root.sg.d", "a", DataType.DOUBLE)
 
 
@@ -30,7 +30,7 @@ def keep(cache: PageCache, number: int) -> None:
     cache.offer(number, page(number))
 
 
-def test_a_page_stays_from_its_second_decoding_on() -> None:
+def test_page_is_cached_only_after_its_second_decoding() -> None:
     cache = PageCache(10_000)
     cache.offer(1, page(1))
     assert cache.get(1) is None
@@ -44,7 +44,7 @@ def test_a_page_stays_from_its_second_decoding_on() -> None:
     assert (cache.get(1), cache.bytes) == (None, 0)
 
 
-def test_the_least_recently_used_page_leaves() -> None:
+def test_page_cache_evicts_the_least_recently_used_page() -> None:
     cache = PageCache(3 * (800 + PAGE_OVERHEAD_BYTES))
     for number in range(3):
         keep(cache, number)
@@ -54,38 +54,38 @@ def test_the_least_recently_used_page_leaves() -> None:
     assert cache.bytes == 3 * (800 + PAGE_OVERHEAD_BYTES)
 
 
-def test_a_window_that_is_asked_for_again_reads_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_range_read_is_served_from_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     generator = np.random.default_rng(1)
     times, values = np.cumsum(generator.integers(1, 1_000, 30_000)), generator.normal(size=30_000)
     tablet = Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), times, [Column(DataType.DOUBLE, values)])
-    store.write(U, 1, 1, [tablet])
+    store.write(SHARD, 1, 1, [tablet])
     store_model.flush(store)
     low, high = int(times[15_000]), int(times[15_999])
 
-    def ask() -> None:
-        with store.reader(U) as reader:
-            ((found_times, found),) = reader.read(*SERIES, low, high)
-            assert np.array_equal(found_times, times[15_000:16_000])
-            assert np.array_equal(found, values[15_000:16_000])
+    def read_range() -> None:
+        with store.reader(SHARD) as reader:
+            ((read_times, read_values),) = reader.read(*SERIES, low, high)
+            assert np.array_equal(read_times, times[15_000:16_000])
+            assert np.array_equal(read_values, values[15_000:16_000])
             part = statistics_of([reader], [SERIES], np.array([low]), np.array([high]))
             assert (part.count[0], part.high[0]) == (1_000, values[15_000:16_000].max())
 
-    ask()
+    read_range()
     assert store.cached_bytes() > 0
-    ask()
+    read_range()
     monkeypatch.setattr(disk, "read_data", None)
-    ask()
+    read_range()
     # A later delete also hides cached points.
-    store.delete(U, 1, 2, r"root\.sg\.d\.a", low, high)
-    with store.reader(U) as reader:
+    store.delete(SHARD, 1, 2, r"root\.sg\.d\.a", low, high)
+    with store.reader(SHARD) as reader:
         assert list(reader.read(*SERIES, low, high)) == []
         assert statistics_of([reader], [SERIES], np.array([low]), np.array([high])).count[0] == 0
 
 
-def test_what_only_passes_leaves_first() -> None:
+def test_file_cache_evicts_entries_marked_evict_first_before_others() -> None:
     cache = FileCache(100)
     for key in "ab":
         cache.get(key, lambda: (0, 30))
@@ -98,11 +98,11 @@ def test_what_only_passes_leaves_first() -> None:
 
 def test_pages_that_decode_faster_than_a_lookup_are_not_cached() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     constant = Column(DataType.DOUBLE, np.full(30_000, 1.5))
-    store.write(U, 1, 1, [Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), np.arange(30_000), [constant])])
+    store.write(SHARD, 1, 1, [Tablet(SERIES[0], shape_of(("a",), (DataType.DOUBLE,)), np.arange(30_000), [constant])])
     store_model.flush(store)
     for _ in range(3):
-        with store.reader(U) as reader:
+        with store.reader(SHARD) as reader:
             assert sum(len(times) for times, _ in reader.read(*SERIES, 0, 30_000)) == 30_000
     assert store.cache.pages.bytes == 0

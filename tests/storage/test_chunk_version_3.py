@@ -21,7 +21,7 @@ FILE = base64.b64decode(
 )
 
 
-def test_the_rows_of_its_table_group_are_read() -> None:
+def test_version_3_chunk_file_is_still_readable() -> None:
     disk = SimulatedDisk(random.Random(1))
     disk.make_directories("/data")
     disk.open("/data/1.chunk", create=True).write(0, FILE)

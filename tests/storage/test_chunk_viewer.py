@@ -22,7 +22,7 @@ from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_f
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
-U = ShardId(1, 0)
+SHARD = ShardId(1, 0)
 KINDS = tuple(DataType)
 NAMES = tuple(f"s{int(kind)}" for kind in KINDS)
 
@@ -33,22 +33,22 @@ def fill(store: Store, rows: int) -> None:
     columns = []
     for kind in KINDS:
         if kind is DataType.TEXT:
-            columns.append(Column(kind, TextColumn.of([b"%d" % (at % 50) for at in range(rows)])))
+            columns.append(Column(kind, TextColumn.of([b"%d" % (index % 50) for index in range(rows)])))
         else:
             values = (np.cumsum(generator.normal(size=rows)).round(2) * 3).astype(kind.dtype)
             columns.append(Column(kind, values, valid if kind is DataType.FLOAT else None))
-    store.open_shard(U, (1, 0))
-    store.write(U, 1, 1, [Tablet("root.sg.d", shape_of(NAMES, KINDS), np.arange(rows) * 1000, columns)])
+    store.open_shard(SHARD, (1, 0))
+    store.write(SHARD, 1, 1, [Tablet("root.sg.d", shape_of(NAMES, KINDS), np.arange(rows) * 1000, columns)])
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_what_is_shown_is_what_was_written(tmp_path: Path, compacted: bool) -> None:
+def test_chunk_viewer_reports_the_statistics_of_the_written_data(tmp_path: Path, compacted: bool) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path), StoreOptions(compaction_files_min=1))
     fill(store, 70_000)
     store_model.flush(store)
     if compacted:
         store_model.compact(store)
-    (info,) = store.files_of(U)
+    (info,) = store.files_of(SHARD)
     facts = list(describe_chunk_file(RealFileSystem(), info.path, check=True, blocks=True))
     assert facts[0]["crc32c"] == f"{info.crc32c:08x}"
     assert facts[-1]["what"] == "checked"
@@ -56,24 +56,24 @@ def test_what_is_shown_is_what_was_written(tmp_path: Path, compacted: bool) -> N
     assert (group["rows"], group["page_rows"]) == (70_000, 32_768 if compacted else 10_240)
     chunks = {fact["measurement"]: fact for fact in facts if fact["what"] == "chunk"}
     assert set(chunks) == set(NAMES)
-    with store.reader(U) as reader:
+    with store.reader(SHARD) as reader:
         for kind in KINDS:
             chunk = chunks[f"s{int(kind)}"]
-            found = list(reader.read("root.sg.d", chunk["measurement"], kind, 0, 1 << 60))
-            assert chunk["cells"] == sum(len(times) for times, _ in found)
+            batches = list(reader.read("root.sg.d", chunk["measurement"], kind, 0, 1 << 60))
+            assert chunk["cells"] == sum(len(times) for times, _ in batches)
             if kind.is_numeric:
-                values = np.concatenate([part for _, part in found])  # type: ignore[arg-type]  # numbers
+                values = np.concatenate([part for _, part in batches])  # type: ignore[arg-type]  # numbers
                 assert (chunk["min"], chunk["max"]) == (values.min(), values.max())
                 assert chunk["sum"] == pytest.approx(values.sum(dtype=np.float64), rel=1e-6)
     blocks = [fact for fact in facts if fact["what"] == "block" and fact["of"] == "s4"]
     assert [block["count"] for block in blocks] == [1024] * 68 + [368]
 
 
-def test_the_command(tmp_path: Path) -> None:
+def test_chunk_file_command_exit_codes_distinguish_valid_corrupt_and_missing_files(tmp_path: Path) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path))
     fill(store, 2_000)
     store_model.flush(store)
-    (info,) = store.files_of(U)
+    (info,) = store.files_of(SHARD)
     shown = CliRunner().invoke(main, [info.path, "--check"])
     assert shown.exit_code == 0
     assert shown.output.splitlines()[-1].startswith("checked")
@@ -83,18 +83,18 @@ def test_the_command(tmp_path: Path) -> None:
     data[100] ^= 1
     Path(info.path).write_bytes(data)
     assert CliRunner().invoke(main, [info.path]).exit_code == 0
-    harmed = CliRunner().invoke(main, [info.path, "--check"])
-    assert harmed.exit_code == 4
-    assert "checksum" in harmed.output
+    corrupt = CliRunner().invoke(main, [info.path, "--check"])
+    assert corrupt.exit_code == 4
+    assert "checksum" in corrupt.output
     assert CliRunner().invoke(main, [str(tmp_path / "nothing")]).exit_code == 1
 
 
-def test_every_flipped_bit_is_found_by_the_check() -> None:
+def test_chunk_file_check_detects_flipped_bits() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
     fill(store, 300)
     store_model.flush(store)
-    (info,) = store.files_of(U)
+    (info,) = store.files_of(SHARD)
     rng = random.Random(2)
     for _ in range(150):
         offset, bit = rng.randrange(info.bytes), rng.randrange(8)
@@ -110,14 +110,14 @@ def test_reads_touch_only_the_pages_they_need(monkeypatch: pytest.MonkeyPatch) -
     store = Store.open(disk, "/s", StoreOptions(compaction_files_min=1))
     generator = np.random.default_rng(1)
     rows = 500_000
-    names = tuple(f"s{at}" for at in range(4))
+    names = tuple(f"s{index}" for index in range(4))
     kinds = tuple([DataType.DOUBLE] * 4)
     columns = [Column(DataType.DOUBLE, np.cumsum(generator.normal(size=rows))) for _ in names]
-    store.open_shard(U, (1, 0))
-    store.write(U, 1, 1, [Tablet("root.sg.d", shape_of(names, kinds), np.arange(rows) * 1000, columns)])
+    store.open_shard(SHARD, (1, 0))
+    store.write(SHARD, 1, 1, [Tablet("root.sg.d", shape_of(names, kinds), np.arange(rows) * 1000, columns)])
     store_model.flush(store)
     store_model.compact(store)
-    (info,) = store.files_of(U)
+    (info,) = store.files_of(SHARD)
     read: list[int] = []
     plain = disk.read_data
 
@@ -131,7 +131,7 @@ def test_reads_touch_only_the_pages_they_need(monkeypatch: pytest.MonkeyPatch) -
     store.close()
     reopened = Store.open(disk, "/s")
     assert sum(read) < 4_096  # only the manifest is read
-    with reopened.reader(U) as reader:
+    with reopened.reader(SHARD) as reader:
         read.clear()
         whole = np.array([-(1 << 63)]), np.array([(1 << 63) - 1])
         assert statistics_of([reader], [series], *whole).count[0] == rows

@@ -25,18 +25,18 @@ from iotdb_cluster.storage.statistics.sums import segment_sums
 
 def round_trip(kind: DataType, values: Any, level: int = 4) -> Any:
     codec, data = encode_values(kind, values, level)
-    back = decode_values(kind, codec, 1, data, len(values))
+    decoded = decode_values(kind, codec, 1, data, len(values))
     if isinstance(values, TextColumn):
-        assert back.tolist() == values.tolist()
+        assert decoded.tolist() == values.tolist()
     else:
-        assert back.dtype == values.dtype
-        assert back.tobytes() == values.tobytes()
+        assert decoded.dtype == values.dtype
+        assert decoded.tobytes() == values.tobytes()
     return codec
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.data(), st.sampled_from([4, 8]))
-def test_any_bits_come_back(data: Any, level: int) -> None:
+def test_numeric_pages_round_trip_any_bit_pattern(data: Any, level: int) -> None:
     kind = data.draw(st.sampled_from([kind for kind in DataType if kind.is_numeric]))
     dtype = np.dtype(f"u{kind.dtype.itemsize}")
     raw = data.draw(arrays(dtype, st.integers(1, 300)))
@@ -45,7 +45,7 @@ def test_any_bits_come_back(data: Any, level: int) -> None:
 
 @pytest.mark.parametrize("count", [1, 23, 24, 25, 1023, 1024, 1025, 10_240])
 @pytest.mark.parametrize("level", [4, 8])
-def test_sizes_and_edges(count: int, level: int) -> None:
+def test_pages_round_trip_extreme_values_at_boundary_sizes(count: int, level: int) -> None:
     generator = np.random.default_rng(count)
     special = np.array([0.0, -0.0, np.nan, np.inf, -np.inf, 5e-324, 1.7e308])
     payload = np.array([0x7FF8000000000123, 0xFFF0000000000001, 0x7FF0000000000001], np.uint64).view(np.float64)
@@ -62,7 +62,7 @@ def test_sizes_and_edges(count: int, level: int) -> None:
     round_trip(DataType.TEXT, TextColumn.of(texts), level)
 
 
-def test_texts_empty_large_and_sliced() -> None:
+def test_text_pages_round_trip_empty_large_and_sliced_columns() -> None:
     large = b"x" * (1 << 20)
     noise = np.random.default_rng(1).integers(0, 256, 1 << 20, np.uint8).tobytes()
     assert round_trip(DataType.TEXT, TextColumn.of([b"", large, b"", noise])) is Codec.TEXTS
@@ -70,7 +70,7 @@ def test_texts_empty_large_and_sliced() -> None:
     round_trip(DataType.TEXT, TextColumn.of([b"a", b"bc", large, b"d"])[1:3])
 
 
-def test_what_cannot_be_is_refused() -> None:
+def test_page_with_wrong_codec_version_or_count_is_rejected() -> None:
     codec, data = encode_values(DataType.DOUBLE, np.arange(100.0), 4)
     for bad in (
         (DataType.DOUBLE, codec, 2, data, 100),
@@ -93,7 +93,7 @@ finite = st.floats(allow_nan=False, allow_infinity=False)
 @pytest.mark.slow(seconds=3)
 @settings(max_examples=150, deadline=None)
 @given(st.lists(finite, min_size=1, max_size=60), st.randoms(use_true_random=False))
-def test_sums_are_exact_to_a_double_double(numbers: list[float], rng: Any) -> None:
+def test_segment_sums_have_double_double_precision(numbers: list[float], rng: Any) -> None:
     exact = sum(map(Fraction, numbers))
     bound = max(map(abs, map(Fraction, numbers)))
     for _ in range(3):
@@ -104,14 +104,14 @@ def test_sums_are_exact_to_a_double_double(numbers: list[float], rng: Any) -> No
             assert bound * len(numbers) >= Fraction(1.7e308)
             continue
         if bound < Fraction(2) ** 900:
-            got = sum(map(Fraction, [*hi.tolist(), *lo.tolist()]))
-            assert abs(got - exact) <= bound * Fraction(1, 2**95) + Fraction(5e-324)
+            actual = sum(map(Fraction, [*hi.tolist(), *lo.tolist()]))
+            assert abs(actual - exact) <= bound * Fraction(1, 2**95) + Fraction(5e-324)
         rng.shuffle(numbers)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.integers(0, 2**32), st.integers(0, 40), st.integers(1, 3_000))
-def test_numbers_of_one_size_have_the_same_sums_by_the_short_way(seed: int, spread: int, count: int) -> None:
+def test_fast_sum_path_for_similar_magnitudes_matches_the_general_path(seed: int, spread: int, count: int) -> None:
     generator = np.random.default_rng(seed)
     values = generator.uniform(1, 2, (2, count)) * 2.0 ** generator.integers(-spread, spread + 1, (2, count))
     values *= generator.choice([-1.0, 1.0], (2, 1))
@@ -129,7 +129,7 @@ def test_numbers_of_one_size_have_the_same_sums_by_the_short_way(seed: int, spre
 
 @pytest.mark.parametrize("count", [300, 5_000])
 @pytest.mark.parametrize("form", ["walk", "decimals", "line", "counter", "runs"])
-def test_some_slices_of_a_page_are_those_of_the_whole(form: str, count: int) -> None:
+def test_decoding_ranges_of_a_page_matches_the_whole_page(form: str, count: int) -> None:
     generator = np.random.default_rng(5)
     walk = np.cumsum(generator.normal(size=count))
     values: Any = {
@@ -146,12 +146,12 @@ def test_some_slices_of_a_page_are_those_of_the_whole(form: str, count: int) -> 
         blocks = -(-count // length)
         starts = np.sort(generator.choice(blocks, generator.integers(1, blocks + 1), replace=False)) * length
         parts = PageRanges(starts, length, count)
-        found = np.empty(parts.cells, kind.dtype)
-        decode_ranges(kind.dtype, codec, CODEC_VERSION, data, count, parts, found)
-        assert found.tobytes() == np.concatenate([values[part] for part in parts.slices()]).tobytes()
+        decoded = np.empty(parts.cells, kind.dtype)
+        decode_ranges(kind.dtype, codec, CODEC_VERSION, data, count, parts, decoded)
+        assert decoded.tobytes() == np.concatenate([values[part] for part in parts.slices()]).tobytes()
 
 
-def test_columns_have_the_same_sums_together_as_one_by_one() -> None:
+def test_summing_columns_together_matches_summing_each_one() -> None:
     values = np.random.default_rng(5).normal(size=(4, 3_000)) + np.array([[0.0], [50.0], [0.0], [-1e9]])
     starts = np.array([0, 1_024, 2_048])
     least, greatest = segment_bounds(values, starts)
@@ -161,26 +161,26 @@ def test_columns_have_the_same_sums_together_as_one_by_one() -> None:
         assert np.array_equal((hi[row], lo[row]), segment_sums(values[row], starts, largest[row]))
 
 
-def test_sums_do_not_depend_on_order_and_carry_what_is_not_finite() -> None:
+def test_sums_are_order_independent_and_propagate_nan_and_infinity() -> None:
     generator = np.random.default_rng(3)
     values = generator.normal(size=4096) * 10.0 ** generator.integers(-8, 12, 4096)
-    one = np.zeros(1, np.int64)
-    whole = segment_sums(values, one, np.abs(values).max(keepdims=True))
+    origin = np.zeros(1, np.int64)
+    whole = segment_sums(values, origin, np.abs(values).max(keepdims=True))
     for _ in range(5):
         generator.shuffle(values)
-        hi, _ = segment_sums(values, one, np.abs(values).max(keepdims=True))
+        hi, _ = segment_sums(values, origin, np.abs(values).max(keepdims=True))
         assert hi == whole[0]
-    for extra, want in ((np.inf, np.inf), (-np.inf, -np.inf), (np.nan, np.nan)):
+    for extra, expected in ((np.inf, np.inf), (-np.inf, -np.inf), (np.nan, np.nan)):
         odd = np.append(values, extra)
         hi, lo = segment_sums(odd, np.array([0, 10]), np.array([np.abs(odd[:10]).max(), np.abs(odd[10:]).max()]))
-        assert np.array_equal(hi[1], want, equal_nan=True)
+        assert np.array_equal(hi[1], expected, equal_nan=True)
         assert lo[1] == 0
         assert np.isfinite(hi[0])
     ints = np.array([2**31 - 1] * 1024, np.int32)
-    assert segment_sums(ints, one, one)[0][0] == (2**31 - 1) * 1024.0
+    assert segment_sums(ints, origin, origin)[0][0] == (2**31 - 1) * 1024.0
 
 
-def test_bounds_follow_double_compare() -> None:
+def test_min_and_max_order_nan_and_negative_zero_like_java() -> None:
     values = np.array([[0.0, -0.0, -1.0, np.nan, 2.0, np.nan, -0.0, -0.0, 0.0, -np.nan]])
     least, greatest = segment_bounds(values, np.array([0, 2, 5, 6, 8]))
     assert to_bits(least)[0].tolist()[:2] == to_bits(np.array([-0.0, -1.0])).tolist()
@@ -198,7 +198,7 @@ def test_bounds_follow_double_compare() -> None:
             assert from_bits(kind, to_bits(cells)).tobytes() == cells.tobytes()
 
 
-def test_rounding() -> None:
+def test_round_values_rounds_halves_up_and_keeps_special_values() -> None:
     doubles = np.array([1.005, -1.5, 2.5, 0.125, -0.125, 1e300, np.inf, -np.inf, 123456789.987654321, 0.0])
     assert round_values(doubles, 2).tolist()[2:4] == [2.5, 0.13]
     assert round_values(doubles, 0).tolist()[1:3] == [-1.0, 3.0]

@@ -7,7 +7,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.row_set import collapse_duplicates
 
 
-def test_nulls_do_not_become_copies_of_a_long_string():
+def test_merging_duplicate_timestamps_stores_no_bytes_for_null_strings():
     long = b"x" * 10_000
     (merged,) = collapse_duplicates(
         np.array([0, *range(100)]), [Column.of(DataType.TEXT, [long, *[None] * 100])]

@@ -26,7 +26,7 @@ from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.tombstones import Tombstone
 from tests.storage import store_model
 
-UNIT = ShardId(1, 0)
+SHARD = ShardId(1, 0)
 MIN, MAX = -(1 << 63), (1 << 63) - 1
 
 
@@ -34,7 +34,7 @@ class Fleet:
     def __init__(self) -> None:
         self.disk, self.index = SimulatedDisk(random.Random(1)), 1
         self.store = Store.open(self.disk, "/data/store")
-        self.store.open_shard(UNIT, (1, 1))
+        self.store.open_shard(SHARD, (1, 1))
         self.model, self.rng = store_model.Model(), np.random.default_rng(1)
 
     def write(self, devices: list[str], times: Any, measurements: list[str], missing: float = 0.0) -> None:
@@ -48,15 +48,15 @@ class Fleet:
 
     def add(self, tablet: Tablet) -> None:
         self.index += 1
-        self.store.write(UNIT, 1, self.index, [tablet])
+        self.store.write(SHARD, 1, self.index, [tablet])
         self.model.write([tablet])
 
     def flushed(self, what: str) -> list[dict[str, Any]]:
         """Flush, compare with the model, and return what `iotdb chunk-file --check` prints of one kind."""
         store_model.flush(self.store)
-        with self.store.reader(UNIT) as reader:
+        with self.store.reader(SHARD) as reader:
             store_model.check_devices([reader], self.model.points, random.Random(1))
-        facts = describe_chunk_file(self.disk, self.store.files_of(UNIT)[-1].path, check=True)
+        facts = describe_chunk_file(self.disk, self.store.files_of(SHARD)[-1].path, check=True)
         return [fact for fact in facts if fact["what"] == what]
 
 
@@ -69,7 +69,7 @@ def names(count: int, prefix: str = "d") -> list[str]:
     return [f"root.sg.{prefix}{number}" for number in range(count)]
 
 
-def test_each_device_model_gets_one_table_group_despite_missing_cells(fleet: Fleet) -> None:
+def test_devices_of_one_model_share_a_file_group_despite_missing_cells(fleet: Fleet) -> None:
     for tick in range(2):
         for model in range(5):
             own = [f"m{model}_{number}" for number in range(4)]
@@ -77,7 +77,7 @@ def test_each_device_model_gets_one_table_group_despite_missing_cells(fleet: Fle
     assert [(group["devices"], group["columns"]) for group in fleet.flushed("table group")] == [(200, 8)] * 5
 
 
-def test_rows_that_all_lack_different_cells_share_a_table_group(fleet: Fleet) -> None:
+def test_rows_with_different_missing_cells_share_a_file_group(fleet: Fleet) -> None:
     fleet.write(names(100), 1, [f"s{number}" for number in range(60)], missing=0.2)
     assert [group["devices"] for group in fleet.flushed("table group")] == [100]
 
@@ -88,27 +88,29 @@ def test_series_with_their_own_times_do_not_share_a_time_column(fleet: Fleet) ->
     assert [(group["rows"], group["columns"]) for group in fleet.flushed("table group")] == [(100, 1)] * 8
 
 
-def test_only_a_long_history_gets_row_groups(fleet: Fleet) -> None:
+def test_only_a_device_with_a_long_history_gets_its_own_row_groups(fleet: Fleet) -> None:
     fleet.write(names(50), 1, ["a"])
     fleet.write(["root.sg.d7"] * 300, np.arange(300), ["a"])
     assert [group["device"] for group in fleet.flushed("row group")] == ["root.sg.d7"]
-    with fleet.store.reader(UNIT) as reader:
+    with fleet.store.reader(SHARD) as reader:
         assert np.flatnonzero(has_long_history([reader], names(50))).tolist() == [7]
 
 
 @pytest.mark.parametrize(("allowed", "version"), [(False, 3), (True, 4)])
-def test_version_4_waits_for_the_cluster_level(fleet: Fleet, allowed: bool, version: int) -> None:
+def test_chunk_version_4_is_written_only_if_the_cluster_level_allows_it(
+    fleet: Fleet, allowed: bool, version: int
+) -> None:
     fleet.store.allows_page_statistics = lambda: allowed
     fleet.write(names(5) * 100, np.arange(500) // 5, ["a"])
     assert [file["version"] for file in fleet.flushed("file")] == [version]
     assert any(page["codec"] == "LINES" for page in fleet.flushed("page")) == allowed
 
 
-def test_long_strings_make_slices_short(fleet: Fleet) -> None:
+def test_scan_slices_stay_within_their_byte_limit_with_long_strings(fleet: Fleet) -> None:
     column = Column.of(DataType.TEXT, [bytes([97 + number % 26]) * 100_000 for number in range(100)])
     fleet.add(Tablet(Devices(names(100)), shape_of(("t",), (DataType.TEXT,)), np.zeros(100, np.int64), [column]))
     for _ in range(2):
-        with fleet.store.reader(UNIT) as reader:
+        with fleet.store.reader(SHARD) as reader:
             slices = list(scan_devices([reader], names(100), [("t", DataType.TEXT)], MIN, MAX, slice_cells=1 << 17))
         assert sum(map(len, slices)) == 100
         assert max(rows.columns[0].values.nbytes for rows in slices) <= 1.1 * (8 << 17)
@@ -144,22 +146,26 @@ def test_tombstones_cover_the_series_that_their_pattern_matches(seed: int) -> No
     for _ in range(400):
         alternatives = ["".join(rng.choices(parts, k=rng.randint(1, 5))) for _ in range(rng.randint(1, 2))]
         pattern = "|".join(f"(?s:{text})" if rng.random() < 0.7 else text for text in alternatives)
-        for known in (DeviceNames(devices), growing):
-            covered = known.covered(Tombstone((1, 1), pattern, MIN, MAX), numbers, measurements)
+        for device_names in (DeviceNames(devices), growing):
+            covered = device_names.covered(Tombstone((1, 1), pattern, MIN, MAX), numbers, measurements)
             assert [indexes.tolist() for indexes in covered] == [
-                [number for number, device in enumerate(known.names) if re.fullmatch(pattern, f"{device}.{name}")]
+                [
+                    number
+                    for number, device in enumerate(device_names.names)
+                    if re.fullmatch(pattern, f"{device}.{name}")
+                ]
                 for name in measurements
             ], pattern
 
 
-def test_counts_need_no_scan_where_one_file_has_all_rows(fleet: Fleet) -> None:
+def test_counts_use_stored_totals_for_files_that_do_not_overlap(fleet: Fleet) -> None:
     devices, wanted = names(300), [("a", DataType.DOUBLE), ("b", DataType.DOUBLE)]
     for times in ((10, 20), (30, 40), (35, 50), (60, 70)):
         for time in times:
             fleet.write(devices, time, ["a", "b"], missing=0.2)
         fleet.flushed("table")
     fleet.write(devices, 80, ["a"])
-    with fleet.store.reader(UNIT) as reader:
+    with fleet.store.reader(SHARD) as reader:
         series = [[fleet.model.points.get((device, *key), {}) for key in wanted] for device in devices]
         for low, high, counted in ((0, 100, (10, 20, 60, 70)), (15, 75, (60, 70))):
             counts = np.zeros(len(devices), np.int64)
@@ -171,7 +177,7 @@ def test_counts_need_no_scan_where_one_file_has_all_rows(fleet: Fleet) -> None:
                 else:
                     assert not np.isin(piece.times, counted).any()
                     counts[piece.devices] += np.add.reduceat(sum(c.mask() for c in piece.columns), piece.starts[:-1])
-            assert counts.tolist() == [sum(low <= t <= high for one in own for t in one) for own in series]
+            assert counts.tolist() == [sum(low <= t <= high for points in own for t in points) for own in series]
 
 
 def test_one_device_is_read_from_all_unsorted_tablets(fleet: Fleet) -> None:
@@ -179,6 +185,6 @@ def test_one_device_is_read_from_all_unsorted_tablets(fleet: Fleet) -> None:
     devices, key = names(3_000), ("a", DataType.DOUBLE)
     for time in (10, 20, 30):
         fleet.write(devices, time, ["a"])
-    with fleet.store.reader(UNIT) as reader:
+    with fleet.store.reader(SHARD) as reader:
         batches = list(reader.read(devices[7], *key, MIN, MAX))
     assert [time for times, _ in batches for time in times.tolist()] == [10, 20, 30]

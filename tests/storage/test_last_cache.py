@@ -20,7 +20,7 @@ from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
 from tests.storage import store_model
 from tests.storage.latest_lookup import latest_by_series, latest_of
 
-U = ShardId(1, 0)
+SHARD = ShardId(1, 0)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0)
 SERIES = [(f"root.sg.d{device}", name, DataType.DOUBLE) for device in range(2) for name in ("a", "b")]
 MIN = -(1 << 63)
@@ -42,11 +42,11 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
     if rng.random() < 0.5 and all(cell is not None for column in cells for cell in column):
         table = np.zeros(count, shape.row_dtype)
         table["time"] = times
-        for at, column in enumerate(columns):
-            table[f"c{at}"] = column.values
-        store.write(U, 1, index, [RowBlock(device, shape, table.tobytes())])
+        for position, column in enumerate(columns):
+            table[f"c{position}"] = column.values
+        store.write(SHARD, 1, index, [RowBlock(device, shape, table.tobytes())])
     else:
-        store.write(U, 1, index, [Tablet(device, shape, np.array(times, ">i8"), columns)])
+        store.write(SHARD, 1, index, [Tablet(device, shape, np.array(times, ">i8"), columns)])
     for name, column in zip(names, cells, strict=True):
         series = points.setdefault((device, name, DataType.DOUBLE), {})
         series.update({time: cell for time, cell in zip(times, column, strict=True) if cell is not None})
@@ -54,11 +54,11 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
 
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("seed", range(40))
-def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
+def test_latest_point_matches_the_model_after_random_operations(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     store = Store.open(disk, "/s", OPTIONS)
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     points: dict[Any, dict[int, float]] = {}
     older: list[tuple[ShardReader, dict[Any, dict[int, float]]]] = []
     for index in range(1, 60):
@@ -68,14 +68,14 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
         elif step < 0.65:
             low, high = sorted((rng.randrange(100), rng.randrange(100)))
             name = rng.choice(["a", "b", "[ab]"])
-            store.delete(U, 1, index, rf"root\.sg\.d0\.{name}", low, high)
-            for (device, known, _), series in points.items():
-                if device == "root.sg.d0" and known in name:
+            store.delete(SHARD, 1, index, rf"root\.sg\.d0\.{name}", low, high)
+            for (device, measurement, _), series in points.items():
+                if device == "root.sg.d0" and measurement in name:
                     for time in [time for time in series if low <= time <= high]:
                         del series[time]
         elif step < 0.7:
             before = rng.randrange(60)
-            store.expire(U, 1, index, before)
+            store.expire(SHARD, 1, index, before)
             for series in points.values():
                 for time in [time for time in series if time < before]:
                     del series[time]
@@ -84,7 +84,7 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
         elif step < 0.87:
             store_model.compact(store)
         elif step < 0.92:
-            older.append((store.reader(U), {key: dict(series) for key, series in points.items()}))
+            older.append((store.reader(SHARD), {key: dict(series) for key, series in points.items()}))
         elif step < 0.95:
             store_model.flush(store)
             for reader, _ in older:
@@ -92,64 +92,64 @@ def test_the_latest_point_is_right_whatever_came_before(seed: int) -> None:
             older = []
             store.close()
             store = Store.open(disk, "/s", OPTIONS)
-            store.open_shard(U, (1, 0))
-        with store.reader(U) as reader:
+            store.open_shard(SHARD, (1, 0))
+        with store.reader(SHARD) as reader:
             for series in rng.sample(SERIES, 3):
                 low = rng.choice([MIN, rng.randrange(100)])
                 assert latest_of(reader, series, low) == expected(points, series, low), (seed, index, series)
-        for reader, was in older:
+        for reader, snapshot in older:
             series = rng.choice(SERIES)
-            assert latest_of(reader, series, MIN) == expected(was, series, MIN), (seed, index, series)
+            assert latest_of(reader, series, MIN) == expected(snapshot, series, MIN), (seed, index, series)
     for reader, _ in older:
         reader.close()
 
 
-def test_a_unit_that_is_dropped_and_opened_again_knows_nothing_of_before() -> None:
+def test_reopened_shard_has_no_cached_latest_point_from_before_its_drop() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     shape = shape_of(("a",), (DataType.DOUBLE,))
-    store.open_shard(U, (1, 0))
-    store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
-    with store.reader(U) as reader:
+    store.open_shard(SHARD, (1, 0))
+    store.write(SHARD, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
+    with store.reader(SHARD) as reader:
         assert latest_of(reader, SERIES[0], MIN) == (5, 1.0)
-    store.drop_shard(U)
-    store.open_shard(U, (1, 1))
-    with store.reader(U) as reader:
+    store.drop_shard(SHARD)
+    store.open_shard(SHARD, (1, 1))
+    with store.reader(SHARD) as reader:
         assert latest_of(reader, SERIES[0], MIN) is None
 
 
-def test_an_answer_from_memory_touches_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_latest_point_is_read_without_disk_access(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     shape = shape_of(("a",), (DataType.DOUBLE,))
     columns = [Column(DataType.DOUBLE, np.arange(5_000.0))]
-    store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.arange(5_000), columns)])
+    store.write(SHARD, 1, 1, [Tablet("root.sg.d0", shape, np.arange(5_000), columns)])
     store_model.flush(store)
-    with store.reader(U) as reader:
+    with store.reader(SHARD) as reader:
         assert latest_of(reader, SERIES[0], MIN) == (4_999, 4_999.0)
     late = Tablet("root.sg.d0", shape, np.array([17, 6_000, 40]), [Column.of(DataType.DOUBLE, [1.0, 2.0, 3.0])])
-    store.write(U, 1, 2, [late])
+    store.write(SHARD, 1, 2, [late])
     # A repeated lookup uses only memory, and includes the new writes.
     monkeypatch.setattr(disk, "read_data", None)
-    with store.reader(U) as reader:
+    with store.reader(SHARD) as reader:
         assert latest_of(reader, SERIES[0], MIN) == (6_000, 2.0)
         assert latest_of(reader, SERIES[0], 6_001) is None
 
 
 @pytest.mark.parametrize(("size", "entries"), [(10, 3), (2_000, 0)])
-def test_the_cache_is_bounded_and_omits_long_strings(size: int, entries: int) -> None:
+def test_latest_point_cache_is_bounded_and_omits_long_strings(size: int, entries: int) -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.last_points = LatestCache(3 * (ENTRY_BYTES + size))
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     shape, column = shape_of(("a",), (DataType.TEXT,)), Column.of(DataType.TEXT, [b"x" * size])
-    store.write(U, 1, 1, [Tablet(f"root.sg.d{number}", shape, np.array([number]), [column]) for number in range(5)])
-    with store.reader(U) as reader:
+    store.write(SHARD, 1, 1, [Tablet(f"root.sg.d{number}", shape, np.array([number]), [column]) for number in range(5)])
+    with store.reader(SHARD) as reader:
         for number in range(5):
             assert latest_of(reader, (f"root.sg.d{number}", "a", DataType.TEXT)) == (number, b"x" * size)
     assert len(store.last_points) == entries
 
 
-def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_require_it(
+def test_latest_point_search_skips_old_shards_for_a_cached_silent_device(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store, shape = Store.open(SimulatedDisk(random.Random(1)), "/s"), shape_of(("a",), (DataType.DOUBLE,))
@@ -186,17 +186,17 @@ def test_silent_devices_are_searched_again_only_if_the_history_or_the_bounds_req
     assert latest_times() == [1_150, 5]
 
 
-def test_a_damaged_index_is_noticed_by_who_asks_for_the_latest_point() -> None:
+def test_latest_point_lookup_detects_a_corrupt_file_index() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     shape = shape_of(("a",), (DataType.DOUBLE,))
-    store.write(U, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
+    store.write(SHARD, 1, 1, [Tablet("root.sg.d0", shape, np.array([5]), [Column.of(DataType.DOUBLE, [1.0])])])
     store_model.flush(store)
-    (info,) = store.files_of(U)
+    (info,) = store.files_of(SHARD)
     store.close()
     disk.flip(info.path, info.bytes - 10)
     store = Store.open(disk, "/s")
-    with store.reader(U) as reader, pytest.raises(CorruptData):
+    with store.reader(SHARD) as reader, pytest.raises(CorruptData):
         latest_of(reader, SERIES[0], MIN)
-    assert set(store.corrupt) == {U}
+    assert set(store.corrupt) == {SHARD}

@@ -13,10 +13,10 @@ from iotdb_cluster.storage import ShardId, Store, StoreOptions
 SHARDS = [ShardId(1, partition) for partition in range(20)]
 
 
-def filled_store(disk: SimulatedDisk, shared_units_min: int) -> Store:
+def filled_store(disk: SimulatedDisk, shared_shards_min: int) -> Store:
     """Return a store in which shard n has unflushed rows at the times 100n + 7 and 100n + 5."""
     store, shape = Store.open(disk, "/store", StoreOptions()), shape_of(("v",), (DataType.INT64,))
-    store.shared_shards_min = shared_units_min
+    store.shared_shards_min = shared_shards_min
     for shard in SHARDS:
         times = np.array([7, 5]) + 100 * shard.shard_key
         store.open_shard(shard, (1, 1))

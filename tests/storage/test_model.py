@@ -17,7 +17,7 @@ from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import PinnedShard, ShardId, Store, StoreOptions
 from tests.storage import store_model
 
-U = ShardId(7, -2)
+SHARD = ShardId(7, -2)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0, cache_bytes_max=10_000)
 # Disk fault tests are not about eviction, and with a tiny cache much of their time goes into reloading indexes.
 FAULT_OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0)
@@ -53,13 +53,13 @@ def open_store(disk: SimulatedDisk, shared: bool = False, options: StoreOptions 
 def apply(target: Store, entry: tuple[int, int, str, Any]) -> None:
     epoch, index, kind, content = entry
     if kind == "open":
-        target.open_shard(U, (epoch, index))
+        target.open_shard(SHARD, (epoch, index))
     elif kind == "write":
-        target.write(U, epoch, index, content)
+        target.write(SHARD, epoch, index, content)
     elif kind == "delete":
-        target.delete(U, epoch, index, *content)
+        target.delete(SHARD, epoch, index, *content)
     elif kind == "expire":
-        target.expire(U, epoch, index, content)
+        target.expire(SHARD, epoch, index, content)
 
 
 def apply_to_model(model: store_model.Model, entry: tuple[int, int, str, Any]) -> None:
@@ -84,27 +84,29 @@ def copied_digest(disk: SimulatedDisk, copied: PinnedShard, directory: str, log:
     copied.release()
     other = Store.open(disk, directory, OPTIONS)
     assert not other.corrupt
-    assert other.flushed(U) == copied.flushed
+    assert other.flushed(SHARD) == copied.flushed
     for entry in log.entries:
         apply(other, entry)
-    return other.digest(U)
+    return other.digest(SHARD)
 
 
-def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Model, rng: random.Random) -> Store:
+def corrupt_and_repair(
+    disk: SimulatedDisk, store: Store, log: Log, model: store_model.Model, rng: random.Random
+) -> Store:
     """Mark the shard as corrupt, repair it from another replica that may be ahead, and return the store.
 
     Writes continue during the repair, and the store may restart before or during it.
     """
-    store.mark_corrupt(U, "planted")
+    store.mark_corrupt(SHARD, "planted")
     store.persist_corruption()
     if rng.random() < 0.5:
         store.close()
         store = open_store(disk, bool(store.shared_shards_min))
         if disk.exists("/data/store/7.-2.1"):  # otherwise nothing was flushed, and the log rebuilds the shard
-            assert U in store.corrupt or U not in store.shards() or not store.files_of(U)
+            assert SHARD in store.corrupt or SHARD not in store.shards() or not store.files_of(SHARD)
         for entry in log.entries:
             apply(store, entry)
-    if U not in store.corrupt:
+    if SHARD not in store.corrupt:
         return store
 
     def write() -> None:
@@ -113,7 +115,7 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
         apply_to_model(model, entry)
 
     write()
-    directory = store.begin_repair(U)
+    directory = store.begin_repair(SHARD)
     write()
     other = Store.open(disk, "/data/other", OPTIONS)
     for entry in log.entries[: len(log.entries) - rng.randrange(2)]:  # at least all that was frozen
@@ -122,7 +124,7 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
         write()
     ahead: list[tuple[int, int, str, Any]] = []  # what the other replica has applied, and this one not yet
     if rng.random() < 0.5:
-        applied = other.position(U)
+        applied = other.position(SHARD)
         for _ in range(rng.randint(1, 3)):
             ahead.append(make_entry(log, rng.choice(["write", "delete", "expire"]), rng))
             apply_to_model(model, ahead[-1])
@@ -130,12 +132,12 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
             if (entry[0], entry[1]) > applied:
                 apply(other, entry)
     store_model.flush(other)
-    pinned = other.pin_files(U)
+    pinned = other.pin_files(SHARD)
     disk.make_directories(directory)
     for info in pinned.files:
         disk.open(f"{directory}/{info.name}", create=True).write(0, disk.open(info.path).read(0, info.bytes))
         disk.open(f"{directory}/{info.name}").sync()
-    found = store.open_repaired(U, directory, pinned.manifest)
+    repaired = store.open_repaired(SHARD, directory, pinned.manifest)
     pinned.release()
     other.close()
     disk.remove_tree("/data/other")
@@ -146,7 +148,7 @@ def mirrored(disk: SimulatedDisk, store: Store, log: Log, model: store_model.Mod
         for entry in log.entries:
             apply(store, entry)
         return store
-    store.finish_repair(found)
+    store.finish_repair(repaired)
     assert not store.corrupt
     for entry in ahead:
         apply(store, entry)
@@ -167,8 +169,8 @@ def make_entry(log: Log, op: str, rng: random.Random) -> tuple[int, int, str, An
     return log.add("delete", (pattern, low, high), rng)
 
 
-def separated(store: Store) -> None:
-    while (job := store.separate(U)) is not None:
+def unshare_files(store: Store) -> None:
+    while (job := store.separate(SHARD)) is not None:
         job.run()
         job.finish()
 
@@ -195,18 +197,18 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
                 assert old or store.memory_bytes() == 0
             elif op == "half":  # sealed, run but not finished: a snapshot is taken in between
                 jobs = store.seal()
-                with store.reader(U) as reader:
+                with store.reader(SHARD) as reader:
                     store_model.check_reader(reader, model, rng)
                 for job in reversed(jobs) if argument % 2 else jobs:
                     job.run()
-                with store.reader(U) as reader:
+                with store.reader(SHARD) as reader:
                     store_model.check_reader(reader, model, rng)
                 for job in jobs:
                     job.finish()
             elif op == "compact":
-                before = store.digest(U)
+                before = store.digest(SHARD)
                 store_model.compact(store)
-                assert store.digest(U) == before
+                assert store.digest(SHARD) == before
             elif op == "restart":
                 store.close()
                 old.clear()
@@ -222,38 +224,42 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
                 for copied in copies:
                     copied.release()
                 copies.clear()
-                store = mirrored(disk, store, log, model, rng)
+                store = corrupt_and_repair(disk, store, log, model, rng)
             elif op == "copy":
-                separated(store)
-                copies.append(store.pin_files(U))
+                unshare_files(store)
+                copies.append(store.pin_files(SHARD))
             else:
-                with store.reader(U) as reader:
+                with store.reader(SHARD) as reader:
                     store_model.check_reader(reader, model, rng)
-                pinned = store.reader(U)
+                pinned = store.reader(SHARD)
                 old.append((pinned, pinned.digest(), argument))
         for pinned, digest, _ in old:  # an open reader is unaffected by later changes
             assert pinned.digest() == digest
             pinned.close()
-        with store.reader(U) as reader:
+        with store.reader(SHARD) as reader:
             store_model.check_reader(reader, model, random.Random(seed))
-        digest = store.digest(U)
+        digest = store.digest(SHARD)
         store_model.flush(store)
         assert store.memory_bytes() == 0
-        assert store.oldest_unflushed(U) is None
-        assert store.digest(U) == digest
+        assert store.oldest_unflushed(SHARD) is None
+        assert store.digest(SHARD) == digest
         for number, copied in enumerate(copies):  # the pinned files and the rest of the log give the same shard
             assert copied_digest(disk, copied, f"/data/copy{number}", log) == digest
         assert store.idle
         store.collect_garbage()
         directories = [name for name in disk.list("/data/store") if name.startswith(("7.-2.", "shared"))]
-        on_disk = {f"/data/store/{one}/{name}" for one in directories for name in disk.list(f"/data/store/{one}")}
-        assert {path for path in on_disk if path.endswith(".chunk")} == {info.path for info in store.files_of(U)}
+        on_disk = {
+            f"/data/store/{directory}/{name}"
+            for directory in directories
+            for name in disk.list(f"/data/store/{directory}")
+        }
+        assert {path for path in on_disk if path.endswith(".chunk")} == {info.path for info in store.files_of(SHARD)}
 
 
 @pytest.mark.slow(seconds=14)
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps, st.integers(0, 1 << 32))
-def test_store_equals_dict(script: list[tuple[str, int]], seed: int) -> None:
+def test_store_matches_the_model_on_hypothesis_scripts(script: list[tuple[str, int]], seed: int) -> None:
     run_history(script, seed)
 
 
@@ -264,7 +270,7 @@ def random_script(rng: random.Random) -> list[tuple[str, int]]:
 
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", range(80))
-def test_random_history_equals_dict(seed: int) -> None:
+def test_store_matches_the_model_after_a_random_history(seed: int) -> None:
     rng = random.Random(seed)
     run_history(random_script(rng), rng.getrandbits(32))
 
@@ -275,7 +281,7 @@ def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: sto
     assert not store.corrupt
     for entry in log.entries:
         apply(store, entry)
-    with store.reader(U) as reader:
+    with store.reader(SHARD) as reader:
         store_model.check_reader(reader, model, rng)
     for _ in range(12):
         op = rng.choice(["write", "write", "delete", "expire", "flush", "flush", "compact"])
@@ -308,13 +314,13 @@ def run_power_cuts(seed: int) -> None:
 
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", range(60))
-def test_power_cut_loses_nothing_flushed(seed: int) -> None:
+def test_store_recovers_all_data_after_a_power_cut(seed: int) -> None:
     run_power_cuts(seed)
 
 
 @pytest.mark.slow(seconds=34)
 @pytest.mark.parametrize("seed", range(40))
-def test_failing_disk_is_loud_and_mends(seed: int) -> None:
+def test_disk_errors_during_flush_and_compaction_lose_no_data(seed: int) -> None:
     """A failed disk call raises SystemFault and aborts the job. A later job writes the same content."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
@@ -339,7 +345,7 @@ def test_failing_disk_is_loud_and_mends(seed: int) -> None:
                 finally:
                     job.finish()
             disk.rules.clear()
-            with store.reader(U) as reader:
+            with store.reader(SHARD) as reader:
                 store_model.check_reader(reader, model, rng)
             if round_ % 3 == 2:
                 disk.power_cut()
@@ -348,11 +354,11 @@ def test_failing_disk_is_loud_and_mends(seed: int) -> None:
                 for entry in log.entries:
                     apply(store, entry)
         store_model.flush(store)
-        with store.reader(U) as reader:
+        with store.reader(SHARD) as reader:
             store_model.check_reader(reader, model, rng)
 
 
-def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
+def test_expiry_during_a_shard_repair_applies_to_the_repaired_copy() -> None:
     """The expired points exist only in the copy that is being fetched."""
     disk = SimulatedDisk(random.Random(1))
     log = Log()
@@ -363,36 +369,36 @@ def test_what_expires_while_a_unit_is_made_anew_stays_expired() -> None:
         for entry in (log.entries[0], written):
             apply(store, entry)
         store_model.flush(store)
-    stores["store"].mark_corrupt(U, "planted")
+    stores["store"].mark_corrupt(SHARD, "planted")
     stores["store"].persist_corruption()
     stores["store"].close()
     store = Store.open(disk, "/data/store", OPTIONS)
-    directory = store.begin_repair(U)
-    pinned = stores["other"].pin_files(U)
+    directory = store.begin_repair(SHARD)
+    pinned = stores["other"].pin_files(SHARD)
     expired = log.add("expire", store_model.MAX, rng)
-    for one in (store, stores["other"]):
-        apply(one, expired)
+    for replica in (store, stores["other"]):
+        apply(replica, expired)
     disk.make_directories(directory)
     for info in pinned.files:
         disk.open(f"{directory}/{info.name}", create=True).write(0, disk.open(info.path).read(0, info.bytes))
-    store.finish_repair(store.open_repaired(U, directory, pinned.manifest))
+    store.finish_repair(store.open_repaired(SHARD, directory, pinned.manifest))
     pinned.release()
-    assert store.digest(U) == stores["other"].digest(U)
+    assert store.digest(SHARD) == stores["other"].digest(SHARD)
 
 
-def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new_one() -> None:
+def test_recreated_shard_is_unaffected_by_repairs_and_readers_of_its_dropped_predecessor() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store", OPTIONS)
-    store.open_shard(U, (1, 1))
-    store.write(U, 1, 2, store_model.random_blocks(random.Random(1), 60))
+    store.open_shard(SHARD, (1, 1))
+    store.write(SHARD, 1, 2, store_model.random_blocks(random.Random(1), 60))
     store_model.flush(store)
-    pinned, reader = store.pin_files(U), store.reader(U)
-    store.mark_corrupt(U, "planted")
-    directory = store.begin_repair(U)
-    store.drop_shard(U)
+    pinned, reader = store.pin_files(SHARD), store.reader(SHARD)
+    store.mark_corrupt(SHARD, "planted")
+    directory = store.begin_repair(SHARD)
+    store.drop_shard(SHARD)
     with pytest.raises(CorruptData, match="dropped"):
-        store.open_repaired(U, directory, pinned.manifest)
-    store.open_shard(U, (1, 3))
+        store.open_repaired(SHARD, directory, pinned.manifest)
+    store.open_shard(SHARD, (1, 3))
     disk.flip(pinned.files[0].path, 20)
     with pytest.raises(CorruptData):
         reader.digest()
@@ -402,38 +408,38 @@ def test_a_copy_of_a_dropped_unit_is_refused_and_old_readers_do_not_damage_a_new
 
 
 @pytest.mark.parametrize("when", ["before it is opened", "before it takes its place"])
-def test_a_copy_does_not_take_the_place_of_a_unit_that_came_since(when: str) -> None:
+def test_stale_repair_does_not_replace_a_newly_adopted_shard(when: str) -> None:
     """The slot moves away and back during the repair, so the fetched copy lacks the newer writes."""
     disk = SimulatedDisk(random.Random(1))
     store, other = (Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other"))
-    for one in (store, other):
-        one.open_shard(U, (1, 1))
-        one.write(U, 1, 2, store_model.random_blocks(random.Random(1), 60))
-        store_model.flush(one)
-    pinned = other.pin_files(U)
-    store.mark_corrupt(U, "planted")
-    directory = store.begin_repair(U)
+    for replica in (store, other):
+        replica.open_shard(SHARD, (1, 1))
+        replica.write(SHARD, 1, 2, store_model.random_blocks(random.Random(1), 60))
+        store_model.flush(replica)
+    pinned = other.pin_files(SHARD)
+    store.mark_corrupt(SHARD, "planted")
+    directory = store.begin_repair(SHARD)
     disk.make_directories(directory)
     for info in pinned.files:
         disk.open(f"{directory}/{info.name}", create=True).write(0, disk.open(info.path).read(0, info.bytes))
 
     def away_and_back() -> str:
-        store.drop_shard(U, (2, 5))
-        store.adopt_shard(U, 3, 7, None, "its files are not here")
-        store.write(U, 3, 8, store_model.random_blocks(random.Random(2), 60))
-        return str(store.corrupt[U])
+        store.drop_shard(SHARD, (2, 5))
+        store.adopt_shard(SHARD, 3, 7, None, "its files are not here")
+        store.write(SHARD, 3, 8, store_model.random_blocks(random.Random(2), 60))
+        return str(store.corrupt[SHARD])
 
     if when == "before it is opened":
         reason = away_and_back()
         with pytest.raises(CorruptData, match="dropped"):
-            store.open_repaired(U, directory, pinned.manifest)
+            store.open_repaired(SHARD, directory, pinned.manifest)
     else:
-        mirrored = store.open_repaired(U, directory, pinned.manifest)
+        repaired = store.open_repaired(SHARD, directory, pinned.manifest)
         reason = away_and_back()
-        store.finish_repair(mirrored)
-    store.end_repair(U)
-    assert store.corrupt == {U: reason}
-    assert store.oldest_unflushed(U) == 7
+        store.finish_repair(repaired)
+    store.end_repair(SHARD)
+    assert store.corrupt == {SHARD: reason}
+    assert store.oldest_unflushed(SHARD) == 7
     pinned.release()
     store.persist_drops()
     store.collect_garbage()

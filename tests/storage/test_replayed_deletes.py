@@ -25,16 +25,16 @@ def tablet(first: int) -> Tablet:
 
 
 @pytest.mark.parametrize("unit_count", [1, 4], ids=["own files", "shared files"])
-def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count: int) -> None:
-    disk, units = SimulatedDisk(random.Random(1)), [ShardId(1, partition) for partition in range(unit_count)]
+def test_compaction_before_log_replay_does_not_resurrect_deleted_points(unit_count: int) -> None:
+    disk, shards = SimulatedDisk(random.Random(1)), [ShardId(1, partition) for partition in range(unit_count)]
 
     def write(index: int, offset: int) -> None:
-        for unit in units:
-            store.write(unit, 1, index, [tablet(unit.shard_key * INTERVAL + offset)])
+        for shard in shards:
+            store.write(shard, 1, index, [tablet(shard.shard_key * INTERVAL + offset)])
 
     def delete() -> None:
-        for unit in units:
-            store.delete(unit, 1, 3, ".*", *(unit.shard_key * INTERVAL + bound for bound in DELETED))
+        for shard in shards:
+            store.delete(shard, 1, 3, ".*", *(shard.shard_key * INTERVAL + bound for bound in DELETED))
 
     def merge() -> None:
         store.request_merge(MergeRequest.FULL)
@@ -43,8 +43,8 @@ def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count
             pass
 
     store = Store.open(disk, "/s")
-    for unit in units:
-        store.open_shard(unit, (1, 0))
+    for shard in shards:
+        store.open_shard(shard, (1, 0))
     write(1, 0)
     store_model.flush(store)
     write(2, ROWS)
@@ -59,8 +59,8 @@ def test_a_merge_before_the_replay_does_not_bring_deleted_points_back(unit_count
     merge()
     delete()  # replayed from the log
 
-    for unit in units:
-        with store.reader(unit) as reader:
+    for shard in shards:
+        with store.reader(shard) as reader:
             batches = reader.read(DEVICE, "a", DataType.INT64, store_model.MIN, store_model.MAX, True, 1_000)
-            offsets = [time - unit.shard_key * INTERVAL for times, _ in batches for time in times.tolist()]
+            offsets = [time - shard.shard_key * INTERVAL for times, _ in batches for time in times.tolist()]
         assert offsets == [offset for offset in range(2 * ROWS) if not DELETED[0] <= offset <= DELETED[1]]

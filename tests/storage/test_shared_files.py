@@ -21,7 +21,7 @@ from tests.storage.window_statistics import statistics_of
 
 MANIFESTS = ("manifest", "manifest.copy")
 WIDTH = 100  # the length of a time partition
-GROUPS, PARTITIONS = 2, 8
+DATABASES, PARTITIONS = 2, 8
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=1, cache_bytes_max=20_000)
 SHAPES = [
     shape_of(("a",), (DataType.DOUBLE,)),
@@ -37,24 +37,24 @@ def open_store(disk: SimulatedDisk, path: str = "/data/store") -> Store:
     return store
 
 
-def blocks_of(rng: random.Random, unit: ShardId) -> list[Block]:
+def blocks_of(rng: random.Random, shard: ShardId) -> list[Block]:
     """Return a few random rows within the shard's time partition."""
-    found: list[Block] = []
+    blocks: list[Block] = []
     for device in rng.sample(range(3), rng.randint(1, 3)):
         shape, count = rng.choice(SHAPES), rng.choice([1, 2, 7])
-        times = np.array(rng.sample(range(WIDTH), count), np.int64) + unit.shard_key * WIDTH
+        times = np.array(rng.sample(range(WIDTH), count), np.int64) + shard.shard_key * WIDTH
         cells = [[store_model.random_value(rng, kind) for _ in range(count)] for kind in shape.types]
-        name = f"root.sg{unit.database_id}.d{device}"
+        name = f"root.sg{shard.database_id}.d{device}"
         if DataType.TEXT not in shape.types and rng.random() < 0.5:
             table = np.zeros(count, shape.row_dtype)
             table["time"] = times
-            for at, column in enumerate(cells):
-                table[f"c{at}"] = column
-            found.append(RowBlock(name, shape, table.tobytes()))
+            for position, column in enumerate(cells):
+                table[f"c{position}"] = column
+            blocks.append(RowBlock(name, shape, table.tobytes()))
         else:
             columns = [Column.of(kind, column) for kind, column in zip(shape.types, cells, strict=True)]
-            found.append(Tablet(name, shape, times, columns))
-    return found
+            blocks.append(Tablet(name, shape, times, columns))
+    return blocks
 
 
 class History:
@@ -68,49 +68,49 @@ class History:
         self.shared = 0  # shards that were seen with a part of a shared file
         self.store = open_store(disk)
 
-    def add(self, unit: ShardId, kind: str, content: Any = None) -> None:
-        entry = (unit, len(self.log) + 1, kind, content)
+    def add(self, shard: ShardId, kind: str, content: Any = None) -> None:
+        entry = (shard, len(self.log) + 1, kind, content)
         self.log.append(entry)
         if kind == "open":
-            self.models[unit] = store_model.Model()
+            self.models[shard] = store_model.Model()
         elif kind == "drop":
-            del self.models[unit]
+            del self.models[shard]
         elif kind == "write":
-            self.models[unit].write(content)
+            self.models[shard].write(content)
         else:
-            self.models[unit].delete(*content)
+            self.models[shard].delete(*content)
         self.apply(self.store, entry)
 
     @staticmethod
     def apply(store: Store, entry: Entry) -> None:
-        unit, index, kind, content = entry
+        shard, index, kind, content = entry
         if kind == "open":
-            store.open_shard(unit, (1, index))
+            store.open_shard(shard, (1, index))
         elif kind == "drop":
-            store.drop_shard(unit, (1, index))
-        elif unit not in store.shards():  # a later drop is already durable
+            store.drop_shard(shard, (1, index))
+        elif shard not in store.shards():  # a later drop is already durable
             return
         elif kind == "write":
-            store.write(unit, 1, index, content)
+            store.write(shard, 1, index, content)
         else:
-            store.delete(unit, 1, index, *content)
+            store.delete(shard, 1, index, *content)
 
     def write_some(self) -> None:
         """Write to many shards, as an import of historical data does."""
-        for group in self.rng.sample(range(GROUPS), self.rng.randint(1, GROUPS)):
+        for database in self.rng.sample(range(DATABASES), self.rng.randint(1, DATABASES)):
             for partition in self.rng.sample(range(PARTITIONS), self.rng.randint(2, PARTITIONS)):
-                unit = ShardId(group, partition)
-                if unit not in self.models:
-                    self.add(unit, "open")
-                self.add(unit, "write", blocks_of(self.rng, unit))
+                shard = ShardId(database, partition)
+                if shard not in self.models:
+                    self.add(shard, "open")
+                self.add(shard, "write", blocks_of(self.rng, shard))
 
     def step(self) -> None:
         """Perform one random operation."""
         op = self.rng.choice(
             ["write", "write", "flush", "flush", "compact", "delete", "drop", "separate", "rest", "restart"]
         )
-        known = sorted(self.models)
-        if op == "write" or not known:
+        existing = sorted(self.models)
+        if op == "write" or not existing:
             self.write_some()
         elif op == "flush":
             store_model.flush(self.store)
@@ -120,26 +120,26 @@ class History:
         elif op == "delete":
             low = self.rng.randrange(WIDTH * PARTITIONS)
             pattern = rf"root\.sg.*\.d{self.rng.randrange(3)}\..*"
-            for unit in known:
-                self.add(unit, "delete", (pattern, low, low + self.rng.choice([0, 50, 400])))
+            for shard in existing:
+                self.add(shard, "delete", (pattern, low, low + self.rng.choice([0, 50, 400])))
         elif op == "drop":
-            self.add(self.rng.choice(known), "drop")
+            self.add(self.rng.choice(existing), "drop")
             self.store.persist_drops()
         elif op == "rest":
-            self.rest()
+            self.idle()
         elif op == "separate":
-            self.separate(self.rng.choice(known))
+            self.separate(self.rng.choice(existing))
         else:
             self.restart()
 
-    def separate(self, unit: ShardId) -> None:
-        store_model.flush(self.store, [unit])
-        while (job := self.store.separate(unit)) is not None:
+    def separate(self, shard: ShardId) -> None:
+        store_model.flush(self.store, [shard])
+        while (job := self.store.separate(shard)) is not None:
             job.run()
             job.finish()
-        assert not self.store.uses_shared_files(unit)
+        assert not self.store.uses_shared_files(shard)
 
-    def rest(self) -> None:
+    def idle(self) -> None:
         """Let a long idle time pass, and run the compactions that wait for it."""
         for _ in range(2):
             self.now_ms += 1e9
@@ -162,35 +162,35 @@ class History:
         store = self.store if store is None else store
         assert set(store.shards()) == set(self.models)
         self.shared += sum(map(store.uses_shared_files, store.shards()))
-        for unit, model in self.models.items():
-            with store.reader(unit) as reader:
+        for shard, model in self.models.items():
+            with store.reader(shard) as reader:
                 store_model.check_reader(reader, model, self.rng)
         self.check_statistics(store)
 
     def check_statistics(self, store: Store) -> None:
         """Check the statistics of several series across all shards of each database."""
-        for group in range(GROUPS):
-            units = [unit for unit in store.shards() if unit.database_id == group]
-            series = [(f"root.sg{group}.d{at}", "a", DataType.DOUBLE) for at in range(3)]
+        for database in range(DATABASES):
+            shards = [shard for shard in store.shards() if shard.database_id == database]
+            series = [(f"root.sg{database}.d{position}", "a", DataType.DOUBLE) for position in range(3)]
             edges = sorted(self.rng.sample(range(WIDTH * PARTITIONS), 3))
             starts, ends = np.array([0, *edges]), np.array([*edges, WIDTH * PARTITIONS]) - 1
-            readers = [store.reader(unit) for unit in units]
-            found = statistics_of(readers, series, starts, ends)
+            readers = [store.reader(shard) for shard in shards]
+            actual = statistics_of(readers, series, starts, ends)
             together: dict[Any, dict[int, Any]] = {}
-            for unit in units:
-                for name, points in self.models[unit].points.items():
+            for shard in shards:
+                for name, points in self.models[shard].points.items():
                     together.setdefault(name, {}).update(points)
             store_model.check_devices(readers, together, self.rng)
             for reader in readers:
                 reader.close()
             wanted = []
-            for one in series:
-                points = together.get(one, {})
+            for item in series:
+                points = together.get(item, {})
                 for low, high in zip(starts.tolist(), ends.tolist(), strict=True):
                     inside = [time for time in points if low <= time <= high]
                     wanted.append((len(inside), min(inside, default=0), max(inside, default=0)))
-            told = zip(found.count.tolist(), found.first_time.tolist(), found.last_time.tolist(), strict=True)
-            assert [one if one[0] else (0, 0, 0) for one in told] == wanted
+            summaries = zip(actual.count.tolist(), actual.first_time.tolist(), actual.last_time.tolist(), strict=True)
+            assert [item if item[0] else (0, 0, 0) for item in summaries] == wanted
 
 
 def run_history(seed: int) -> None:
@@ -211,10 +211,12 @@ def run_history(seed: int) -> None:
         store_model.flush(history.store)
         history.store.collect_garbage()
         named = {info.path for _, info in history.store.all_files()}
-        found = {
-            f"/data/store/{at}/{name}" for at in disk.list("/data/store") for name in disk.list(f"/data/store/{at}")
+        actual = {
+            f"/data/store/{directory}/{name}"
+            for directory in disk.list("/data/store")
+            for name in disk.list(f"/data/store/{directory}")
         }
-        assert {path for path in found if path.endswith(".chunk")} == named
+        assert {path for path in actual if path.endswith(".chunk")} == named
 
 
 def run_power_cuts(seed: int) -> None:
@@ -237,19 +239,19 @@ def run_power_cuts(seed: int) -> None:
 
 @pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("seed", range(12))
-def test_units_with_shared_files_equal_dicts(seed: int) -> None:
+def test_shards_in_shared_files_match_the_model(seed: int) -> None:
     run_history(seed)
 
 
 @pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(16))
-def test_power_cuts_leave_shared_files_and_their_units_whole(seed: int) -> None:
+def test_shards_in_shared_files_survive_power_cuts(seed: int) -> None:
     run_power_cuts(seed)
 
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(4))
-def test_a_copy_of_a_store_has_its_shared_files(seed: int) -> None:
+def test_store_snapshot_includes_its_shared_files(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     with store_model.tiny_pages():
@@ -276,7 +278,7 @@ def test_a_copy_of_a_store_has_its_shared_files(seed: int) -> None:
         history.check(other)
 
 
-def test_thin_units_with_files_of_their_own_come_to_share_them() -> None:
+def test_idle_compaction_moves_sparse_shards_into_shared_files() -> None:
     """The first release gave every shard its own files."""
     disk = SimulatedDisk(random.Random(5))
     history = History(disk, random.Random(5))
@@ -284,30 +286,30 @@ def test_thin_units_with_files_of_their_own_come_to_share_them() -> None:
     for _ in range(4):
         history.write_some()
         store_model.flush(history.store)
-    units = history.store.shards()
-    assert not any(map(history.store.uses_shared_files, units))
-    history.rest()
-    assert not any(map(history.store.uses_shared_files, units))
+    shards = history.store.shards()
+    assert not any(map(history.store.uses_shared_files, shards))
+    history.idle()
+    assert not any(map(history.store.uses_shared_files, shards))
     history.store.shared_shards_min = 2
-    history.rest()
-    assert all(map(history.store.uses_shared_files, units))
+    history.idle()
+    assert all(map(history.store.uses_shared_files, shards))
     history.check()
     history.restart()
     assert disk.list("/data/store") == ["shared"]
     history.check()
 
 
-def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it() -> None:
+def test_corrupt_shared_file_affects_only_the_shards_stored_in_it() -> None:
     disk = SimulatedDisk(random.Random(1))
     history = History(disk, random.Random(1))
     history.write_some()
     history.write_some()
     store_model.flush(history.store)
     store = history.store
-    (broken, other), units = {info.path for _, info in store.all_files()}, store.shards()
+    (broken, other), shards = {info.path for _, info in store.all_files()}, store.shards()
     disk.flip(broken, 40)
-    hurt = {unit for unit, info in store.all_files() if info.path == broken}
-    readers = [store.reader(unit) for unit in units]
+    affected = {shard for shard, info in store.all_files() if info.path == broken}
+    readers = [store.reader(shard) for shard in shards]
     refused = 0
     for reader in readers:
         try:
@@ -316,25 +318,25 @@ def test_a_damaged_shared_file_damages_the_units_that_have_parts_of_it() -> None
             refused += 1
         reader.close()
     assert refused
-    assert set(store.corrupt) <= hurt
+    assert set(store.corrupt) <= affected
     store.persist_corruption()
     store.close()
-    damaged = set(store.corrupt)
+    corrupt = set(store.corrupt)
     history.store = open_store(disk)
-    assert set(history.store.corrupt) == damaged
+    assert set(history.store.corrupt) == corrupt
     assert other != broken
 
 
-def test_thousands_of_thin_units_make_few_files() -> None:
+def test_thousands_of_sparse_shards_use_few_files() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store")
     store.shared_shards_min = 2
     shape = SHAPES[0]
     for partition in range(SHARED_SHARDS_MAX + 200):
-        unit = ShardId(1, partition)
-        store.open_shard(unit, (1, 0))
+        shard = ShardId(1, partition)
+        store.open_shard(shard, (1, 0))
         column = Column(DataType.DOUBLE, np.array([float(partition)]))
-        store.write(unit, 1, 1, [Tablet("root.sg1.d0", shape, np.array([partition * WIDTH]), [column])])
+        store.write(shard, 1, 1, [Tablet("root.sg1.d0", shape, np.array([partition * WIDTH]), [column])])
     store_model.flush(store)
     assert disk.list("/data/store") == ["shared"]
     assert sorted(disk.list("/data/store/shared")) == ["000001.chunk", "000002.chunk", *MANIFESTS]
@@ -349,7 +351,7 @@ def test_thousands_of_thin_units_make_few_files() -> None:
 @pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("away", [False, True])
 @pytest.mark.parametrize("name", ["manifest", "manifest.copy"])
-def test_one_damaged_manifest_of_all_costs_nothing(name: str, away: bool) -> None:
+def test_one_corrupt_shared_manifest_is_restored_from_its_copy(name: str, away: bool) -> None:
     disk = SimulatedDisk(random.Random(1))
     history = History(disk, random.Random(1))
     history.write_some()
@@ -362,30 +364,30 @@ def test_one_damaged_manifest_of_all_costs_nothing(name: str, away: bool) -> Non
         history.store.restore(dict.fromkeys(history.store.shards(), 0))
         assert not history.store.corrupt
         history.check()
-        one, two = (disk.open(f"/data/store/shared/{name}") for name in MANIFESTS)
-        assert one.read(0, one.size()) == two.read(0, two.size())
+        first, second = (disk.open(f"/data/store/shared/{name}") for name in MANIFESTS)
+        assert first.read(0, first.size()) == second.read(0, second.size())
         history.write_some()
         store_model.flush(history.store)
 
 
-def test_units_that_a_damaged_manifest_of_all_has_lost_are_known_to_be_damaged() -> None:
+def test_losing_both_shared_manifests_marks_all_their_shards_corrupt() -> None:
     disk = SimulatedDisk(random.Random(1))
     history = History(disk, random.Random(1))
     history.write_some()
     store_model.flush(history.store)
-    units, kept = history.store.shards(), disk.list("/data/store/shared")
+    shards, kept = history.store.shards(), disk.list("/data/store/shared")
     history.store.close()
     for name in MANIFESTS:
         disk.flip(f"/data/store/shared/{name}", 60)
     for _ in range(2):  # also after a restart
         store = open_store(disk)
-        store.restore(dict.fromkeys(units, 0))
-        assert (set(store.corrupt), store.shards()) == (set(units), units)
+        store.restore(dict.fromkeys(shards, 0))
+        assert (set(store.corrupt), store.shards()) == (set(shards), shards)
         assert set(disk.list("/data/store/shared")) >= {*kept, "manifest.damaged"} - {*MANIFESTS}
         store.close()
     store = open_store(disk)
-    for unit in units:
-        store.drop_shard(unit, (1, 1_000))
+    for shard in shards:
+        store.drop_shard(shard, (1, 1_000))
     store.persist_drops()
     store.collect_garbage()
     store.close()

@@ -148,12 +148,12 @@ def test_time_bounds_skip_pages(history: History) -> None:
 
 
 @pytest.mark.parametrize("bounds", [ValueBounds(0, low=50), ValueBounds(0, high=-50)])
-def test_nan_is_never_skipped(either: History, bounds: ValueBounds) -> None:
+def test_page_with_nan_is_never_skipped_by_value_bounds(either: History, bounds: ValueBounds) -> None:
     either.fill(math.nan)
     assert math.isnan(either.scan(bounds)[0][2, 50][0])
 
 
-def test_bounds_allow_for_rounding(either: History) -> None:
+def test_page_skipping_allows_for_read_rounding(either: History) -> None:
     either.fill(9.996)
     assert not either.scan(ValueBounds(0, low=10))[0]
     assert (2, 50) in either.scan(ValueBounds(0, low=10, decimals=2))[0]
@@ -249,7 +249,7 @@ def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> 
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(5))
-def test_random_late_rows_overwrites_and_deletes(either: History, seed: int) -> None:
+def test_page_skipping_and_totals_match_the_model_after_random_changes(either: History, seed: int) -> None:
     rng = random.Random(seed)
     either.fill()
     for _ in range(8):

@@ -23,7 +23,7 @@ from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
 SPAN = 100  # the time range of one shard
-UNITS = [ShardId(1, number) for number in range(4)]
+SHARDS = [ShardId(1, number) for number in range(4)]
 SERIES = [
     ("root.sg.d0", "a", DataType.DOUBLE),
     ("root.sg.d0", "b", DataType.DOUBLE),
@@ -37,24 +37,24 @@ def windows(rng: random.Random) -> tuple[Any, Any]:
     if rng.random() < 0.3:
         return np.array([-(1 << 63)]), np.array([(1 << 63) - 1])
     step = rng.choice([7, 60, SPAN, 2 * SPAN])
-    starts = np.arange(rng.randrange(SPAN), len(UNITS) * SPAN + step, step)
+    starts = np.arange(rng.randrange(SPAN), len(SHARDS) * SPAN + step, step)
     return np.where(np.array([rng.random() < 0.1 for _ in starts]), starts + step, starts), starts + step - 1 - (
         step > 9
     )
 
 
 def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[int, float]]) -> None:
-    unit = rng.choice(UNITS)
+    shard = rng.choice(SHARDS)
     device, names = rng.choice([("root.sg.d0", ("a", "b")), ("root.sg.d0", ("b",)), ("root.sg.d1", ("a",))])
-    begin = unit.shard_key * SPAN
+    begin = shard.shard_key * SPAN
     times = sorted(rng.sample(range(begin, begin + SPAN), rng.choice([1, 1, 3, 20])))
     columns = [[rng.randrange(-9, 9) / 4 for _ in times] for _ in names]
     shape = shape_of(names, tuple([DataType.DOUBLE] * len(names)))
     store.write(
-        unit,
+        shard,
         1,
         index,
-        [Tablet(device, shape, np.array(times), [Column(DataType.DOUBLE, np.array(one)) for one in columns])],
+        [Tablet(device, shape, np.array(times), [Column(DataType.DOUBLE, np.array(values)) for values in columns])],
     )
     for name, column in zip(names, columns, strict=True):
         points[device, name, DataType.DOUBLE].update(zip(times, column, strict=True))
@@ -62,57 +62,60 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
 
 def check(rng: random.Random, store: Store, points: dict[Any, dict[int, float]]) -> None:
     starts, ends = windows(rng)
-    readers = [store.reader(unit) for unit in UNITS]
+    readers = [store.reader(shard) for shard in SHARDS]
     for _ in range(rng.choice([1, 2])):  # the second call uses the caches
-        found = statistics_of(readers, SERIES, starts, ends)
+        actual = statistics_of(readers, SERIES, starts, ends)
     for reader in readers:
         reader.close()
-    assert len(found.count) == len(SERIES) * len(starts)
-    at = 0
+    assert len(actual.count) == len(SERIES) * len(starts)
+    position = 0
     for series in SERIES:
         for low, high in zip(starts.tolist(), ends.tolist(), strict=True):
             inside = sorted((time, value) for time, value in points[series].items() if low <= time <= high)
             values = [value for _, value in inside]
-            assert found.count[at] == len(inside), (series, low, high)
+            assert actual.count[position] == len(inside), (series, low, high)
             if inside:
-                assert (found.first_time[at], found.last_time[at]) == (inside[0][0], inside[-1][0])
-                assert (found.first[at], found.last[at]) == (values[0], values[-1])
-                assert (found.low[at], found.high[at]) == (min(values), max(values))
-                assert found.sum_hi[at] == sum(values)
-            at += 1
+                assert (actual.first_time[position], actual.last_time[position]) == (inside[0][0], inside[-1][0])
+                assert (actual.first[position], actual.last[position]) == (values[0], values[-1])
+                assert (actual.low[position], actual.high[position]) == (min(values), max(values))
+                assert actual.sum_hi[position] == sum(values)
+            position += 1
 
 
 @pytest.mark.slow(seconds=17)
 @pytest.mark.parametrize("seed", range(30))
-def test_series_and_units_together(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statistics_of_several_series_and_shards_read_together_match_the_model(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rng = random.Random(seed)
     if seed % 2:  # as if the files were large
         monkeypatch.setattr(chunk_reader, "SMALL_FILE_BYTES", 0)
     disk = SimulatedDisk(random.Random(seed))
     store = Store.open(disk, "/s", OPTIONS)
     points: dict[Any, dict[int, float]] = {series: {} for series in SERIES}
-    for unit in UNITS:
-        store.open_shard(unit, (1, 0))
+    for shard in SHARDS:
+        store.open_shard(shard, (1, 0))
     for index in range(1, 60):
         step = rng.random()
         if step < 0.6:
             write(rng, store, index, points)
         elif step < 0.68:
-            low = rng.randrange(len(UNITS) * SPAN)
+            low = rng.randrange(len(SHARDS) * SPAN)
             high = low + rng.choice([0, 30, 150])
-            for unit in UNITS:
-                store.delete(unit, 1, index, r"root\.sg\.d0\..*", low, high)
+            for shard in SHARDS:
+                store.delete(shard, 1, index, r"root\.sg\.d0\..*", low, high)
             for series in SERIES[:2]:
                 points[series] = {time: value for time, value in points[series].items() if not low <= time <= high}
         elif step < 0.72:
             before = rng.randrange(2 * SPAN)
-            for unit in UNITS:
-                store.expire(unit, 1, index, before)
+            for shard in SHARDS:
+                store.expire(shard, 1, index, before)
             points = {
-                key: {time: value for time, value in some.items() if time >= before} for key, some in points.items()
+                key: {time: value for time, value in series_points.items() if time >= before}
+                for key, series_points in points.items()
             }
         elif step < 0.85:
-            store_model.flush(store, rng.sample(UNITS, 2))
+            store_model.flush(store, rng.sample(SHARDS, 2))
         elif step < 0.95:
             store_model.compact(store)
         else:
@@ -124,7 +127,7 @@ def test_series_and_units_together(seed: int, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("kind", [kind for kind in DataType if kind is not DataType.TEXT])
-def test_one_cell_has_the_statistics_of_a_block(kind: DataType) -> None:
+def test_single_point_total_equals_its_block_statistics(kind: DataType) -> None:
     rng = random.Random(int(kind))
     for _ in range(50):
         column = Column.of(kind, [store_model.random_value(rng, kind)])
@@ -136,7 +139,7 @@ def test_one_cell_has_the_statistics_of_a_block(kind: DataType) -> None:
 
 
 @given(st.data())
-def test_few_blocks_are_joined_as_one_block_of_all_their_points(data: st.DataObject) -> None:
+def test_merged_block_statistics_equal_those_of_all_their_points(data: st.DataObject) -> None:
     kind = data.draw(st.sampled_from([DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE]))
     width = 32 if kind in (DataType.INT32, DataType.FLOAT) else 64
     if kind in (DataType.INT32, DataType.INT64):
@@ -148,14 +151,14 @@ def test_few_blocks_are_joined_as_one_block_of_all_their_points(data: st.DataObj
     cuts = sorted(data.draw(st.sets(st.integers(1, len(values) - 1), max_size=5)))
     parts = block_statistics(kind, values[None, :], times, np.array([0, *cuts]))[0]
     exact = sum(Fraction(float(value)) for value in values.tolist())  # sums take all numbers as doubles
-    found = np.frombuffer(total_of_blocks(kind, parts).block, BLOCK)[0]
-    assert (found["count"], found["first_time"], found["last_time"]) == (len(values), 0, len(values) - 1)
-    bits = [int(one) for one in to_bits(values)]
-    assert (found["first"], found["last"]) == (bits[0], bits[-1])
+    actual = np.frombuffer(total_of_blocks(kind, parts).block, BLOCK)[0]
+    assert (actual["count"], actual["first_time"], actual["last_time"]) == (len(values), 0, len(values) - 1)
+    bits = [int(cell) for cell in to_bits(values)]
+    assert (actual["first"], actual["last"]) == (bits[0], bits[-1])
     least, greatest = segment_bounds(values, np.zeros(1, np.int64))
-    assert (found["min"], found["max"]) == (to_bits(least)[0], to_bits(greatest)[0])
-    if not np.isfinite(found["sum_hi"]):
+    assert (actual["min"], actual["max"]) == (to_bits(least)[0], to_bits(greatest)[0])
+    if not np.isfinite(actual["sum_hi"]):
         assert abs(exact) > 1e308 or not np.isfinite(parts["sum_hi"]).all()
         return
-    error = abs(Fraction(float(found["sum_hi"])) + Fraction(float(found["sum_lo"])) - exact)
-    assert error <= Fraction(1, 1 << 80) * sum(abs(Fraction(one)) for one in values.tolist())
+    error = abs(Fraction(float(actual["sum_hi"])) + Fraction(float(actual["sum_lo"])) - exact)
+    assert error <= Fraction(1, 1 << 80) * sum(abs(Fraction(cell)) for cell in values.tolist())

@@ -24,7 +24,7 @@ from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from tests.storage.latest_lookup import latest_of
 from tests.storage.window_statistics import statistics_of
 
-U = ShardId(1, 0)
+SHARD = ShardId(1, 0)
 LONG = DataType.INT64
 ONE, TWO = shape_of(("a",), (LONG,)), shape_of(("a", "b"), (LONG, LONG))
 MIN, MAX = -(1 << 63), (1 << 63) - 1
@@ -41,16 +41,16 @@ def verify(reader: ShardReader, rows: int) -> int:
                 assert (values == times * 3).all()
                 seen += len(times)
             assert seen == rows
-            got = statistics_of([reader], [("root.sg.d", "a", LONG)], np.array([MIN]), np.array([MAX]))
-            assert int(got.count[0]) == rows
-            assert int(got.sum_hi[0]) == 3 * rows * (rows - 1) // 2 if got.sum_hi is not None and rows else True
+            actual = statistics_of([reader], [("root.sg.d", "a", LONG)], np.array([MIN]), np.array([MAX]))
+            assert int(actual.count[0]) == rows
+            assert int(actual.sum_hi[0]) == 3 * rows * (rows - 1) // 2 if actual.sum_hi is not None and rows else True
             assert len(reader.series()) == (0 if not rows else 1 if rows < 100 else 2)
     return rows
 
 
-def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
+def test_readers_see_consistent_snapshots_during_writes_and_compactions(tmp_path: Path) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path / "store"), StoreOptions(compaction_files_min=3))
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     pool = ThreadPoolExecutor(3)
     rows, index, pending, checks = 0, 0, [], []
     ready = threading.BoundedSemaphore(6)
@@ -63,15 +63,15 @@ def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
         if count == 1:
             packed = np.zeros(1, ONE.row_dtype)
             packed["time"], packed["c0"] = times, times * 3
-            store.write(U, 1, index, [RowBlock("root.sg.d", ONE, packed.tobytes())])
+            store.write(SHARD, 1, index, [RowBlock("root.sg.d", ONE, packed.tobytes())])
         else:
             # each time twice, first with a wrong value: the later row of an entry wins
             both = np.concatenate([times, times])
             values = np.concatenate([times, times * 3])
-            store.write(U, 1, index, [Tablet("root.sg.d", TWO, both, [Column(LONG, values), Column(LONG, values)])])
+            store.write(SHARD, 1, index, [Tablet("root.sg.d", TWO, both, [Column(LONG, values), Column(LONG, values)])])
         rows += count
         if ready.acquire(timeout=0.001):  # the writer waits for readers a little, so that it does not take all the time
-            job = pool.submit(verify, store.reader(U), rows)
+            job = pool.submit(verify, store.reader(SHARD), rows)
             job.add_done_callback(lambda _: ready.release())
             checks.append(job)
         if index % 50 == 0:
@@ -90,12 +90,12 @@ def test_snapshots_hold_while_others_write(tmp_path: Path) -> None:
         outcome.result()
         job.finish()
     assert len(checks) > 10
-    verify(store.reader(U), rows)
+    verify(store.reader(SHARD), rows)
     assert not store.corrupt
     store.close()
 
 
-def test_who_settles_waits_for_who_is_at_it() -> None:
+def test_persist_drops_waits_for_a_concurrent_call() -> None:
     """A checkpoint is published after this call, so the drop must be durable even if another thread is writing it."""
     removing, go_on = threading.Event(), threading.Event()
 
@@ -108,12 +108,12 @@ def test_who_settles_waits_for_who_is_at_it() -> None:
 
     disk = Slow(Random(1))
     store = Store.open(disk, "/s")
-    store.open_shard(U, (1, 1))
-    store.write(U, 1, 2, [Tablet("root.sg.d", TWO, np.arange(3), [Column(LONG, np.arange(3))] * 2)])
+    store.open_shard(SHARD, (1, 1))
+    store.write(SHARD, 1, 2, [Tablet("root.sg.d", TWO, np.arange(3), [Column(LONG, np.arange(3))] * 2)])
     for job in store.seal():
         job.run()
         job.finish()
-    store.drop_shard(U)
+    store.drop_shard(SHARD)
     with ThreadPoolExecutor(2) as pool:
         first = pool.submit(store.persist_drops)
         assert removing.wait(10)
@@ -126,21 +126,21 @@ def test_who_settles_waits_for_who_is_at_it() -> None:
     assert Store.open(disk, "/s").shards() == []
 
 
-def test_small_work_on_the_loop_sorts_little() -> None:
+def test_inline_read_is_abandoned_if_it_must_sort_many_rows() -> None:
     store, positions = Store.open(SimulatedDisk(Random(1)), "/s"), itertools.count(1)
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
 
     def write(device: str, begin: int, rows: int) -> None:
         times = np.arange(begin, begin + rows)
-        store.write(U, 1, next(positions), [Tablet(device, ONE, times, [Column(LONG, times)])])
+        store.write(SHARD, 1, next(positions), [Tablet(device, ONE, times, [Column(LONG, times)])])
 
     def last(device: str) -> int:
-        with store.reader(U) as reader:
-            found = latest_of(reader, (device, "a", LONG))
-        assert found is not None
-        return found[0]
+        with store.reader(SHARD) as reader:
+            point = latest_of(reader, (device, "a", LONG))
+        assert point is not None
+        return point[0]
 
-    def briefly(device: str) -> int:
+    def last_inline(device: str) -> int:
         return InlineWork(1_000.0).run(last, device)
 
     half = INLINE_SORTED_MAX // 2
@@ -148,15 +148,15 @@ def test_small_work_on_the_loop_sorts_little() -> None:
         write("large", begin, half)
         write("small", begin, 5)
     with pytest.raises(Abandoned):
-        briefly("large")
+        last_inline("large")
     assert last("large") == 6 * half - 1
     for _ in range(2):
         write("large", 6 * half, 10)
-    assert briefly("large") == 6 * half + 9
-    assert briefly("small") == 5 * half + 4
+    assert last_inline("large") == 6 * half + 9
+    assert last_inline("small") == 5 * half + 4
 
 
-def test_small_work_on_the_loop_waits_for_no_other_thread() -> None:
+def test_inline_work_is_abandoned_instead_of_waiting_for_a_lock() -> None:
     lock = InlineAwareLock()
 
     def held() -> bool:
@@ -173,9 +173,9 @@ def test_small_work_on_the_loop_waits_for_no_other_thread() -> None:
         assert waiting.result()
 
 
-def test_readers_of_one_device_pick_rows_while_a_fleet_writes() -> None:
+def test_single_device_reads_are_consistent_during_multi_device_writes() -> None:
     store = Store.open(SimulatedDisk(Random(1)), "/s")
-    store.open_shard(U, (1, 0))
+    store.open_shard(SHARD, (1, 0))
     devices = [f"root.sg.d{number}" for number in range(2_000)]
 
     def check(reader: ShardReader, ticks: int, device: int) -> None:
@@ -189,7 +189,7 @@ def test_readers_of_one_device_pick_rows_while_a_fleet_writes() -> None:
         for tick in range(200):
             packed = np.zeros(len(devices), ONE.row_dtype)
             packed["time"], packed["c0"] = tick, np.arange(len(devices)) * 1_000 + tick
-            store.write(U, 1, tick + 1, [RowBlock(Devices(devices), ONE, packed.tobytes())])
-            checks.append(pool.submit(check, store.reader(U), tick + 1, tick * 7))
+            store.write(SHARD, 1, tick + 1, [RowBlock(Devices(devices), ONE, packed.tobytes())])
+            checks.append(pool.submit(check, store.reader(SHARD), tick + 1, tick * 7))
     for done in checks:
         done.result()

@@ -22,9 +22,9 @@ def make_certificate(directory: Path, names: str = "DNS:localhost,IP:127.0.0.1")
 
 
 def _commands() -> list[str]:
-    found = [line for line in PAGE.read_text().replace("\\\n", "").splitlines() if line.startswith("openssl ")]
-    assert len(found) == 3
-    return found
+    commands = [line for line in PAGE.read_text().replace("\\\n", "").splitlines() if line.startswith("openssl ")]
+    assert len(commands) == 3
+    return commands
 
 
 def _run(command: str, directory: Path) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 
-class Caller:
+class HttpCaller:
     """An HTTP client with one persistent connection."""
 
     def __init__(self, port: int, **options: Any) -> None:
@@ -20,13 +20,13 @@ class Caller:
         self, method: str, path: str, body: str | bytes | None = None, who: str = "root:root", **headers: str
     ) -> tuple[int, Any]:
         """Send a request and return its status and its JSON or text body. An empty `who` sends no credentials."""
-        sent = {"Content-Type": "application/json", **headers}
+        all_headers = {"Content-Type": "application/json", **headers}
         if who:
-            sent["Authorization"] = "Basic " + base64.b64encode(who.encode()).decode()
-        self._connection.request(method, path, body.encode() if isinstance(body, str) else body, sent)
-        answer = self._connection.getresponse()
-        text = answer.read().decode()
-        return answer.status, json.loads(text) if answer.headers["Content-Type"] == "application/json" else text
+            all_headers["Authorization"] = "Basic " + base64.b64encode(who.encode()).decode()
+        self._connection.request(method, path, body.encode() if isinstance(body, str) else body, all_headers)
+        response = self._connection.getresponse()
+        text = response.read().decode()
+        return response.status, json.loads(text) if response.headers["Content-Type"] == "application/json" else text
 
     def line(self, line: str) -> tuple[int, Any]:
         """Send the request that a transcript line describes, given without its leading `>`."""
@@ -43,7 +43,7 @@ class Caller:
         self._connection.close()
 
 
-def recorded(file: Path) -> Iterator[tuple[str, int, Any]]:
+def recorded_calls(file: Path) -> Iterator[tuple[str, int, Any]]:
     """Yield the request, status and JSON response of each call in a transcript."""
     call = ""
     for line in file.read_text().splitlines():

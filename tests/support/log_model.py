@@ -44,15 +44,15 @@ class ModelReplica:
         return max(self.entries, default=self.mark[0])
 
 
-class Model:
+class LogModel:
     """The expected contents of a durable log, by replica."""
 
     def __init__(self) -> None:
         self.replicas: dict[int, ModelReplica] = {}
 
-    def copy(self) -> Model:
+    def copy(self) -> LogModel:
         """Return an independent copy that shares the immutable entries."""
-        clone = Model()
+        clone = LogModel()
         clone.replicas = {number: replace(log, entries=dict(log.entries)) for number, log in self.replicas.items()}
         return clone
 
@@ -68,8 +68,12 @@ class Model:
         elif isinstance(record, AppendRecord):
             entries = record.entries
             replica.entries = {i: entry for i, entry in replica.entries.items() if i < entries.first}
-            for at in range(len(entries)):
-                replica.entries[entries.first + at] = (entries.terms[at], entries.kinds[at], entries.data[at])
+            for offset in range(len(entries)):
+                replica.entries[entries.first + offset] = (
+                    entries.terms[offset],
+                    entries.kinds[offset],
+                    entries.data[offset],
+                )
         elif isinstance(record, CompactRecord):
             if record.index > replica.mark[0]:
                 replica.mark = (record.index, record.term)
@@ -81,23 +85,23 @@ class Model:
 
 
 def contents_of(log: ReplicaLog) -> ModelReplica:
-    found = ModelReplica(log.hard_state, log.conf_state, log.compacted, configured=log.configured)
+    contents = ModelReplica(log.hard_state, log.conf_state, log.compacted, configured=log.configured)
     index = log.first_index()
     while index <= log.last_index():
         entries = log.entries(index, log.last_index() + 1, 10_000)
-        for at in range(len(entries)):
-            found.entries[index + at] = (entries.terms[at], entries.kinds[at], entries.data[at])
-            assert log.term(index + at) == entries.terms[at]
-            assert log.has_changes(index + at, index + at + 1) == (entries.kinds[at] > 0)
+        for offset in range(len(entries)):
+            contents.entries[index + offset] = (entries.terms[offset], entries.kinds[offset], entries.data[offset])
+            assert log.term(index + offset) == entries.terms[offset]
+            assert log.has_changes(index + offset, index + offset + 1) == (entries.kinds[offset] > 0)
         index = entries.last + 1
-    return found
+    return contents
 
 
-def holds(log: DurableLog) -> dict[int, ModelReplica]:
+def log_contents(log: DurableLog) -> dict[int, ModelReplica]:
     return {replica: contents_of(log.view(replica)) for replica in log.replicas()}
 
 
-class Generator:
+class SubmissionGenerator:
     """Generates random submissions that Raft could make after the earlier ones."""
 
     def __init__(self, rng: random.Random, replicas: int = 3, payload_max: int = 3_000) -> None:
@@ -105,7 +109,7 @@ class Generator:
         self.replicas = replicas
         self.payload_max = payload_max
 
-    def submission(self, model: Model) -> list[Record]:
+    def submission(self, model: LogModel) -> list[Record]:
         rng = self.rng
         replica = rng.randint(1, self.replicas)
         state = model.replicas.get(replica, ModelReplica())
@@ -153,7 +157,7 @@ class Generator:
         )
 
 
-class Bench:
+class LogHarness:
     """Opens, drives and crashes one log."""
 
     def __init__(self, seed: int, **options: Any) -> None:
@@ -182,13 +186,13 @@ class Bench:
 
     def write(self, log: DurableLog, submissions: Sequence[Sequence[Record]], close: bool = True) -> list[int]:
         """Submit the records, wait until they are durable, and return the submissions' indexes in completion order."""
-        answered: list[int] = []
+        completed: list[int] = []
 
         async def main() -> None:
             writer = asyncio.ensure_future(log.run())
             for number, records in enumerate(submissions):
-                log.submit(records, lambda number=number: answered.append(number))
-            while len(answered) < len(submissions) and not self.faults:  # noqa: ASYNC110
+                log.submit(records, lambda number=number: completed.append(number))
+            while len(completed) < len(submissions) and not self.faults:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
             if close:
                 await log.close()
@@ -198,14 +202,14 @@ class Bench:
                 await asyncio.gather(writer, return_exceptions=True)
 
         self.run(main())
-        return answered
+        return completed
 
     def reopened(self, **options: Any) -> dict[int, ModelReplica]:
         """Open the log, read its contents, and abandon it without a clean close."""
         log = self.open(**options)
-        found = holds(log)
+        contents = log_contents(log)
         log.abandon()
-        return found
+        return contents
 
     def close(self) -> None:
         for task in asyncio.all_tasks(self.loop):

@@ -27,7 +27,7 @@ def script(name: str, *words: object) -> subprocess.CompletedProcess[str]:
     )
 
 
-class ByHand:
+class ManualNodes:
     """Manually started nodes, numbered from 1. `keys` are written to every property file."""
 
     start_script = "start-node.sh"
@@ -39,7 +39,7 @@ class ByHand:
         self.host = host
         self.running: dict[int, subprocess.Popen[bytes]] = {}  # each node's latest process
         self._started: list[subprocess.Popen[bytes]] = []
-        self._said_before: dict[int, int] = {}
+        self._console_offsets: dict[int, int] = {}
 
     def member(self, number: int) -> LoopbackNode:
         return LoopbackNode(number, self.directory / f"node{number}", self.offset)
@@ -47,7 +47,7 @@ class ByHand:
     def write(self, number: int, seeds: int = 3, **changes: Any) -> LoopbackNode:
         """Write a node's property file, with nodes 1 to `seeds` as its seed nodes."""
         member = self.member(number)
-        founders = [self.member(seed) for seed in range(1, seeds + 1)]
+        seed_nodes = [self.member(seed) for seed in range(1, seeds + 1)]
         values = {
             "cluster_rpc_ip": self.host,
             "internal_meta_port": member.meta_port,
@@ -55,7 +55,7 @@ class ByHand:
             "cluster_rpc_port": member.client_port,
             "nodetool_port": member.nodetool_port,
             "web_port": member.web_port,
-            "seed_nodes": ",".join(one.seed.replace("127.0.0.1", self.host) for one in founders),
+            "seed_nodes": ",".join(node.seed.replace("127.0.0.1", self.host) for node in seed_nodes),
             **self.keys,
             **changes,
         }
@@ -71,7 +71,7 @@ class ByHand:
         command = [*NODE_COMMAND, *SCRIPT_ARGUMENTS[name], "-c", str(member.conf), *words]
         environment = {**os.environ, "PYTHONPATH": str(ROOT), CALLED_AS: str(ROOT / "sbin" / name)}
         with self._console(number).open("ab") as console:
-            self._said_before[number] = console.tell()
+            self._console_offsets[number] = console.tell()
             process = loopback.spawn(command, self.directory, environment, console)
         self.running[number] = process
         self._started.append(process)
@@ -80,14 +80,14 @@ class ByHand:
     def _console(self, number: int) -> Path:
         return self.member(number).directory / "console.log"
 
-    def said(self, number: int) -> str:
+    def output(self, number: int) -> str:
         """Return a node's console output since its last start."""
-        return self._console(number).read_bytes()[self._said_before[number] :].decode()
+        return self._console(number).read_bytes()[self._console_offsets[number] :].decode()
 
-    def until_said(self, number: int, text: str, within_s: float = SERVING_S_MAX) -> None:
+    def wait_for_output(self, number: int, text: str, within_s: float = SERVING_S_MAX) -> None:
         deadline = time.monotonic() + within_s
-        while text not in self.said(number):
-            assert time.monotonic() < deadline, self.said(number)
+        while text not in self.output(number):
+            assert time.monotonic() < deadline, self.output(number)
             time.sleep(0.05)
 
     def serves(self, number: int) -> bool:
@@ -104,33 +104,33 @@ class ByHand:
         deadline = time.monotonic() + SERVING_S_MAX
         while not all(self.serves(number) for number in numbers):
             for number in numbers:
-                assert self.running[number].poll() is None, self.said(number)
-            assert time.monotonic() < deadline, "\n".join(self.said(number)[-2000:] for number in numbers)
+                assert self.running[number].poll() is None, self.output(number)
+            assert time.monotonic() < deadline, "\n".join(self.output(number)[-2000:] for number in numbers)
             time.sleep(0.05)
 
-    def until_one_ends(self) -> list[int]:
+    def wait_for_any_exit(self) -> list[int]:
         """Wait until a node exits, and return the numbers of all nodes that have exited."""
         deadline = time.monotonic() + SERVING_S_MAX
         while not (ended := [number for number, process in self.running.items() if process.poll() is not None]):
-            assert time.monotonic() < deadline, [self.said(number) for number in self.running]
+            assert time.monotonic() < deadline, [self.output(number) for number in self.running]
             time.sleep(0.05)
         return ended
 
     def ended(self, number: int) -> tuple[int, str]:
         """Wait for a node to exit, and return its exit code and output."""
-        code, said = self.running[number].wait(STOPPED_S_MAX), self.said(number)
-        assert "Traceback" not in said
-        return code, said
+        code, output = self.running[number].wait(STOPPED_S_MAX), self.output(number)
+        assert "Traceback" not in output
+        return code, output
 
     def fails(self, number: int, *words: str, by: str = "") -> tuple[int, str]:
         """Start a node that is expected to fail, and return its exit code and output."""
         for _ in range(5):
             self.start(number, *words, by=by)
-            code, said = self.ended(number)
-            if "address already in use" not in said.lower():  # another test's connection may hold the port
+            code, output = self.ended(number)
+            if "address already in use" not in output.lower():  # another test's connection may hold the port
                 break
             time.sleep(1)
-        return code, said
+        return code, output
 
     def end(self, number: int) -> int:
         """Stop a node with SIGTERM and return its exit code."""

@@ -35,10 +35,10 @@ def shared_engine(_purpose="queries"):
 
 def finish(steps):
     """Run a query generator to completion, serving its reads in process, and return its result."""
-    answer = None
+    response = None
     try:
         while True:
-            answer = read(steps.send(answer))
+            response = read(steps.send(response))
     except StopIteration as stop:
         return stop.value
 
@@ -47,7 +47,7 @@ def read(cluster_read):
     return finish(cluster_read.steps)
 
 
-def answered(value):
+def immediate_result(value):
     """Return a generator that finishes with `value` without yielding."""
     yield from ()
     return value
@@ -73,7 +73,7 @@ class Cursor:
 
     def next(self):
         rows = list(islice(self.rows, self.batch_rows))
-        return answered(pa.RecordBatch.from_pylist(rows, self.schema) if rows else None)
+        return immediate_result(pa.RecordBatch.from_pylist(rows, self.schema) if rows else None)
 
 
 class MemoryTables:
@@ -105,7 +105,7 @@ class MemoryTables:
             label.name: pa.array([rows[0].get(label.name) for rows in devices.values()], pa.large_string())
             for label in (*table.tags, *table.attributes)
         }
-        return answered(DeviceList(table, labels, Devices(list(devices.values()))))
+        return immediate_result(DeviceList(table, labels, Devices(list(devices.values()))))
 
     def scan(self, request):
         self.requests.append(request)
@@ -126,11 +126,11 @@ class MemoryTables:
             return Cursor(fragment_results(request), {field.name: field.type for field in request.fragment.schema})
         rows = []
         for all_rows in request.devices.fleet.rows:
-            inside, each = (
+            inside, per_device = (
                 [row for row in all_rows if request.low <= row["time"] <= request.high],
                 request.rows_each,
             )
-            rows += inside[:each] if each > 0 else inside[each:]
+            rows += inside[:per_device] if per_device > 0 else inside[per_device:]
         types = {
             name: LABEL_TYPE if name in request.devices.labels else ARROW_TYPES[table.by_name[name].type]
             for name in request.columns
@@ -138,7 +138,7 @@ class MemoryTables:
         return Cursor(rows[: request.rows_max or None], types)
 
     def counters(self):
-        return answered(Counter())
+        return immediate_result(Counter())
 
     def partials(self, devices, fields, windows):
         types = {
@@ -220,6 +220,6 @@ def field_partials(rows, name):
 def cells(column, kind):
     if not isinstance(column.values, TextColumn):
         return column.tolist()
-    texts = (decode_blobs(column.values) if kind is ClientType.BLOB else column.values).tolist()
-    texts = texts if kind is ClientType.BLOB else [text.decode() for text in texts]
-    return [text if present else None for text, present in zip(texts, column.mask(), strict=True)]
+    strings = (decode_blobs(column.values) if kind is ClientType.BLOB else column.values).tolist()
+    strings = strings if kind is ClientType.BLOB else [text.decode() for text in strings]
+    return [text if present else None for text, present in zip(strings, column.mask(), strict=True)]

@@ -69,8 +69,8 @@ class Meta:
 
     def join(self, node: int, incarnation: int = 0, replaces: int = 0, **agreed: Any) -> Any:
         settings = {**AGREED, "default_replica_num": self.state.replication, **agreed}
-        at = address(node)
-        return self.do(commands.join_node, at, incarnation or 170 + node, 1, 1, settings, replaces)
+        node_address = address(node)
+        return self.do(commands.join_node, node_address, incarnation or 170 + node, 1, 1, settings, replaces)
 
     def reload(self) -> None:
         self.state = MetaState.load(self.state.dump())

@@ -83,7 +83,7 @@ def watch_reads(log: DurableLog, on_the_loop: list[int]) -> None:
     working = False
 
     async def run(work: Any, *args: Any, pool: Pool = Pool.UPKEEP) -> Any:
-        def at_work() -> Any:
+        def in_worker() -> Any:
             nonlocal working
             working = True
             try:
@@ -91,18 +91,18 @@ def watch_reads(log: DurableLog, on_the_loop: list[int]) -> None:
             finally:
                 working = False
 
-        return await run_work(at_work, pool=pool)
+        return await run_work(in_worker, pool=pool)
 
-    def noted(run: Any) -> Any:
+    def recording_read(run: Any) -> Any:
         if not working:
             on_the_loop.append(run.first)
         return read(run)
 
     workers.run = run  # type: ignore[method-assign]
-    log._reads.read = noted  # type: ignore[method-assign]
+    log._reads.read = recording_read  # type: ignore[method-assign]
 
 
-class Machine:
+class RecordingMachine:
     """A state machine that records the applied entries."""
 
     def __init__(self) -> None:
@@ -138,7 +138,7 @@ class Machine:
 
 
 class Outbox:
-    def __init__(self, cluster: Cluster, node: int) -> None:
+    def __init__(self, cluster: RaftCluster, node: int) -> None:
         self._cluster = cluster
         self._node = node
         self.parts: list[tuple[int, int, bytes | NodeMessage, MessageType]] = []
@@ -167,7 +167,7 @@ class Outbox:
         return []
 
 
-class Cluster:
+class RaftCluster:
     """A cluster of Raft drivers on nodes 1 to `count`. Node n's replica of the k-th group has the id 100 * k + n.
 
     Group ids start at 7. `groups` and `machines` hold the replicas of group 7 by node, and `every` holds all replicas
@@ -195,7 +195,7 @@ class Cluster:
         self.drivers: dict[int, RaftDriver] = {}
         self.outboxes: dict[int, Outbox] = {}
         self.groups: dict[int, RaftGroup] = {}
-        self.machines: dict[int, Machine] = {}
+        self.machines: dict[int, RecordingMachine] = {}
         self.every: dict[int, dict[int, RaftGroup]] = {}
         self.logs: dict[int, DurableLog] = {}
         self.delivered: Counter[str] = Counter()
@@ -240,20 +240,20 @@ class Cluster:
             self.every[node][7 + number] = await self._open(node, number)
         self.groups[node] = self.every[node][7]
         machine = self.groups[node].machine
-        assert isinstance(machine, Machine)
+        assert isinstance(machine, RecordingMachine)
         self.machines[node] = machine
         driver.start()
 
     async def _open(self, node: int, number: int) -> RaftGroup:
         log = self.logs[node]
-        voters = ConfState(tuple(100 * (number + 1) + one for one in self._nodes))
+        voters = ConfState(tuple(100 * (number + 1) + member for member in self._nodes))
         replica = 100 * (number + 1) + node
         view = log.view(replica)
         if view.last_index() == 0:
             done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             log.submit([InstallRecord(replica, 1, 1, voters)], lambda: done.set_result(None))
             await done
-        machine = Machine()
+        machine = RecordingMachine()
         machine.members = voters
         view.snapshot_source = machine.snapshot
         raw = RawNode(
@@ -271,7 +271,7 @@ class Cluster:
                 initial_promise_ticks=5 if self.promise_ms else 0,
             )
         )
-        nodes = {100 * (number + 1) + one: one for one in self._nodes}
+        nodes = {100 * (number + 1) + member: member for member in self._nodes}
         group = RaftGroup(7 + number, 1, replica, raw, view, machine, nodes, applied=1)
         group.leader_changed = lambda group: self.leader_changed(node, group)
         self.drivers[node].add(group)
@@ -350,7 +350,7 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
         state = MetaState()
         state.cluster.settings = parts["settings"].fixed_values()
         parts.setdefault("meta", SimpleNamespace(state=state))
-    nothing = dict.fromkeys(field.name for field in fields(NodeContext))
+    defaults = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())
-    return NodeContext(**{**nothing, "world": world, "calls": calls, **parts})
+    return NodeContext(**{**defaults, "world": world, "calls": calls, **parts})

@@ -32,17 +32,17 @@ from typing import Any
 
 import numpy as np
 
-from tests.support.transcript_precision import answer_in, statement_in
-from tests.support.tsblocks import Reader
+from tests.support.transcript_precision import scale_result, scale_statement
+from tests.support.tsblocks import TsBlockReader
 
 FETCH_ROWS = 1000
-GOOD = (200, 707)
+SUCCESS_CODES = (200, 707)
 PER_MS = {"ms": 1, "us": 1_000, "ns": 1_000_000}
 FIXED = {
     "BOOLEAN": ">?", "INT32": ">i", "INT64": ">q", "FLOAT": ">f", "DOUBLE": ">d", "DATE": ">i", "TIMESTAMP": ">q",
 }  # fmt: skip
 LOGIN_KEYS = {"version": "version", "dialect": "sql_dialect", "db": "db"}
-BROKE = ("error 500", "error 305")  # internal errors up to 0.13 and from 1.0 on
+INTERNAL_ERRORS = ("error 500", "error 305")  # internal errors up to 0.13 and from 1.0 on
 
 
 @dataclass
@@ -78,7 +78,7 @@ def cases(path: Path) -> Iterator[Case]:
         yield case
 
 
-class Peer:
+class TranscriptSession:
     """A session that uses the stock client's Thrift code and formats results as transcript lines."""
 
     def __init__(self, host: str, port: int, settings: dict[str, str]) -> None:
@@ -91,7 +91,7 @@ class Peer:
         socket.setTimeout(60_000)
         self.transport = TTransport.TFramedTransport(socket)
         self.transport.open()
-        self.client = generated().Client(TBinaryProtocolAccelerated(self.transport))
+        self.client = service_module().Client(TBinaryProtocolAccelerated(self.transport))
         self.blocks = settings.get("version") == "V_1_0" and hasattr(self.client, "executeStatementV2")
         try:
             self._log_in(settings)
@@ -109,7 +109,7 @@ class Peer:
                 configuration={sent: settings[key] for key, sent in LOGIN_KEYS.items() if key in settings},
             )
         )
-        self.refused = opened.status if opened.status.code not in GOOD else None
+        self.refused = opened.status if opened.status.code not in SUCCESS_CODES else None
         self.session = opened.sessionId
         self.statement = 0 if self.refused else self.client.requestStatementId(self.session)
 
@@ -123,9 +123,9 @@ class Peer:
             return [f"error {self.refused.code}"]
         request = self.types.TSExecuteStatementReq(self.session, sql, self.statement, FETCH_ROWS)
         response = (self.client.executeStatementV2 if self.blocks else self.client.executeStatement)(request)
-        bad = first_bad(response.status)
-        if bad is not None:
-            return [f"error {bad.code}", f"# {bad.message}"]
+        failure = first_failed_status(response.status)
+        if failure is not None:
+            return [f"error {failure.code}", f"# {failure.message}"]
         if response.columns is None:
             return ["ok"]
         return self._blocks(sql, response) if self.blocks else self._table(sql, response)
@@ -133,26 +133,31 @@ class Peer:
     def _blocks(self, sql: str, response: Any) -> list[str]:
         """Fetch the whole result of a V2 call and format it as transcript lines."""
         kinds = list(response.dataTypeList)
-        places = response.columnIndex2TsBlockColumnIndexList or range(len(kinds))
+        positions = response.columnIndex2TsBlockColumnIndexList or range(len(kinds))
         header = [f"{name}:{kind}" for name, kind in zip(response.columns, kinds, strict=True)]
         if not response.ignoreTimeStamp:
             header.insert(0, "Time:INT64")
         lines, part = [" | ".join(header) or "(no columns)"], response
         while True:
             for block in part.queryResult or []:
-                _, times, columns = Reader(block).block()
+                _, times, columns = TsBlockReader(block).block()
                 shown = [] if response.ignoreTimeStamp else [[str(time) for time in times]]
-                for place, kind in zip(places, kinds, strict=True):
-                    shown.append([shown_cell(kind, value) for value in (times if place < 0 else columns[place])])
+                for position, kind in zip(positions, kinds, strict=True):
+                    shown.append(
+                        [
+                            format_transcript_cell(kind, value)
+                            for value in (times if position < 0 else columns[position])
+                        ]
+                    )
                 lines += map(" | ".join, zip(*shown, strict=True))
             if not part.moreData:
                 break
             fetch = self.types.TSFetchResultsReq(self.session, sql, FETCH_ROWS, response.queryId, True)
             fetch.statementId = self.statement
             part = self.client.fetchResultsV2(fetch)
-            bad = first_bad(part.status)
-            if bad is not None:
-                return [f"error {bad.code}", f"# {bad.message}"]
+            failure = first_failed_status(part.status)
+            if failure is not None:
+                return [f"error {failure.code}", f"# {failure.message}"]
         if response.queryId is not None:
             self.client.closeOperation(self.types.TSCloseOperationReq(self.session, response.queryId, self.statement))
         return lines
@@ -160,8 +165,8 @@ class Peer:
     def _table(self, sql: str, response: Any) -> list[str]:
         names, kinds = list(response.columns), list(response.dataTypeList)
         index = response.columnNameIndexMap or {name: i for i, name in enumerate(dict.fromkeys(names))}
-        places = [index[name] for name in names]
-        physical = dict(zip(places, kinds, strict=True))
+        positions = [index[name] for name in names]
+        physical = dict(zip(positions, kinds, strict=True))
         aligned = response.nonAlignQueryDataSet is None
         header = [f"{name}:{kind}" for name, kind in zip(names, kinds, strict=True)]
         if not aligned:
@@ -171,15 +176,15 @@ class Peer:
         lines = [" | ".join(header) or "(no columns)"]
         block = response.queryDataSet if aligned else response.nonAlignQueryDataSet
         while block is not None:
-            rows = self._rows(block, physical, places, response.ignoreTimeStamp, aligned)
+            rows = self._rows(block, physical, positions, response.ignoreTimeStamp, aligned)
             lines += rows
             if not rows:
                 break
             fetch = self.types.TSFetchResultsReq(self.session, sql, FETCH_ROWS, response.queryId, aligned)
             more = self.client.fetchResults(fetch)
-            bad = first_bad(more.status)
-            if bad is not None:
-                return [f"error {bad.code}", f"# {bad.message}"]
+            failure = first_failed_status(more.status)
+            if failure is not None:
+                return [f"error {failure.code}", f"# {failure.message}"]
             if not more.hasResultSet:
                 break
             block = more.queryDataSet if aligned else more.nonAlignQueryDataSet
@@ -187,7 +192,7 @@ class Peer:
         self.client.closeOperation(close)
         return lines
 
-    def _rows(self, block: Any, kinds: dict[int, str], places: list[int], no_time: bool, aligned: bool) -> list[str]:
+    def _rows(self, block: Any, kinds: dict[int, str], positions: list[int], no_time: bool, aligned: bool) -> list[str]:
         if not aligned:
             series = [
                 [
@@ -197,7 +202,7 @@ class Peer:
                 ]
                 for i, (times, values) in enumerate(zip(block.timeList, block.valueList, strict=True))
             ]
-            columns = [series[place] for place in places]
+            columns = [series[position] for position in positions]
             longest = max(map(len, columns), default=0)
             padded = [column + [("null", "null")] * (longest - len(column)) for column in columns]
             return [" | ".join(cell for pair in row for cell in pair) for row in zip(*padded, strict=True)]
@@ -209,38 +214,38 @@ class Peer:
             table.append([next(present) if bits[row] == "1" else "null" for row in range(count)])
         times = [str(time) for (time,) in struct.iter_unpack(">q", block.time)]
         return [
-            " | ".join(([] if no_time else [times[row]]) + [table[place][row] for place in places])
+            " | ".join(([] if no_time else [times[row]]) + [table[position][row] for position in positions])
             for row in range(count)
         ]
 
 
-def generated() -> Any:
+def service_module() -> Any:
     """Return the generated Thrift service module of the installed client."""
     name = "IClientRPCService" if find_spec("iotdb.thrift.rpc.IClientRPCService") else "TSIService"  # until 0.13
     return import_module(f"iotdb.thrift.rpc.{name}")
 
 
-def first_bad(status: Any) -> Any:
+def first_failed_status(status: Any) -> Any:
     """Return a statement's first failure status, or None if it succeeded."""
-    if status.code in GOOD:
+    if status.code in SUCCESS_CODES:
         return None
-    return next((sub for sub in status.subStatus or [] if sub.code not in GOOD), status)
+    return next((sub for sub in status.subStatus or [] if sub.code not in SUCCESS_CODES), status)
 
 
 def cells(kind: str, data: bytes) -> Iterator[str]:
-    at = 0
-    while at < len(data):
+    offset = 0
+    while offset < len(data):
         if kind not in FIXED:
-            (length,) = struct.unpack_from(">i", data, at)
-            yield shown_cell(kind, data[at + 4 : at + 4 + length])
-            at += 4 + length
+            (length,) = struct.unpack_from(">i", data, offset)
+            yield format_transcript_cell(kind, data[offset + 4 : offset + 4 + length])
+            offset += 4 + length
             continue
-        (value,) = struct.unpack_from(FIXED[kind], data, at)
-        at += struct.calcsize(FIXED[kind])
-        yield shown_cell(kind, value)
+        (value,) = struct.unpack_from(FIXED[kind], data, offset)
+        offset += struct.calcsize(FIXED[kind])
+        yield format_transcript_cell(kind, value)
 
 
-def shown_cell(kind: str, value: Any) -> str:
+def format_transcript_cell(kind: str, value: Any) -> str:
     """Format a cell as it appears in transcripts."""
     if value is None:
         return "null"
@@ -253,56 +258,56 @@ def shown_cell(kind: str, value: Any) -> str:
     return str(value).lower() if kind == "BOOLEAN" else repr(value)
 
 
-def same(case: Case, got: list[str], exact_codes: bool = False) -> bool:
+def same(case: Case, actual: list[str], exact_codes: bool = False) -> bool:
     """Return whether a result matches the expected one. For tables, 500 is an ordinary error: pass `exact_codes`."""
     want = case.want
-    got = [line for line in got if not line.startswith("#")]
+    actual = [line for line in actual if not line.startswith("#")]
     if "refused" in case.modes:
-        return got[0].startswith("error") and got[0] != "error 305"
+        return actual[0].startswith("error") and actual[0] != "error 305"
     if "wider" in case.modes:
-        got = [" | ".join(line.split(" | ")[: want[0].count(" | ") + 1]) for line in got]
-    if want == got or ("superset" in case.modes and want[:1] != ["ok"]):
+        actual = [" | ".join(line.split(" | ")[: want[0].count(" | ") + 1]) for line in actual]
+    if want == actual or ("superset" in case.modes and want[:1] != ["ok"]):
         return True
-    if len(want) == 1 and want[0] in BROKE and not exact_codes:  # any error matches an internal error
-        return got[0].startswith("error")
-    if not want or len(want) != len(got) or want[0] == "ok" or want[0].startswith("error"):
+    if len(want) == 1 and want[0] in INTERNAL_ERRORS and not exact_codes:  # any error matches an internal error
+        return actual[0].startswith("error")
+    if not want or len(want) != len(actual) or want[0] == "ok" or want[0].startswith("error"):
         return False
     if "rows" in case.modes:
-        return want[0].count(" | ") == got[0].count(" | ")
-    header, names = want[0].split(" | "), got[0].split(" | ")
+        return want[0].count(" | ") == actual[0].count(" | ")
+    header, names = want[0].split(" | "), actual[0].split(" | ")
     if header != names:
         if exact_codes or "*" not in case.statement or sorted(header) != sorted(names):
             return False
         order = [names.index(name) for name in header]
-        got = [" | ".join(line.split(" | ")[i] for i in order) for line in got]
+        actual = [" | ".join(line.split(" | ")[i] for i in order) for line in actual]
     # The replication factor depends on the cluster, so any number matches.
     kinds = ["REPLICAS" if "ReplicationFactor" in name else name.rsplit(":", 1)[-1] for name in header]
-    left, right = want[1:], got[1:]
+    left, right = want[1:], actual[1:]
     if "unordered" in case.modes:
         left, right = sorted(left), sorted(right)
     return all(same_row(kinds, a.split(" | "), b.split(" | ")) for a, b in zip(left, right, strict=True))
 
 
-def same_row(kinds: list[str], want: list[str], got: list[str]) -> bool:
-    return len(want) == len(got) and all(map(same_cell, kinds, want, got))
+def same_row(kinds: list[str], want: list[str], actual: list[str]) -> bool:
+    return len(want) == len(actual) and all(map(same_cell, kinds, want, actual))
 
 
-def same_cell(kind: str, want: str, got: str) -> bool:
-    if want == got:
+def same_cell(kind: str, want: str, actual: str) -> bool:
+    if want == actual:
         return True
-    if kind in ("FLOAT", "DOUBLE") and "null" not in (want, got):
-        a, b = float(want), float(got)
+    if kind in ("FLOAT", "DOUBLE") and "null" not in (want, actual):
+        a, b = float(want), float(actual)
         tolerance = 1e-6 if kind == "FLOAT" else 1e-12
         return (math.isnan(a) and math.isnan(b)) or math.isclose(a, b, rel_tol=tolerance, abs_tol=1e-300)
-    if kind in ("TEXT", "STRING") and want.startswith('"{') and got.startswith('"{'):
-        return same_object(json.loads(want), json.loads(got))
-    return kind == "REPLICAS" and got.isdigit()
+    if kind in ("TEXT", "STRING") and want.startswith('"{') and actual.startswith('"{'):
+        return same_object(json.loads(want), json.loads(actual))
+    return kind == "REPLICAS" and actual.isdigit()
 
 
-def same_object(want: str, got: str) -> bool:
+def same_object(want: str, actual: str) -> bool:
     """Return whether two strings encode the same JSON object, ignoring key order."""
     try:
-        return bool(json.loads(want) == json.loads(got))
+        return bool(json.loads(want) == json.loads(actual))
     except ValueError:
         return False
 
@@ -314,7 +319,7 @@ def replay(
 
     `before` is called with the index of each statement before it runs. `most` limits the number of statements.
     """
-    peer = Peer(host, port, {})
+    peer = TranscriptSession(host, port, {})
     per_ms = PER_MS[peer.client.getProperties().timestampPrecision]
     right, wrong = 0, []
     for number, case in enumerate(islice(cases(path), most)):
@@ -322,14 +327,14 @@ def replay(
             before(number)
         if case.session is not None:
             peer.close()
-            peer = Peer(host, port, case.session)
-        case = replace(case, statement=statement_in(case.statement, per_ms), want=answer_in(case.want, per_ms))
-        got = peer.answer(case.statement)
-        if same(case, got, peer.tables):
+            peer = TranscriptSession(host, port, case.session)
+        case = replace(case, statement=scale_statement(case.statement, per_ms), want=scale_result(case.want, per_ms))
+        actual = peer.answer(case.statement)
+        if same(case, actual, peer.tables):
             right += 1
         else:
             shown = "\n".join(f"    want {line}" for line in case.want[:6]) + "\n"
-            shown += "\n".join(f"    got  {line}" for line in got[:6])
+            shown += "\n".join(f"    got  {line}" for line in actual[:6])
             wrong.append(f"{path.name}:{case.line}: {case.statement}\n{shown}")
     peer.close()
     return right, wrong
@@ -339,22 +344,24 @@ def differences(path: Path) -> set[str]:
     """Return the FILE:LINE of each deliberate difference listed in the transcript's `differences.txt`."""
     listed = path.with_name("differences.txt")
     lines = listed.read_text(encoding="utf-8").splitlines() if listed.exists() else []
-    places = {line.split()[0] for line in lines if line and not line.startswith("#")}
-    return {place for place in places if place.startswith(f"{path.name}:")}
+    positions = {line.split()[0] for line in lines if line and not line.startswith("#")}
+    return {position for position in positions if position.startswith(f"{path.name}:")}
 
 
 def unexpected(path: Path, wrong: list[str]) -> list[str]:
     """Return the mismatches that `differences.txt` does not list, and its entries that no longer differ."""
     listed, seen = differences(path), {text.split(": ", 1)[0] for text in wrong}
-    found = [text for text in wrong if text.split(": ", 1)[0] not in listed]
-    return found + [f"{place}: answered as written; strike it from differences.txt" for place in sorted(listed - seen)]
+    unlisted = [text for text in wrong if text.split(": ", 1)[0] not in listed]
+    return unlisted + [
+        f"{position}: answered as written; strike it from differences.txt" for position in sorted(listed - seen)
+    ]
 
 
 class Flushes:
     """A `before` hook for `replay` that runs FLUSH before every Nth statement."""
 
     def __init__(self, host: str, port: int, every: int) -> None:
-        self.peer, self.every = Peer(host, port, {}), every
+        self.peer, self.every = TranscriptSession(host, port, {}), every
 
     def __call__(self, number: int) -> None:
         if number % self.every == 0:
@@ -371,11 +378,11 @@ def main() -> int:
     ports = [int(port) for port in listed.split(",")]
     flushes = Flushes(host, ports[0], options.flush) if options.flush else None
     failed = 0
-    for at, path in enumerate(options.files):
-        right, wrong = replay(host, ports[at % len(ports)], path, flushes)
-        bad = unexpected(path, wrong)
-        failed += len(bad)
-        print(*bad, sep="\n", end="\n" if bad else "")
+    for index, path in enumerate(options.files):
+        right, wrong = replay(host, ports[index % len(ports)], path, flushes)
+        mismatches = unexpected(path, wrong)
+        failed += len(mismatches)
+        print(*mismatches, sep="\n", end="\n" if mismatches else "")
         print(f"{path}: {right} of {right + len(wrong)}", flush=True)
     return 1 if failed else 0
 

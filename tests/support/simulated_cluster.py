@@ -46,13 +46,13 @@ class Trial:
         self.simulation = Simulation(seed, debug=False)
         if self.removes:
             self.simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
-        self.founders = tuple(range(1, nodes + 1))
-        self.numbers = list(self.founders)  # the current members
+        self.initial_members = tuple(range(1, nodes + 1))
+        self.numbers = list(self.initial_members)  # the current members
         self.changes = changes
         self.nodes: dict[int, ClusterNode] = {}  # replaced at every start
         self.written = WrittenPoints()
         self.random = random.Random(f"{self.purpose}:{seed}")
-        for number in self.founders:
+        for number in self.initial_members:
             self.add(number)
         self.world = self.simulation.world("client")
         self.until_serving()
@@ -66,8 +66,8 @@ class Trial:
     # --- nodes --------------------------------------------------------------------------------------------------------
 
     def settings(self, number: int) -> Settings:
-        founders = map(node_name, self.founders)
-        return node_settings(node_name(number), founders, joins=number not in self.founders, **self.changes)
+        names = map(node_name, self.initial_members)
+        return node_settings(node_name(number), names, joins=number not in self.initial_members, **self.changes)
 
     def add(self, number: int) -> None:
         async def main(world: World) -> None:
@@ -89,7 +89,7 @@ class Trial:
     def restart(self, number: int) -> None:
         self.simulation.restart(node_name(number))
 
-    def crash_and_return(self, number: int, away_ms: float) -> None:
+    def crash_and_restart(self, number: int, away_ms: float) -> None:
         self.crash(number, power_cut=bool(self.random.randrange(2)))
         self.simulation.run_until(away_ms)
         self.restart(number)
@@ -111,7 +111,10 @@ class Trial:
         """Return the exit message of each node that exited because it was removed from the cluster."""
         ended = [node.ended for node in self.simulation.nodes.values()]
         return {
-            number: str(one) for number, ends in enumerate(ended, 1) for one in ends if isinstance(one, NodeRemoved)
+            number: str(error)
+            for number, ends in enumerate(ended, 1)
+            for error in ends
+            if isinstance(error, NodeRemoved)
         }
 
     # --- time ---------------------------------------------------------------------------------------------------------
@@ -184,7 +187,7 @@ class Trial:
     def groups(self, number: int) -> dict[int, RaftGroup]:
         """Return the running replicas of a group, by node."""
         running = self.running().items()
-        return {at: group for at, node in running for group in node.replicas() if group.id == number}
+        return {node_number: group for node_number, node in running for group in node.replicas() if group.id == number}
 
     def machines(self, number: int) -> dict[int, DataMachine]:
         """Return the data state machines of a node, by group."""
@@ -192,10 +195,15 @@ class Trial:
 
     def leader(self, group: int) -> int:
         """Return the node that leads a group in the highest term, or 0 if there is none."""
-        led = [(term, at) for at, node in self.running().items() for one, term in node.leading() if one == group]
+        led = [
+            (term, node_number)
+            for node_number, node in self.running().items()
+            for group_id, term in node.leading()
+            if group_id == group
+        ]
         return max(led, default=(0, 0))[1]
 
-    def shaped(self, number: int) -> bool:
+    def is_reconfigured(self, number: int) -> bool:
         """Return whether a group's replicas and their Raft configurations match the target in the meta state."""
         record = self.record(number)
         voters = tuple(sorted(replica.id for replica in record.target))

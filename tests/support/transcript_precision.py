@@ -17,17 +17,17 @@ _TIMES = re.compile(  # the numbers in a match are timestamps, except those in i
 _LENGTHS = ("min_time(", "max_time(", "time_difference(")
 
 
-def statement_in(statement: str, per_ms: int) -> str:
+def scale_statement(statement: str, per_ms: int) -> str:
     """Scale the timestamps of a statement for a server with `per_ms` ticks per millisecond."""
 
-    def scaled(found: re.Match[str]) -> str:
-        kept = next(group for group in found.groups() if group is not None)
-        return kept + _NUMBER.sub(lambda number: str(int(number[0]) * per_ms), found[0][len(kept) :])
+    def scaled(match: re.Match[str]) -> str:
+        kept = next(group for group in match.groups() if group is not None)
+        return kept + _NUMBER.sub(lambda number: str(int(number[0]) * per_ms), match[0][len(kept) :])
 
     return statement if per_ms == 1 else _TIMES.sub(scaled, statement)
 
 
-def answer_in(lines: list[str], per_ms: int) -> list[str]:
+def scale_result(lines: list[str], per_ms: int) -> list[str]:
     """Scale the timestamps of an expected result for a server with `per_ms` ticks per millisecond."""
     if per_ms == 1 or len(lines) < 2:
         return lines

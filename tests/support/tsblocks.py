@@ -10,15 +10,15 @@ BITS, NARROW, WIDE, TEXTS, REPEATED = range(5)  # encodings
 NUMBERS = {INT32: ">i", INT64: ">q", FLOAT: ">f", DOUBLE: ">d"}
 
 
-class Reader:
+class TsBlockReader:
     def __init__(self, data: bytes) -> None:
         self.data = data
-        self.at = 0
+        self.offset = 0
 
     def take(self, count: int) -> bytes:
-        self.at += count
-        assert self.at <= len(self.data)
-        return self.data[self.at - count : self.at]
+        self.offset += count
+        assert self.offset <= len(self.data)
+        return self.data[self.offset - count : self.offset]
 
     def number(self, form: str = ">i") -> Any:
         return struct.unpack(form, self.take(struct.calcsize(form)))[0]
@@ -49,5 +49,5 @@ class Reader:
         time_encoding, *encodings = self.take(1 + len(kinds))
         times = self.column(INT64, time_encoding, rows)
         columns = [self.column(kind, encoding, rows) for kind, encoding in zip(kinds, encodings, strict=True)]
-        assert self.at == len(self.data)
+        assert self.offset == len(self.data)
         return kinds, times, columns

@@ -75,7 +75,7 @@ def test_each_statement_needs_its_privilege(trial: Trial, root: SqlSession, priv
         "DELETE DEVICES FROM t WHERE 1 / length(m) = 1",
     ],
 )
-def test_reading_tags_or_attributes_in_a_change_needs_select(trial: Trial, root: SqlSession, text: str) -> None:
+def test_update_or_delete_that_reads_tags_requires_select_privilege(trial: Trial, root: SqlSession, text: str) -> None:
     anna = SqlSession(trial, user="anna")
     root("GRANT INSERT, DELETE ON t TO USER anna")
     with pytest.raises(CallerError, match=r"privilege SELECT ON plant\.t"):
@@ -85,7 +85,7 @@ def test_reading_tags_or_attributes_in_a_change_needs_select(trial: Trial, root:
     anna(text)
 
 
-def test_listings_and_grant_options(trial: Trial, root: SqlSession) -> None:
+def test_table_listings_and_grants_respect_privileges_and_grant_option(trial: Trial, root: SqlSession) -> None:
     anna = SqlSession(trial, user="anna")
     root("CREATE TABLE hidden (k TAG)")
     assert [row[0] for row in anna("SHOW DATABASES")] == ["information_schema"]
@@ -110,7 +110,7 @@ def test_listings_and_grant_options(trial: Trial, root: SqlSession) -> None:
     assert root.code("GRANT SELECT ON ANY TO USER nobody") == 804
 
 
-def test_a_tablet_creates_only_what_its_user_may_create(trial: Trial, root: SqlSession) -> None:
+def test_tablet_needs_create_privilege_to_add_table_or_column(trial: Trial, root: SqlSession) -> None:
     anna, columns = SqlSession(trial, user="anna"), [("K", ClientType.STRING, TAG), ("w", ClientType.INT32, FIELD)]
     root("GRANT INSERT ON DATABASE plant TO USER anna")
     for table in ("t", "New"):
@@ -135,7 +135,7 @@ def test_renaming_a_table_gives_no_new_privilege_on_it(trial: Trial, root: SqlSe
 def test_read_only_mode_refuses_changes(root: SqlSession) -> None:
     root("SET SYSTEM TO READONLY")
     try:
-        for text in [text for name, texts in NEEDS.items() if name != "SELECT" for text in texts]:
+        for text in [text for name, statements in NEEDS.items() if name != "SELECT" for text in statements]:
             with pytest.raises(CallerError, match="read-only"):
                 root(text)
     finally:
@@ -143,7 +143,7 @@ def test_read_only_mode_refuses_changes(root: SqlSession) -> None:
     assert root("SELECT v FROM t") == [(1,)]
 
 
-def test_the_tree_cannot_see_or_touch_tables(trial: Trial, root: SqlSession) -> None:
+def test_tree_sessions_cannot_read_or_modify_tables(trial: Trial, root: SqlSession) -> None:
     tree, old = SqlSession(trial, tables=False), SqlSession(trial, tables=False, dialect=V0_12)
     path = trial.state().tables.get("plant", "t").storage_path
     quoted = f"root.`{path[5:]}`"

@@ -47,7 +47,7 @@ def inserted(db: MemoryTables, time):
 
 
 @pytest.mark.parametrize("time", MISWRITTEN)
-def test_a_miswritten_date_is_refused(db: MemoryTables, time):
+def test_malformed_date_is_rejected_by_select_insert_and_delete(db: MemoryTables, time):
     for condition in (f"time > {time}", f"{time} < time", f"time BETWEEN {time} AND now()", f"time IN (1, {time})"):
         with pytest.raises(CallerError):
             deleted(db, condition)
@@ -58,7 +58,7 @@ def test_a_miswritten_date_is_refused(db: MemoryTables, time):
 
 
 @pytest.mark.parametrize("time", VALID)
-def test_all_statements_read_a_time_alike(db: MemoryTables, time):
+def test_select_insert_and_delete_parse_time_literal_alike(db: MemoryTables, time):
     assert deleted(db, f"time >= {time}") == [(VALID[time], INT64_MAX)]
     assert inserted(db, time) == [VALID[time]]
     assert db.query(f"SELECT time FROM t WHERE time = {time}")[1] == [(VALID[time],)]

@@ -115,7 +115,9 @@ def test_a_write_reaches_a_recreated_table_or_column(
         ("tablet", "ALTER TABLE fresh DROP COLUMN v"),
     ],
 )
-def test_a_write_creates_again_what_disappears(trial: Trial, sql: SqlSession, interface: str, statement: str) -> None:
+def test_write_recreates_concurrently_dropped_table_or_column(
+    trial: Trial, sql: SqlSession, interface: str, statement: str
+) -> None:
     creation = (LineCatalog, "declare") if interface == "lines" else (TableWriter, "_create_table")
     with followed_by(trial, *creation, statement):
         write(trial, interface, "fresh")
@@ -151,7 +153,7 @@ def test_concurrent_updates_through_all_nodes_lose_nothing(trial: Trial, sql: Sq
     assert sql("SELECT n FROM m") == [("12",)] * DEVICES
 
 
-def test_a_slow_update_keeps_its_turn_and_spares_a_later_insert(trial: Trial, sql: SqlSession) -> None:
+def test_slow_update_keeps_its_lease_and_does_not_overwrite_later_insert(trial: Trial, sql: SqlSession) -> None:
     insert = "INSERT INTO m(time, k, n) VALUES (0, 'd0', '100')"
     with followed_by(trial, TableQueries, "evaluate", insert, delay_ms=1.6 * STATEMENT_LEASE_MS):
         sql(INCREMENT)
@@ -189,7 +191,7 @@ def test_a_condition_does_not_read_a_dropped_attribute_as_null(trial: Trial, sql
     ],
     ids=["staged update", "update", "delete", "delete devices"],
 )
-def test_a_power_cut_leaves_all_or_nothing(
+def test_update_and_delete_are_atomic_across_power_failure(
     trial: Trial, sql: SqlSession, statement: str, is_committed: bool, expected: list[tuple[str]]
 ) -> None:
     trial.simulation.spawn_on("node1", sql.rows(statement))
@@ -202,7 +204,7 @@ def test_a_power_cut_leaves_all_or_nothing(
     assert sql("SELECT n FROM m") == expected
 
 
-def test_dropped_columns_are_deleted_without_their_coordinator(trial: Trial, sql: SqlSession) -> None:
+def test_dropped_columns_are_purged_after_coordinator_crash(trial: Trial, sql: SqlSession) -> None:
     path = trial.state().tables.tables("plant")[0].storage_path
 
     def stored() -> tuple[set[str], dict[str, str] | None]:

@@ -81,7 +81,9 @@ def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monke
     check()
 
 
-def test_device_lists_count_against_the_budget(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_device_lists_count_against_query_memory_budget(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sql.insert("m", COLUMNS, churn(300, "x" * 15_000))
     monkeypatch.setattr(trial.nodes[1].context.settings, "query_memory_bytes", 4 * MIB)
     with pytest.raises(CallerError, match="memory for the devices of a table"):
@@ -90,7 +92,7 @@ def test_device_lists_count_against_the_budget(trial: Trial, sql: SqlSession, mo
     assert sql("COUNT DEVICES FROM m") == [(300,)]
 
 
-def test_device_statements_cover_all_pages(sql: SqlSession) -> None:
+def test_show_update_and_delete_devices_process_all_pages(sql: SqlSession) -> None:
     sql.insert("m", COLUMNS, rows := churn(200))
     devices = sql("SHOW DEVICES FROM m")
     assert sorted(devices) == sorted({row[1:4] for row in rows})

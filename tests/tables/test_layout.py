@@ -23,7 +23,7 @@ def paths_of(rows: list[tuple[str | None, ...]]) -> list[str]:
 
 
 @given(st.lists(st.tuples(VALUES, VALUES, VALUES), min_size=1, max_size=8))
-def test_tags_survive_the_round_trip(rows: list[tuple[str | None, ...]]) -> None:
+def test_tags_round_trip_through_device_path(rows: list[tuple[str | None, ...]]) -> None:
     paths = paths_of(rows)
     for row, path in zip(rows, paths, strict=True):
         length = max((position + 1 for position, value in enumerate(row) if value is not None), default=0)
@@ -32,7 +32,7 @@ def test_tags_survive_the_round_trip(rows: list[tuple[str | None, ...]]) -> None
     assert [tuple(value if value is None else value.decode() for value in row) for row in decoded] == rows
 
 
-def test_the_stored_form_is_fixed() -> None:
+def test_tag_path_encoding_is_stable() -> None:
     assert paths_of([("a.é", None, "", None)]) == ["root.$1.va%2E%C3%A9.n.v"]
 
 

@@ -182,7 +182,7 @@ def test_conditions_on_grouped_tags_exclude_devices_before_they_are_aggregated(p
         assert sql(text) == expected, text
 
 
-def test_the_errors_and_limits_of_a_fragment_reach_the_client(plant):
+def test_pushed_down_query_errors_and_memory_limits_reach_client(plant):
     trial, sql, _ = plant
     with pytest.raises(CallerError, match="division by zero"):
         sql("SELECT sum(1 / a) FROM m")

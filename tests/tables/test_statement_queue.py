@@ -34,7 +34,7 @@ def test_committed_statements_survive_a_slot_move_and_a_checkpoint() -> None:
         assert [sql(f"SELECT n FROM {table}") for table in tables] == [[("01",)] * 3] * len(tables)
 
 
-def test_the_queue_is_not_used_before_all_nodes_are_upgraded() -> None:
+def test_statement_queue_is_unused_until_all_nodes_are_upgraded() -> None:
     with (
         small_steps(),
         patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),

@@ -83,7 +83,7 @@ def test_tables_move_to_new_nodes_and_survive_a_power_cut() -> None:
         trial.until(lambda: not trial.state().databases(dropping=True, hidden=True))
 
 
-def test_a_restore_carries_tables_views_and_grants() -> None:
+def test_restore_preserves_tables_views_and_grants() -> None:
     model = Model()
     listings = ("SHOW TABLES DETAILS", "DESC m DETAILS", "SHOW CREATE VIEW v", "LIST PRIVILEGES OF USER anna")
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
@@ -145,7 +145,7 @@ def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> No
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_restore_takes_long_attributes_and_keeps_table_ids_unique() -> None:
+def test_restore_handles_long_attributes_and_keeps_table_ids_unique() -> None:
     rows = [(1, 1, str(number), f"{number:x>40000}", None) for number in range(130)]  # more than fits in a log entry
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
         SqlSession(source)("CREATE DATABASE plant")
@@ -174,7 +174,7 @@ def test_a_restore_takes_long_attributes_and_keeps_table_ids_unique() -> None:
         (RenameTable("plant", table="m", new_name="n"), "SELECT v FROM n"),
     ],
 )
-def test_drop_column_keeps_the_values_of_what_was_renamed_meanwhile(concurrent: AnyChange, query: str) -> None:
+def test_drop_column_keeps_data_of_concurrently_renamed_column_or_table(concurrent: AnyChange, query: str) -> None:
     async def overtaken(node: Any, change: AnyChange, deadline: Any) -> None:
         await change_catalog(node, concurrent, deadline)
         await change_catalog(node, change, deadline)
@@ -224,7 +224,7 @@ def test_scans_continue_across_requests_and_stream_long_devices(response_bytes: 
             assert newest == [(time,) for time in times[::-1][:70]]
 
 
-def test_delete_devices_also_runs_as_a_statement_without_a_result() -> None:
+def test_delete_devices_works_as_update_statement() -> None:
     with Trial(1, nodes=1, replication=1) as trial:
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")

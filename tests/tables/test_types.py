@@ -23,7 +23,7 @@ def sql() -> Iterator[SqlSession]:
 
 
 @pytest.mark.parametrize("table", ["t", "v"])
-def test_pushed_conditions_and_aggregates(sql: SqlSession, table: str) -> None:
+def test_pushed_down_float_comparison_matches_stored_value(sql: SqlSession, table: str) -> None:
     for condition in ("= 21.3", ">= 21.3", "IN (21.3)", "BETWEEN 21.3 AND 21.3"):
         assert sql(f"SELECT k FROM {table} WHERE temp {condition}") == [("a",)]
     assert sql(f"SELECT last_by(k, time), last_by(temp, time) FROM {table}") == [("b", 20)]
@@ -35,7 +35,7 @@ def test_insert_and_update_compute_dates(sql: SqlSession) -> None:
     assert sql("SELECT day, note FROM t WHERE k = 'a'") == [(20250329, "2025-04-04")]
 
 
-def test_a_miswritten_date_changes_nothing(sql: SqlSession) -> None:
+def test_statement_with_malformed_date_changes_no_rows(sql: SqlSession) -> None:
     assert sql.code("DELETE FROM t WHERE time > 2099-04") == 701
     assert sql.code("INSERT INTO t(time, k, temp) VALUES (2099-04, 'a', 1)") == 701
     assert sql("SELECT time FROM t") == [(5000,), (5000,)]

@@ -37,7 +37,7 @@ def sql(trial: Trial) -> SqlSession:
 
 
 @pytest.mark.parametrize("view", ["inferred", "declared"])
-def test_scans_aggregates_and_latest_values_include_narrower_series(sql: SqlSession, view: str) -> None:
+def test_view_widens_series_of_narrower_types_in_all_query_kinds(sql: SqlSession, view: str) -> None:
     values = [value for *_, value in ROWS]
     assert sql(f"SELECT k, time, v, s FROM {view} ORDER BY k, time") == [(k, t, v, f"{k}{t}") for k, t, v in ROWS]
     assert sql(f"SELECT v FROM {view} WHERE v > 2.5 ORDER BY v") == [(v,) for v in sorted(values) if v > 2.5]
@@ -55,7 +55,7 @@ def test_an_integer_field_does_not_truncate_floating_point_series(sql: SqlSessio
     assert sql("SELECT min(n), count(n), count(v) FROM declared") == [(-7, 4, 8)]
 
 
-def test_a_definition_names_the_series_that_it_leaves_out(trial: Trial, sql: SqlSession) -> None:
+def test_create_view_reports_series_omitted_for_their_type(trial: Trial, sql: SqlSession) -> None:
     text = "CREATE VIEW narrow (k TAG, v INT64 FIELD) AS root.p.**"
     options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
     done = trial.run(sql.service.handler.execute(sql.session, text, "any", **options))

@@ -9,15 +9,15 @@ import pytest
 from iotdb_cluster.cli.import_export.files import (
     Options,
 )
-from tests.cli.import_export.offline_import import Loaded, load_files
+from tests.cli.import_export.offline_import import ImportedData, load_files
 from tests.support.processes import Processes
 
 
 @pytest.fixture
-def load(tmp_path: Path) -> Callable[..., Loaded]:
+def load(tmp_path: Path) -> Callable[..., ImportedData]:
     """Return a function that imports files without a server. Each argument is a path, or the content of `f.csv`."""
 
-    def load_contents(*contents: str | bytes | Path, **options: Any) -> Loaded:
+    def load_contents(*contents: str | bytes | Path, **options: Any) -> ImportedData:
         paths = []
         for number, content in enumerate(contents):
             path = content if isinstance(content, Path) else tmp_path / str(number) / "f.csv"

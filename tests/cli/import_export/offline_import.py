@@ -22,7 +22,7 @@ from iotdb_cluster.sql.names import display_path
 
 
 @dataclass
-class Loaded:
+class ImportedData:
     """What a server would receive: the points and the type of each series."""
 
     points: dict[str, dict[int, Any]] = field(default_factory=dict)
@@ -35,12 +35,12 @@ class Loaded:
         return {path: list(points.values()) for path, points in self.points.items()}
 
 
-def load_files(paths: list[Path], options: Options) -> Loaded:
-    loaded = Loaded()
-    screen = ImportReporter(print)
-    inputs = column_inputs(expand_sources(map(str, paths), options.sheet), options, screen, no_existing_series)
+def load_files(paths: list[Path], options: Options) -> ImportedData:
+    loaded = ImportedData()
+    reporter = ImportReporter(print)
+    inputs = column_inputs(expand_sources(map(str, paths), options.sheet), options, reporter, no_existing_series)
     with closing(OverwriteDetector(inputs, last_wins=options.last_wins)) as overwrites:
-        overwrites.search(screen)
+        overwrites.search(reporter)
         if overwrites.example is not None and not options.last_wins:
             raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
         for planned in inputs:

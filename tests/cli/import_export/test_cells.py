@@ -69,7 +69,7 @@ def workbook(path: Path, rows: list[list[Any]], *merged: str) -> Path:
 @pytest.mark.parametrize("header", ["Time,root.f.s,root.f.v", "Time, s, v", 'time, "s", "v"'])
 @pytest.mark.parametrize("field", [' "a, b"', '\t"a, b"', '  "a, b" ', '"a, b" '])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_blanks_around_a_quoted_field(load: Load, header: str, field: str, end: str) -> None:
+def test_import_ignores_whitespace_around_quoted_field(load: Load, header: str, field: str, end: str) -> None:
     loaded = load(f"{header}{end}1,{field}, 2{end}", time_format="ms")
     assert loaded.points == {"root.f.s": {1: "a, b"}, "root.f.v": {1: 2}}
 
@@ -103,7 +103,9 @@ def test_decimal_sign_is_detected_in_every_number_form(load: Load, cell: str, va
         ("x", ["28.20", 28.2, "1.2E+03"], [28.2, 28.2, 1200.0]),
     ],
 )
-def test_text_cells(load: Load, tmp_path: Path, name: str, cells: list[Any], values: list[Any]) -> None:
+def test_workbook_text_cells_become_numbers_only_if_lossless(
+    load: Load, tmp_path: Path, name: str, cells: list[Any], values: list[Any]
+) -> None:
     rows = [[datetime(2025, 3, 14, hour), cell] for hour, cell in enumerate(cells)]
     assert list(load(workbook(tmp_path / "f.xlsx", [["time", name], *rows])).values.values()) == [values]
 
@@ -118,7 +120,7 @@ def test_merged_cells_apply_to_all_their_rows(load: Load, iotdb: Run, tmp_path: 
 
 
 @pytest.mark.parametrize("clause", ["", "ALIGN BY DEVICE"])
-def test_shell_csv_imports_into_the_tree(load: Load, iotdb: Run, clause: str) -> None:
+def test_shell_csv_output_round_trips_through_tree_import(load: Load, iotdb: Run, clause: str) -> None:
     names = [f"s{index}" for index in range(len(STRINGS))]
     iotdb("sql", "-e", f"CREATE ALIGNED TIMESERIES root.sh.d{len(clause)}({', '.join(f'{n} TEXT' for n in names)})")
     device, values = f"root.sh.d{len(clause)}", ", ".join(map(literal, STRINGS))
@@ -128,7 +130,7 @@ def test_shell_csv_imports_into_the_tree(load: Load, iotdb: Run, clause: str) ->
         assert loaded.points == {f"{device}.{name}": {1: text} for name, text in zip(columns, STRINGS, strict=False)}
 
 
-def test_shell_csv_imports_into_a_table(iotdb: Run, tmp_path: Path) -> None:
+def test_shell_csv_output_round_trips_through_table_import(iotdb: Run, tmp_path: Path) -> None:
     def sql(statement: str) -> str:
         return iotdb("sql", "--database", "cells", "--format", "csv", "-e", statement)
 

@@ -57,17 +57,17 @@ def points(connection: ServerConnection, path: str) -> dict[tuple[Any, ...], Any
         (device, column.name, column.client_type, time): cell
         for page in results.pages()
         for column in page.columns[2:]
-        for time, device, cell in zip(*(one.cells.tolist() for one in (*page.columns[:2], column)), strict=True)
+        for time, device, cell in zip(*(source.cells.tolist() for source in (*page.columns[:2], column)), strict=True)
         if cell is not None
     }
 
 
-def export(port: str, *words: str) -> Result:
-    return CliRunner().invoke(export_command, ["-p", port, "--zone", "UTC", *words])
+def export(port: str, *arguments: str) -> Result:
+    return CliRunner().invoke(export_command, ["-p", port, "--zone", "UTC", *arguments])
 
 
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
-def test_a_fleet_is_exported_by_device_and_imported(
+def test_export_of_many_series_aligns_by_device_and_round_trips(
     port: str, connection: ServerConnection, tmp_path: Path, form: str
 ) -> None:
     path, file = f"root.fleet_{form}", str(tmp_path / f"fleet.{form}")
@@ -83,14 +83,14 @@ def test_a_fleet_is_exported_by_device_and_imported(
     assert (exported.exit_code, exported.stdout) == (0, f"{file}: 10 rows\n"), exported.output
     assert "ALIGN BY DEVICE" in exported.stderr
     connection.execute(f"DELETE DATABASE {path}")
-    said: list[str] = []
-    assert import_files(lambda: connect(port), [file], Options(), ImportReporter(lambda *lines: said.extend(lines))), (
-        said
-    )
+    output: list[str] = []
+    assert import_files(
+        lambda: connect(port), [file], Options(), ImportReporter(lambda *lines: output.extend(lines))
+    ), output
     assert points(connection, path) == before
 
 
-def test_only_a_time_condition_is_kept(port: str, connection: ServerConnection) -> None:
+def test_export_of_too_many_series_accepts_only_a_time_filter(port: str, connection: ServerConnection) -> None:
     add_wide_devices(connection, "root.clauses.`a-1`", 4)
     exported = export(port, f"root.clauses.a-1 where time > {T0 + 1}", "--numbers")
     assert [line.split(",")[:3] for line in exported.stdout.splitlines()] == [
@@ -103,7 +103,7 @@ def test_only_a_time_condition_is_kept(port: str, connection: ServerConnection) 
         assert (refused.exit_code, "Too many paths" in refused.stderr) == (1, True), refused.output
 
 
-def test_mixed_types_keep_one_column_per_series(port: str, connection: ServerConnection) -> None:
+def test_export_of_mixed_types_keeps_one_column_per_series(port: str, connection: ServerConnection) -> None:
     add_wide_devices(connection, "root.mixed", 4)
     connection.execute(f"INSERT INTO root.mixed.other(time, s0) VALUES ({T0}, 'text')")
     exported = export(port, "root.mixed")
@@ -112,7 +112,7 @@ def test_mixed_types_keep_one_column_per_series(port: str, connection: ServerCon
 
 
 @pytest.mark.parametrize(("form", "options"), [("csv", []), ("jsonl", ["--types"]), ("parquet", [])])
-def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
+def test_large_export_of_mixed_types_has_one_column_per_type(
     port: str, connection: ServerConnection, tmp_path: Path, form: str, options: list[str]
 ) -> None:
     path, file = f"root.models_{form}", str(tmp_path / f"fleet.{form}")
@@ -131,10 +131,10 @@ def test_mixed_types_in_a_large_fleet_get_one_column_per_type(
     exported = export(port, path, *options, "-o", file)
     assert (exported.exit_code, exported.stdout) == (0, f"{file}: {len(devices)} rows\n"), exported.output
     connection.execute(f"DELETE DATABASE {path}")
-    said: list[str] = []
-    assert import_files(lambda: connect(port), [file], Options(), ImportReporter(lambda *lines: said.extend(lines))), (
-        said
-    )
+    output: list[str] = []
+    assert import_files(
+        lambda: connect(port), [file], Options(), ImportReporter(lambda *lines: output.extend(lines))
+    ), output
     assert [points(connection, device) for device in devices] == before
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.cli.import_export.files import expand_sources, formats
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
-from tests.cli.import_export.offline_import import Loaded
+from tests.cli.import_export.offline_import import ImportedData
 
 GUIDE = Path(__file__).parents[3] / "CONTRIBUTING.md"
 
@@ -28,7 +28,7 @@ def arrow_format(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.M
 
 
 @pytest.mark.usefixtures("arrow_format")
-def test_the_example_format_is_discovered_and_imports_a_file(load: Callable[..., Loaded], tmp_path: Path) -> None:
+def test_the_example_format_is_discovered_and_imports_a_file(load: Callable[..., ImportedData], tmp_path: Path) -> None:
     rows = pa.table(
         {"time": pa.array([1_700_000_000_000, 1_700_000_001_000], pa.timestamp("ms", "UTC")), "t": [1.5, 2]}
     )

@@ -37,7 +37,9 @@ NESTED = [
     [lines(*NESTED), json.dumps(NESTED), json.dumps([NESTED], indent=2), json.dumps({"data": NESTED}, indent=1)],
     ids=["lines", "array", "array of arrays", "envelope"],
 )
-def test_nested_json(load: Load, monkeypatch: pytest.MonkeyPatch, content: str, block_bytes: int) -> None:
+def test_import_flattens_nested_json_objects(
+    load: Load, monkeypatch: pytest.MonkeyPatch, content: str, block_bytes: int
+) -> None:
     monkeypatch.setattr(json_tables, "BLOCK_BYTES", block_bytes)
     loaded = load(content)
     assert loaded.points == {
@@ -49,7 +51,7 @@ def test_nested_json(load: Load, monkeypatch: pytest.MonkeyPatch, content: str, 
     assert loaded.counts == ValueCounts(read=8, stored=5, empty=3)
 
 
-def test_json_lists_mixed_types_and_repeated_keys(load: Load) -> None:
+def test_json_import_keeps_lists_mixed_types_and_duplicate_keys(load: Load) -> None:
     content = lines(
         {"time": T1, "acc": [1.5, 2.5], "wave": [0] * 40, "e": 1, "big": 2**64},
         {"time": T2, "e": {"w": 2}, "e.w": 3},
@@ -67,12 +69,12 @@ def test_json_lists_mixed_types_and_repeated_keys(load: Load) -> None:
     }
 
 
-def test_json_readings_with_times_of_their_own(load: Load) -> None:
+def test_nested_json_readings_keep_their_own_timestamps(load: Load) -> None:
     record = {"device": "d", "time": T2, "battery": 9, "readings": [{"time": T1, "t": 1.5}, {"time": T2, "t": 2.5}]}
     assert load(lines(record)).points == {"root.f.d.battery": {MS2: 9}, "root.f.d.t": {MS1: 1.5, MS2: 2.5}}
 
 
-def test_json_device_ids_that_are_numbers(load: Load) -> None:
+def test_numeric_json_ids_become_device_names(load: Load) -> None:
     content = lines({"time": T1, "id": 41, "t": 20.5}, {"time": T1, "id": 42, "t": 3.5})
     assert load(content, device_columns=("id",)).values == {"root.f.`41`.t": [20.5], "root.f.`42`.t": [3.5]}
 
@@ -83,7 +85,7 @@ def test_narrow_json_keeps_the_type_of_each_tag(load: Load) -> None:
     assert load(content).values == {f"root.f.{tag}": [value] for tag, value in values.items()}
 
 
-def test_an_invalid_json_line_costs_only_itself(load: Load) -> None:
+def test_invalid_json_line_is_rejected_and_other_lines_are_imported(load: Load) -> None:
     loaded = load(lines({"time": T1, "a": 1}) + '{"time": oops}\n' + lines({"time": T2, "a": 2}))
     assert (loaded.values, loaded.counts) == ({"root.f.a": [1, 2]}, ValueCounts(read=3, stored=2, rejected=1))
     assert loaded.reasons[0].startswith("Line '2': invalid JSON")
@@ -99,12 +101,12 @@ def test_an_invalid_json_line_costs_only_itself(load: Load) -> None:
     ],
     ids=["array", "object", "gzip", "parquet"],
 )
-def test_a_truncated_file_is_refused(load: Load, content: str | bytes, cause: str) -> None:
+def test_import_rejects_truncated_file(load: Load, content: str | bytes, cause: str) -> None:
     with pytest.raises(DataFileError, match=cause):
         load(content)
 
 
-def test_parquet_with_nested_and_unusual_columns(load: Load, tmp_path: Path) -> None:
+def test_parquet_import_maps_nested_binary_date_and_decimal_columns(load: Load, tmp_path: Path) -> None:
     columns = {
         "time": pa.array([MS1], pa.timestamp("ms", "UTC")),
         "energy": [{"watts": 1.5}],
@@ -136,7 +138,7 @@ def workbook(path: Path, **sheets: list[list[Any]]) -> Path:
     return path
 
 
-def test_a_workbook(load: Load, tmp_path: Path) -> None:
+def test_workbook_import_skips_title_rows_and_keeps_cell_types(load: Load, tmp_path: Path) -> None:
     rows = [
         ["Boiler log"],
         [],
@@ -163,13 +165,13 @@ def test_every_sheet_is_imported(load: Load, tmp_path: Path) -> None:
         load(path, sheet="west")
 
 
-def test_a_formula_without_a_result_is_not_an_empty_value(load: Load, tmp_path: Path) -> None:
+def test_workbook_formula_without_saved_result_is_an_error(load: Load, tmp_path: Path) -> None:
     with pytest.raises(DataFileError, match="cell B2 has no saved result"):
         load(workbook(tmp_path / "f.xlsx", log=[["time", "a", "b"], [T1, "=1+1", 3]]))
 
 
 @pytest.mark.parametrize("end", ["\r\n", "\n"])
-def test_csv_of_iotdb(load: Load, end: str) -> None:
+def test_import_decodes_types_and_escapes_of_iotdb_csv_export(load: Load, end: str) -> None:
     rows = [
         "Time,root.l.d.s(STRING),root.l.d.due(DATE),root.l.d.raw(BLOB),root.l.d.at(TIMESTAMP),root.l.`a-1`.`p.q\\,`(TEXT)",
         f'{T1},"007",2024-06-30,0x00ff,5,"a\\,b"',
@@ -185,16 +187,16 @@ def test_csv_of_iotdb(load: Load, end: str) -> None:
     }
 
 
-def test_csv_of_iotdb_aligned_by_device(load: Load) -> None:
+def test_import_reads_iotdb_csv_aligned_by_device(load: Load) -> None:
     content = f'Time,Device,`p.max`(FLOAT),start(TEXT)\r\n{T1},root.l.`a-1`,1.5,"x\\ny"\r\n'
     assert load(content).values == {"root.l.`a-1`.`p.max`": [1.5], "root.l.`a-1`.start": ["x\ny"]}
 
 
-def test_a_single_record_with_old_mac_line_ends(load: Load) -> None:
+def test_import_reads_single_record_with_cr_line_endings(load: Load) -> None:
     assert load(f"Time,root.f.a\r{T1},1\r").values == {"root.f.a": [1]}
 
 
-def test_an_export_that_was_saved_with_every_field_in_quotes(load: Load) -> None:
+def test_import_preserves_strings_of_fully_quoted_csv(load: Load) -> None:
     loaded = load('"Time","root.f.a"\n"1"," lead"\n"2","null"\n"3",""\n')
     assert loaded.points == {"root.f.a": {1: " lead", 2: "null"}}
 

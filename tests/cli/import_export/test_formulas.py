@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 from iotdb_cluster.cli.import_export.files.formulas import escape_formulas, unescape_formulas
-from tests.cli.import_export.offline_import import Loaded
+from tests.cli.import_export.offline_import import ImportedData
 
 STATIC = Path(__file__).parents[3] / "iotdb_cluster" / "server" / "http" / "console" / "static"
 FORMULAS = [
@@ -30,12 +30,12 @@ def test_formulas_are_escaped_and_ordinary_text_is_not() -> None:
     assert count == len(FORMULAS)
 
 
-def test_the_escape_is_reversed_exactly() -> None:
+def test_formula_escaping_round_trips() -> None:
     strings = [*FORMULAS, *ORDINARY, *COMBINATIONS]
     assert unescape_formulas(escape_formulas(pa.array(strings))[0]).to_pylist() == strings
 
 
-def test_import_reverses_it_only_in_csv_and_unless_it_is_turned_off(load: Callable[..., Loaded]) -> None:
+def test_import_unescapes_formulas_only_in_csv_with_escaping_enabled(load: Callable[..., ImportedData]) -> None:
     content = "time,note\n2024-01-01,'=1+1\n2024-01-02,'tis\n"
     assert load(content).values == {"root.f.note": ["=1+1", "'tis"]}
     assert load(content, formula_escape=False).values == {"root.f.note": ["'=1+1", "'tis"]}
@@ -48,7 +48,7 @@ def _node() -> str:
     return shutil.which("node") or str(Path(playwright.__file__).parent / "driver" / "node")
 
 
-def test_the_console_writes_what_export_writes(load: Callable[..., Loaded], tmp_path: Path) -> None:
+def test_console_csv_escapes_formulas_like_export(load: Callable[..., ImportedData], tmp_path: Path) -> None:
     strings = [*FORMULAS, *ORDINARY, " lead", "null", "N/A", "a\\,b", *COMBINATIONS]
     for name in ("save.js", "dom.js"):
         shutil.copy(STATIC / name, tmp_path)

@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow(seconds=22)
 T0, DAY = 1_741_939_200_000, 86_400_000  # 2025-03-14T08:00Z
 NS = T0 * 10**6
 DATABASES = count()
-Rows = list[tuple[int, str, float]]  # time, site, v
+SiteRows = list[tuple[int, str, float]]  # time, site, v
 
 
 def fetch(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
@@ -45,24 +45,24 @@ def fetch(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
 
 
 @dataclass
-class Database:
+class ImportDatabase:
     """A database name that is unique to one test, with connections for the tree and table models."""
 
     name: str
     tree: ServerConnection
     tables: ServerConnection
 
-    def run(self, *words: object, code: int = 0) -> Result:
-        arguments = ["-p", str(self.tree.port), "--retry-seconds", "20", *map(str, words)]
+    def run(self, *options: object, code: int = 0) -> Result:
+        arguments = ["-p", str(self.tree.port), "--retry-seconds", "20", *map(str, options)]
         result = CliRunner().invoke(import_command, arguments, catch_exceptions=False)
         assert result.exit_code == code, result.output
         return result
 
-    def load(self, *words: object, code: int = 0) -> str:
-        return self.run("--database", self.name, *words, code=code).output
+    def load(self, *arguments: object, code: int = 0) -> str:
+        return self.run("--database", self.name, *arguments, code=code).output
 
-    def load_table(self, *words: object, code: int = 0) -> str:
-        return self.load("--table", "m", *words, code=code)
+    def load_table(self, *arguments: object, code: int = 0) -> str:
+        return self.load("--table", "m", *arguments, code=code)
 
     def create(self, definition: str) -> None:
         self.tables.execute(f"CREATE DATABASE {self.name}")
@@ -89,12 +89,12 @@ def connections(port: str) -> Iterator[tuple[ServerConnection, ServerConnection]
 @pytest.fixture
 def db(
     connections: tuple[ServerConnection, ServerConnection], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Database:
+) -> ImportDatabase:
     monkeypatch.chdir(tmp_path)
-    return Database(f"db{next(DATABASES)}", *connections)
+    return ImportDatabase(f"db{next(DATABASES)}", *connections)
 
 
-def text(name: str, *lines: str) -> str:
+def write_lines(name: str, *lines: str) -> str:
     Path(name).write_text("".join(f"{line}\n" for line in lines))
     return name
 
@@ -112,57 +112,57 @@ def workbook(name: str, **sheets: list[Any]) -> str:
 # --- the contract -----------------------------------------------------------------------------------------------------
 
 
-def _objects(rows: Rows) -> list[dict[str, Any]]:
-    return [{"time": at, "site": site, "v": v} for at, site, v in rows]
+def _objects(rows: SiteRows) -> list[dict[str, Any]]:
+    return [{"time": timestamp, "site": site, "v": v} for timestamp, site, v in rows]
 
 
-def _chunks(rows: Rows) -> list[Any]:
+def _chunks(rows: SiteRows) -> list[Any]:
     sites = sorted({site for _, site, _ in rows})
-    return [(("m", site), "v", {at: v for at, other, v in rows if other == site}) for site in sites]
+    return [(("m", site), "v", {timestamp: v for timestamp, other, v in rows if other == site}) for site in sites]
 
 
-WRITERS: dict[str, Callable[[str, Rows], object]] = {
-    "csv": lambda name, rows: text(name, "time,site,v", *(f"{at},{site},{v}" for at, site, v in rows)),
-    "jsonl": lambda name, rows: text(name, *map(json.dumps, _objects(rows))),
+WRITERS: dict[str, Callable[[str, SiteRows], object]] = {
+    "csv": lambda name, rows: write_lines(name, "time,site,v", *(f"{at},{site},{v}" for at, site, v in rows)),
+    "jsonl": lambda name, rows: write_lines(name, *map(json.dumps, _objects(rows))),
     "parquet": lambda name, rows: pq.write_table(pa.Table.from_pylist(_objects(rows)), name),
     "xlsx": lambda name, rows: workbook(name, log=[("time", "site", "v"), *rows]),
-    "flux.csv": lambda name, rows: text(
+    "flux.csv": lambda name, rows: write_lines(
         name,
         "#datatype,dateTime:number,double,string,string,string",
         ",_time,_value,_field,_measurement,site",
         *(f",{at},{v},v,m,{site}" for at, site, v in rows),
     ),
-    "lp": lambda name, rows: text(name, *(f"m,site={site} v={v} {at}000000" for at, site, v in rows)),
+    "lp": lambda name, rows: write_lines(name, *(f"m,site={site} v={v} {at}000000" for at, site, v in rows)),
     "tsfile": lambda name, rows: write_tsfile(Path(name), _chunks(rows), tags=["site"], fields=["v"]),
 }
 
 
 @dataclass
-class Case:
+class ImportCase:
     """Imports rows of one format into the table `m`, or into the series `m.<site>.v`."""
 
-    db: Database
+    db: ImportDatabase
     format: str
     target: str
 
-    def file(self, stem: str, rows: Rows) -> str:
+    def file(self, stem: str, rows: SiteRows) -> str:
         WRITERS[self.format](f"{stem}.{self.format}", rows)
         return f"{stem}.{self.format}"
 
-    def run(self, *words: object, code: int = 0) -> str:
+    def run(self, *arguments: object, code: int = 0) -> str:
         has_tags = self.format in ("flux.csv", "lp", "tsfile")
-        words = words if has_tags else ("--tag", "site", *words)
+        arguments = arguments if has_tags else ("--tag", "site", *arguments)
         if self.target == "table":
-            return self.db.load_table(*words, code=code)
-        return self.db.run("--device", f"root.{self.db.name}{'' if has_tags else '.m'}", *words, code=code).output
+            return self.db.load_table(*arguments, code=code)
+        return self.db.run("--device", f"root.{self.db.name}{'' if has_tags else '.m'}", *arguments, code=code).output
 
-    def stored(self) -> Rows:
+    def stored(self) -> SiteRows:
         if self.target == "table":
             return self.db.select("time, site, v")
         return sorted(
-            (at, device.rpartition(".")[2], v)
+            (timestamp, device.rpartition(".")[2], v)
             for device, *_ in fetch(self.db.tree, f"SHOW DEVICES root.{self.db.name}.m.*")
-            for at, v in fetch(self.db.tree, f"SELECT v FROM {device}")
+            for timestamp, v in fetch(self.db.tree, f"SELECT v FROM {device}")
         )
 
     def summary(self, stored: int, rejected: int = 0, excluded: int = 0) -> str:
@@ -173,15 +173,15 @@ class Case:
 
 
 @pytest.fixture(params=[f"{name}-{target}" for name in WRITERS for target in ("tree", "table")])
-def case(request: pytest.FixtureRequest, db: Database) -> Case:
-    return Case(db, *request.param.split("-"))
+def case(request: pytest.FixtureRequest, db: ImportDatabase) -> ImportCase:
+    return ImportCase(db, *request.param.split("-"))
 
 
-def test_the_contract_covers_every_format() -> None:
+def test_shared_import_tests_cover_every_format() -> None:
     assert len(WRITERS.keys() - {"lp", "tsfile"}) == len(all_formats())
 
 
-def test_types_and_overwrites_are_checked_across_files(case: Case) -> None:
+def test_types_and_overwrites_are_checked_across_files(case: ImportCase) -> None:
     first = case.file("first", [(T0, "a", 1), (T0, "b", 2), (T0 + 1, "a", 3)])
     second = case.file("second", [(T0, "a", 1), (T0, "b", 0.4)])
     if case.format != "tsfile":  # TsFiles have a precedence
@@ -197,7 +197,7 @@ def test_types_and_overwrites_are_checked_across_files(case: Case) -> None:
     assert case.stored() == [(T0, "a", 1), (T0, "b", 0.4), (T0 + 1, "a", 3), (T0 + 2, "b", 5.5)]
 
 
-def test_only_the_rows_that_the_server_rejects_are_reported(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_rows_that_the_server_rejects_are_reported(case: ImportCase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tablet_sender, "TABLET_BYTES_MAX", 150)
     db, now = case.db, int(time.time()) * 1000
     if case.target == "table":
@@ -214,7 +214,7 @@ def test_only_the_rows_that_the_server_rejects_are_reported(case: Case, monkeypa
         assert [row for row in rows if str(row[0]) in failed] == [rows[1], rows[4]]
 
 
-def test_an_import_resumes_and_retries(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_retries_and_resumes_after_disconnect(case: ImportCase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "BLOCK_BYTES", 100)
     monkeypatch.setattr(parquet, "BATCH_ROWS", 4)
     monkeypatch.setattr(line_survey, "CHUNK_BYTES", 100)
@@ -242,8 +242,8 @@ def test_an_import_resumes_and_retries(case: Case, monkeypatch: pytest.MonkeyPat
     assert case.summary(len(sent) if case.format == "tsfile" else 18) in output
 
 
-def test_resume_files_of_the_previous_release(db: Database) -> None:
-    file = text("old.csv", f"Time,root.{db.name}.d.v", "1,1")
+def test_import_resumes_from_state_file_of_previous_release(db: ImportDatabase) -> None:
+    file = write_lines("old.csv", f"Time,root.{db.name}.d.v", "1,1")
     os.utime(file, ns=(7, 7))
     key = (
         f"{Path(file).stat().st_size} 7 (Options(device=None, device_columns=(), measurement_column=None, wide=False, "
@@ -252,7 +252,7 @@ def test_resume_files_of_the_previous_release(db: Database) -> None:
         "nulls=(), types={}, rename={}, last_wins=False, precision='ms'), ['old.csv'])"
     )
     progress = {"parts": 1, "rows": 1, "refused": 0, "counts": {"read": 1, "stored": 1}, "done": False}
-    text(".old.csv.import-state", json.dumps({"key": sha256(key.encode()).hexdigest(), "progress": progress}))
+    write_lines(".old.csv.import-state", json.dumps({"key": sha256(key.encode()).hexdigest(), "progress": progress}))
     assert import_files(lambda: db.tree.open_another(V1_0), [file], Options(), ImportReporter(print))
     assert not db.exists()
 
@@ -260,7 +260,7 @@ def test_resume_files_of_the_previous_release(db: Database) -> None:
     write_tsfile(path, [(f"root.{db.name}.{device}", "v", {1: 1.5}) for device in "ab"])
     key = f"('127.0.0.1:{db.tree.port}', None, None){path} {path.stat().st_size} {path.stat().st_mtime_ns}\n"
     position = {"key": sha256(key.encode()).hexdigest(), "files": 0, "devices": 1, "errors": 0}
-    text(".old.tsfile.import-state", json.dumps(position))
+    write_lines(".old.tsfile.import-state", json.dumps(position))
     db.run(path)
     assert fetch(db.tree, f"SELECT v FROM root.{db.name}.* ALIGN BY DEVICE") == [(1, f"root.{db.name}.b", 1.5)]
 
@@ -268,7 +268,7 @@ def test_resume_files_of_the_previous_release(db: Database) -> None:
 # --- rows and columns into a table ------------------------------------------------------------------------------------
 
 
-def test_tags_from_the_names_of_sheets(db: Database) -> None:
+def test_sheet_tag_option_stores_sheet_name_as_tag(db: ImportDatabase) -> None:
     header = "time", "v"
     book = workbook("hall.xlsx", notes=[["Read me"]], p1=[header, (T0, 1.5)], p2=[header, (T0, 2.5), ("soon", 3.5)])
     assert "--sheet-tag" in db.load_table(book, code=1)
@@ -282,8 +282,11 @@ def test_tags_from_the_names_of_sheets(db: Database) -> None:
 
 
 @pytest.mark.parametrize(("suffix", "content"), [("csv", f"time,v\n{T0},{{}}"), ("lp", f"m v={{}} {NS}")])
-def test_tags_from_the_names_of_files(db: Database, suffix: str, content: str) -> None:
-    files = text(f"north_1.{suffix}", content.format(20.5)), text(f"south_1.{suffix}", content.format(99.5))
+def test_file_tag_option_stores_file_name_as_tag(db: ImportDatabase, suffix: str, content: str) -> None:
+    files = (
+        write_lines(f"north_1.{suffix}", content.format(20.5)),
+        write_lines(f"south_1.{suffix}", content.format(99.5)),
+    )
     assert "--file-tag" in db.load_table(*files, code=1)
     assert "would be overwritten" in db.load_table(*files, "--file-tag", r"site=\d", code=1)
     assert "does not match" in db.load_table(*files, "--file-tag", "site=north", code=1)
@@ -293,11 +296,13 @@ def test_tags_from_the_names_of_files(db: Database, suffix: str, content: str) -
     assert fetch(db.tree, f"SELECT ** FROM root.{db.name}.south_1") == [(T0, 99.5)]
 
 
-def test_a_device_does_not_depend_on_the_order_of_its_tags(db: Database) -> None:
+def test_a_device_does_not_depend_on_the_order_of_its_tags(db: ImportDatabase) -> None:
     db.create("(a TAG, b TAG, c TAG)")
-    first = text("first.csv", "time,a,b,v", f"{T0},x,y,1")
-    assert ".m.v (a='x', b='y')" in db.load_table(first, text("same.csv", "time,c,b,a,v", f"{T0},,y,x,2"), code=1)
-    db.load_table(first, text("other.csv", "time,c,b,a,v", f"{T0},,x,y,2", f'{T0},"",y,x,3'))
+    first = write_lines("first.csv", "time,a,b,v", f"{T0},x,y,1")
+    assert ".m.v (a='x', b='y')" in db.load_table(
+        first, write_lines("same.csv", "time,c,b,a,v", f"{T0},,y,x,2"), code=1
+    )
+    db.load_table(first, write_lines("other.csv", "time,c,b,a,v", f"{T0},,x,y,2", f'{T0},"",y,x,3'))
     assert db.select("v, a, b, c") == [(1, "x", "y", None), (2, "y", "x", None), (3, "x", "y", "")]
 
 
@@ -310,30 +315,32 @@ def test_a_device_does_not_depend_on_the_order_of_its_tags(db: Database) -> None
         ("time,v,time", f"{T0},1,2", {"v": 1, "time_2": 2}),
     ],
 )
-def test_the_plan_is_the_same_once_the_table_exists(db: Database, header: str, row: str, expected: dict) -> None:
+def test_repeated_import_maps_headers_to_the_same_columns(
+    db: ImportDatabase, header: str, row: str, expected: dict
+) -> None:
     for _ in range(2):
-        db.load_table(text("f.csv", header, row), "--zone", "UTC")
+        db.load_table(write_lines("f.csv", header, row), "--zone", "UTC")
         assert list(db.types()) == list(expected)
         assert db.select(", ".join(["time", *expected])) == [(T0, *expected.values())]
 
 
-def test_a_conflict_names_its_lines_and_the_missing_tag(db: Database) -> None:
-    file = text("f.csv", "time,site,v", f"{T0},a,1.5", f"{T0 + 1},a,2.5", f"{T0},a,1.5")
+def test_overwrite_error_names_the_lines_and_suggests_a_tag(db: ImportDatabase) -> None:
+    file = write_lines("f.csv", "time,site,v", f"{T0},a,1.5", f"{T0 + 1},a,2.5", f"{T0},a,1.5")
     assert "2 values are exact duplicates" in db.load_table(file)
     assert db.select("time, v") == [(T0, 1.5), (T0 + 1, 2.5)]
-    message = db.load_table(text("g.csv", "time,line,v", f"{T0},a,1.5", f"{T0},b,2.5"), code=1)
+    message = db.load_table(write_lines("g.csv", "time,line,v", f"{T0},a,1.5", f"{T0},b,2.5"), code=1)
     assert "g.csv, lines 2 and 3," in message
     assert "use --tag 'line'" in message
 
 
-def test_a_measurement_column_becomes_columns(db: Database) -> None:
-    file = text("f.csv", "time,what,value", f"{T0},temp,1.5", f"{T0},door,open", f"{T0},,3", f"{T0},unused,")
+def test_measurement_column_option_pivots_rows_into_columns(db: ImportDatabase) -> None:
+    file = write_lines("f.csv", "time,what,value", f"{T0},temp,1.5", f"{T0},door,open", f"{T0},,3", f"{T0},unused,")
     db.load_table(file, "--measurement-column", "what", code=1)
     assert db.select("temp, door") == [(1.5, "open")]
     assert Path("f.csv.failed").read_text() == f"time,what,value\n{T0},,3\n"
 
 
-def test_parquet_columns_without_values_are_created(db: Database) -> None:
+def test_parquet_columns_without_values_are_created(db: ImportDatabase) -> None:
     nulls = {"f": pa.nulls(1, pa.float32()), "ok": pa.nulls(1, pa.bool_()), "s": pa.nulls(1, pa.string())}
     pq.write_table(pa.table({"time": [T0], "v": [1.5], **nulls}), "f.parquet")
     db.load_table("f.parquet")
@@ -345,7 +352,7 @@ def test_parquet_columns_without_values_are_created(db: Database) -> None:
 
 
 @pytest.mark.parametrize("named_by", ["nothing", "table", "file"])
-def test_a_tag_that_the_schema_of_a_tsfile_lacks(db: Database, named_by: str) -> None:
+def test_import_names_tag_column_missing_from_tsfile_schema(db: ImportDatabase, named_by: str) -> None:
     chunks = [(("m", "a"), "v", {1: 1.5}), (("m", "a", "x"), "v", {1: 2.5})]
     write_tsfile(Path("data/1.tsfile"), chunks, tags=["site"], fields=["v", "unused"])
     if named_by == "table":
@@ -357,7 +364,7 @@ def test_a_tag_that_the_schema_of_a_tsfile_lacks(db: Database, named_by: str) ->
     assert db.select(f"v, site, {tag}, unused") == [(1.5, "a", None, None), (2.5, "a", "x", None)]
 
 
-def test_a_tree_tsfile_into_a_table_with_one_mismatched_column(db: Database) -> None:
+def test_tree_tsfile_import_into_table_rejects_only_mismatched_column(db: ImportDatabase) -> None:
     db.create("(ok BOOLEAN)")
     write_tsfile(Path("f.tsfile"), [("root.a.d", name, {1: v}) for name, v in [("v", 1.5), ("V", 2.5), ("ok", 1.0)]])
     output = db.load_table("f.tsfile", code=1)
@@ -366,22 +373,26 @@ def test_a_tree_tsfile_into_a_table_with_one_mismatched_column(db: Database) -> 
     assert db.select("device, v, v_2, ok") == [("root.a.d", 1.5, 2.5, None)]
 
 
-def test_headers_that_differ_in_case_keep_their_columns_across_files(db: Database) -> None:
-    db.load_table(text("a.csv", "time,T,t,V", f"{T0},1,2,3"), text("b.csv", "time,t,T,v", f"{T0 + 1},20,10,30"))
+def test_headers_that_differ_in_case_keep_their_columns_across_files(db: ImportDatabase) -> None:
+    db.load_table(
+        write_lines("a.csv", "time,T,t,V", f"{T0},1,2,3"), write_lines("b.csv", "time,t,T,v", f"{T0 + 1},20,10,30")
+    )
     assert db.select("t, t_2, v") == [(1, 2, 3), (10, 20, 30)]
 
 
 @pytest.mark.parametrize("keys", [("Pp", "p", "P"), ("P", "p", "pP")])
-def test_a_file_with_one_of_two_spellings(db: Database, keys: tuple[str, ...]) -> None:
+def test_keys_differing_in_case_keep_their_columns_when_a_file_lacks_one(
+    db: ImportDatabase, keys: tuple[str, ...]
+) -> None:
     rows = [{"time": T0 + index, **{key: ord(key) for key in names}} for index, names in enumerate(keys)]
-    db.load_table(*(text(f"{index}.jsonl", json.dumps(row)) for index, row in enumerate(rows)))
+    db.load_table(*(write_lines(f"{index}.jsonl", json.dumps(row)) for index, row in enumerate(rows)))
     assert db.select("time, p, p_2") == [(row["time"], row.get("P"), row.get("p")) for row in rows]
 
 
 @pytest.mark.parametrize("is_tree", [False, True])
-def test_files_with_different_units_are_not_mixed(db: Database, is_tree: bool) -> None:
+def test_files_with_different_units_are_not_mixed(db: ImportDatabase, is_tree: bool) -> None:
     target = ["--device", f"root.{db.name}.m"] if is_tree else ["--database", db.name, "--table", "m"]
-    files = text("a.csv", "time,v,u", f"{T0},21 kW,1 V"), text("b.csv", "time,v,u", f"{T0 + 1},500 W,2 V")
+    files = write_lines("a.csv", "time,v,u", f"{T0},21 kW,1 V"), write_lines("b.csv", "time,v,u", f"{T0 + 1},500 W,2 V")
     assert "would mix kW from a.csv with W from b.csv" in db.run(*target, *files, code=1).output
     assert not db.exists()
     db.run(*target, *files, "--type", "v=TEXT")
@@ -392,27 +403,29 @@ def test_files_with_different_units_are_not_mixed(db: Database, is_tree: bool) -
 # --- line protocol ----------------------------------------------------------------------------------------------------
 
 
-def test_an_export_keeps_policies_and_databases_apart(db: Database) -> None:
+def test_influx_export_import_separates_retention_policies_and_databases(db: ImportDatabase) -> None:
     lines = ["# DDL", "CREATE DATABASE plant WITH NAME raw", 'CREATE DATABASE "a b" WITH NAME raw', "# DML"]
     for database, policy, value in [("plant", "raw", 70), ("plant", "hourly", 75), ("a b", "raw", 5)]:
         lines += [f"# CONTEXT-DATABASE:{database}", f"# CONTEXT-RETENTION-POLICY:{policy}", f"m v={value} {NS}"]
         lines += [f"m v=?{value + 1} {NS + 10**9}"] * (value != 70)
-    output = db.load(text("f.lp", *lines), code=1)
+    output = db.load(write_lines("f.lp", *lines), code=1)
     assert "3 of 5 lines were imported" in output
     assert f"plant/hourly/m is stored in {db.name}.m__hourly" in output
-    db.load(text("f.lp.failed", Path("f.lp.failed").read_text().replace("?", "")))
+    db.load(write_lines("f.lp.failed", Path("f.lp.failed").read_text().replace("?", "")))
     assert [db.select("v", table) for table in ("m", "m__hourly", "m__2")] == [[(70,)], [(75,), (76,)], [(5,), (6,)]]
 
 
 @pytest.mark.parametrize("commands", [("ns", "s", "n"), ("n", "s", "sn")])
 @pytest.mark.parametrize("has_sender", [False, True])
 @pytest.mark.parametrize("second", ["south", None])
-def test_exported_databases_keep_their_tables_across_commands(
-    db: Database, commands: tuple[str, ...], has_sender: bool, second: str | None
+def test_influx_databases_map_to_the_same_tables_in_repeated_imports(
+    db: ImportDatabase, commands: tuple[str, ...], has_sender: bool, second: str | None
 ) -> None:
     for file, name, value in ("n", "north", 70), ("s", second or db.name, 99):
-        text(f"{file}.lp", f"# CONTEXT-DATABASE:{name}", "# CONTEXT-RETENTION-POLICY:autogen", f"m v={value} {NS}")
-    plain = text("plain.lp", f"m v=1 {NS + 10**9}")  # mapped like an HTTP write
+        write_lines(
+            f"{file}.lp", f"# CONTEXT-DATABASE:{name}", "# CONTEXT-RETENTION-POLICY:autogen", f"m v={value} {NS}"
+        )
+    plain = write_lines("plain.lp", f"m v=1 {NS + 10**9}")  # mapped like an HTTP write
     if has_sender:
         db.load(plain)
     for files in commands:
@@ -426,16 +439,16 @@ def test_exported_databases_keep_their_tables_across_commands(
     assert len(fetch(db.tables, f"SHOW TABLES FROM {db.name}")) == 2
 
 
-def test_the_unit_of_timestamps_is_detected_for_each_file(db: Database) -> None:
+def test_the_unit_of_timestamps_is_detected_for_each_file(db: ImportDatabase) -> None:
     lines = [f"m v={power} {(T0 // 1000 + power) * 10**power}" for power in (0, 3, 6, 9)]
-    assert "--time-format" in db.load(text("mixed.lp", *lines), code=1)
-    assert "would be overwritten" in db.load(text("s.lp", lines[0]), text("ns.lp", f"m v=1 {NS}"), code=1)
-    db.load(*(text(f"{index}.lp", line) for index, line in enumerate(lines)))
+    assert "--time-format" in db.load(write_lines("mixed.lp", *lines), code=1)
+    assert "would be overwritten" in db.load(write_lines("s.lp", lines[0]), write_lines("ns.lp", f"m v=1 {NS}"), code=1)
+    db.load(*(write_lines(f"{index}.lp", line) for index, line in enumerate(lines)))
     assert db.select("time, v") == [(T0 + 1000 * power, power) for power in (0, 3, 6, 9)]
 
 
-def test_clashing_names_are_stored_and_can_be_renamed(db: Database) -> None:
-    file = text("f.lp", f"m,status=ok status=1i,time=2i,b=3,B=4,x=5 {NS}", f"m x=6 {NS}")
+def test_conflicting_line_protocol_names_get_suffixes_and_can_be_renamed(db: ImportDatabase) -> None:
+    file = write_lines("f.lp", f"m,status=ok status=1i,time=2i,b=3,B=4,x=5 {NS}", f"m x=6 {NS}")
     assert "status__field" in db.load(file)
     assert db.select("x, status, status__field, time__field, b, b__2")[0] == (5, "ok", 1, 2, 3, 4)
     output = db.load(file, *(f"--rename={pair}" for pair in ("m=n", "status=code", "time=took", "B=c", "x=")))
@@ -448,26 +461,26 @@ def test_clashing_names_are_stored_and_can_be_renamed(db: Database) -> None:
 
 @pytest.mark.parametrize("chunk_bytes", [1, 1_000])
 def test_a_rejected_point_keeps_its_line_breaks(
-    db: Database, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
+    db: ImportDatabase, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
 ) -> None:
     monkeypatch.setattr(line_survey, "CHUNK_BYTES", chunk_bytes)
     point = f'm v="a\n# CONTEXT-RETENTION-POLICY:x\n\nb" {NS + 10**9}'
-    db.load(text("f.lp", f"\ufeffm v=1 {NS}", point, f"m v=2 {NS + 2 * 10**9}"), code=1)
+    db.load(write_lines("f.lp", f"\ufeffm v=1 {NS}", point, f"m v=2 {NS + 2 * 10**9}"), code=1)
     assert (Path("f.lp.failed").read_text(), db.select("v")) == (f"{point}\n", [(1,), (2,)])
 
 
-def test_a_field_with_integers_and_floats_becomes_double(db: Database) -> None:
+def test_a_field_with_integers_and_floats_becomes_double(db: ImportDatabase) -> None:
     later = (T0 + 90 * DAY) * 10**6
-    db.load(text("a.lp", f"m v=19i,n={2**53 + 1}i {NS}"), text("b.lp", f"m v=19.5,n=0.5 {later}"))
+    db.load(write_lines("a.lp", f"m v=19i,n={2**53 + 1}i {NS}"), write_lines("b.lp", f"m v=19.5,n=0.5 {later}"))
     assert db.select("v, n, n__double") == [(19, 2**53 + 1, None), (19.5, None, 0.5)]
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 1_000])
 def test_a_truncated_time_does_not_overwrite_another_point(
-    db: Database, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
+    db: ImportDatabase, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
 ) -> None:
     monkeypatch.setattr(line_survey, "CHUNK_BYTES", chunk_bytes)
-    file = text("f.lp", f"m v=1 {NS + 1}", f"m v=2 {NS + 2}", f"m w=3 {NS + 3}")
+    file = write_lines("f.lp", f"m v=1 {NS + 1}", f"m v=2 {NS + 2}", f"m w=3 {NS + 3}")
     assert "3 values read = 2 stored + 0 empty + 1 rejected" in db.load(file, code=1)
     assert (Path("f.lp.failed").read_text(), db.select("v, w")) == (f"m v=2 {NS + 2}\n", [(1, 3)])
     db.load(file, "--last-wins")
@@ -475,7 +488,7 @@ def test_a_truncated_time_does_not_overwrite_another_point(
 
 
 @pytest.mark.parametrize("repeated", [[], [0], [1 << 63], [2**64 - 1]])
-def test_repeated_hashes_are_found_across_runs(monkeypatch: pytest.MonkeyPatch, repeated: list[int]) -> None:
+def test_duplicate_hashes_are_detected_across_sorted_runs(monkeypatch: pytest.MonkeyPatch, repeated: list[int]) -> None:
     monkeypatch.setattr(hashes, "RUN_HASHES_MAX", 10)
     values = np.array([2**64 - 1, *range(0, 2**64, 2**58), *repeated], np.uint64)
     with closing(hashes.RepeatedHashes()) as seen:

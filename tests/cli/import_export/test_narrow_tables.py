@@ -13,7 +13,7 @@ ROOMS = f"time,room,quantity,value\n{T1},hall,humidity,41.5\n{T1},hall,door,open
 BY_ROOM = {"root.f.hall.humidity": [41.5], "root.f.hall.door": ["open"], "root.f.lab.humidity": [38.5]}
 
 
-def test_device_and_quantity_are_both_columns(load: Load) -> None:
+def test_narrow_import_takes_device_and_measurement_from_columns(load: Load) -> None:
     assert load(ROOMS, device_columns=("room",)).values == BY_ROOM
     assert load(ROOMS.replace("room", "device")).values == BY_ROOM
     assert load(ROOMS.replace("room", "sensor_id")).values == BY_ROOM
@@ -23,7 +23,7 @@ def test_device_and_quantity_are_both_columns(load: Load) -> None:
 
 
 @pytest.mark.parametrize("options", [{}, {"device_columns": ("entity_id",)}])
-def test_home_assistant_history(load: Load, options: dict[str, Any]) -> None:
+def test_home_assistant_history_imports_one_typed_series_per_entity(load: Load, options: dict[str, Any]) -> None:
     loaded = load(
         f"entity_id,state,last_changed\nsensor.room,20.5,{T1}\nsensor.room,unavailable,{T2}\nsensor.power,910,{T3}\n"
         f"switch.fan,on,{T1}\nswitch.fan,unknown,{T2}\nsensor.wh,9007199254740993,{T1}\nsensor.off,unknown,{T1}\n",
@@ -38,7 +38,7 @@ def test_home_assistant_history(load: Load, options: dict[str, Any]) -> None:
     assert loaded.counts == ValueCounts(read=7, stored=5, empty=2)
 
 
-def test_a_historian_export_with_a_quality_column(load: Load) -> None:
+def test_historian_export_imports_value_and_quality_per_tag(load: Load) -> None:
     content = f"TagName;DateTime;Value;Quality\nFT-101;{T1};1,5;Good\nXV-7;{T2};true;Bad\n"
     assert load(content).values == {
         "root.f.FT_101.Value": [1.5],
@@ -53,7 +53,7 @@ def test_a_historian_export_with_a_quality_column(load: Load) -> None:
     ("header", "advice"),
     [("time,was,value", "--measurement-column 'was'"), ("time,sensor,temp", "--device-column 'sensor'")],
 )
-def test_a_tag_column_that_appears_late_is_asked_about(
+def test_tag_column_that_changes_late_in_file_requires_an_option(
     load: Load, monkeypatch: pytest.MonkeyPatch, header: str, advice: str
 ) -> None:
     monkeypatch.setattr(records, "BLOCK_BYTES", 5_000)
@@ -63,7 +63,7 @@ def test_a_tag_column_that_appears_late_is_asked_about(
     assert len(load(content, wide=True).points) == 2
 
 
-def test_tags_that_are_numbers_or_have_other_names(load: Load) -> None:
+def test_numeric_tags_are_imported_and_ambiguous_tag_columns_rejected(load: Load) -> None:
     rows = f"{T1},1001,1.5\n{T2},1002,2.5\n{T3},1001,3.5\n"
     assert load(f"time,tag,value\n{rows}").values == {"root.f.`1001`": [1.5, 3.5], "root.f.`1002`": [2.5]}
     for content in (f"time,id,value\n{rows}", "time,point,pv\n" + rows.replace(",100", ",FT")):
@@ -72,7 +72,7 @@ def test_tags_that_are_numbers_or_have_other_names(load: Load) -> None:
     assert load(f"time,id,value\n{T1},1,1.5\n{T2},2,2.5\n").values["root.f.id"] == [1, 2]
 
 
-def test_readings_are_not_taken_for_tags(load: Load) -> None:
+def test_numeric_quantity_column_is_not_treated_as_tag(load: Load) -> None:
     assert load(f"time,quantity,value,status\n{T1},3,1.5,ok\n{T2},4,2.5,bad\n").values == {
         "root.f.quantity": [3, 4],
         "root.f.value": [1.5, 2.5],
@@ -80,7 +80,7 @@ def test_readings_are_not_taken_for_tags(load: Load) -> None:
     }
 
 
-def test_different_tags_stay_different(load: Load) -> None:
+def test_similar_tag_values_map_to_distinct_device_names(load: Load) -> None:
     tags = ["A+", "A-", "A", "a b", "a_b", "a-b", "New York", "NA", "%", "#", "41", "é", "e"]
     names = ["`A+`", "`A-`", "A", "`a b`", "a_b", "`a-b`", "New_York", "NA", "`%`", "`#`", "`41`", "`é`", "e"]
     files = [f"register,time,kwh\n{tag},{T1},{number}\n" for number, tag in enumerate(tags)]
@@ -94,7 +94,7 @@ def test_a_tag_has_one_type_in_all_files(load: Load) -> None:
     assert loaded.types == {"root.f.a": "DOUBLE", "root.f.b": "TEXT"}
 
 
-def test_a_stray_word_among_the_numbers_of_a_tag(load: Load) -> None:
+def test_text_among_numeric_values_fails_with_null_option_hint(load: Load) -> None:
     content = "tag,time,value\n" + "".join(f"a,{1_700_000_000 + row},{row or 'Bad Input'}\n" for row in range(9))
     with pytest.raises(DataFileError, match=r"for a: 1 of 9 values are not numbers .* --null 'Bad Input'"):
         load(content)
@@ -106,7 +106,7 @@ def test_a_row_without_a_tag_is_rejected(load: Load) -> None:
     assert (loaded.counts, len(loaded.reasons)) == (ValueCounts(read=2, stored=1, rejected=1), 1)
 
 
-def test_paths_and_types_in_columns(load: Load) -> None:
+def test_narrow_import_takes_series_path_and_type_from_columns(load: Load) -> None:
     loaded = load(f"series,type,time,value\nroot.x.`d-1`.a,FLOAT,{T1},2\nroot.x.d.b,DATE,{T1},20240630\n")
     assert loaded.types == {"root.x.`d-1`.a": "FLOAT", "root.x.d.b": "DATE"}
 
@@ -122,7 +122,7 @@ def _influx_table(kind: str, tag: str, rows: list[str]) -> str:
     )
 
 
-def test_influxdb_annotated_csv(load: Load) -> None:
+def test_import_reads_annotated_influxdb_csv_with_several_tables(load: Load) -> None:
     content = (
         _influx_table("double", "host", [f"{T1},20,load,cpu,a", f"{T1},21,idle,cpu,a", f"{T1},22,load,cpu,b"])
         + _influx_table("string", "host", [f"{T1},007,mode,cpu,a", f'{T2}," x,y",mode,cpu,a'])
@@ -148,10 +148,10 @@ def test_influxdb_annotated_csv(load: Load) -> None:
     ],
     ids=["without annotations", "for influx write", "pivoted"],
 )
-def test_other_influxdb_layouts(load: Load, content: str) -> None:
+def test_import_reads_unannotated_and_pivoted_influxdb_csv(load: Load, content: str) -> None:
     assert load(content, device="root.i").values == {"root.i.cpu.a.load": [1.5]}
 
 
-def test_an_operating_mode_is_not_a_tag(load: Load) -> None:
+def test_mode_column_is_imported_as_values_instead_of_tags(load: Load) -> None:
     loaded = load(f"time,mode,value\n{T1},auto,1\n{T2},manual,2\n")
     assert loaded.values == {"root.f.mode": ["auto", "manual"], "root.f.value": [1, 2]}

@@ -36,7 +36,7 @@ BERLIN = {"zone": ZoneInfo("Europe/Berlin"), "zone_given": True}
         (f'{{"time":"{T}","t":1.5}}\n\n{{"time":"{T}","t":2.5}}\n', "lines 1 and 3"),
     ],
 )
-def test_a_conflict_is_refused_with_its_cause(load: Load, content: str, cause: str) -> None:
+def test_import_rejects_conflicting_values_and_explains_the_cause(load: Load, content: str, cause: str) -> None:
     with pytest.raises(DataFileError) as error:
         load(content)
     assert cause in str(error.value)
@@ -44,13 +44,13 @@ def test_a_conflict_is_refused_with_its_cause(load: Load, content: str, cause: s
     assert "\n" not in str(error.value)
 
 
-def test_rows_of_one_time_may_fill_different_columns(load: Load) -> None:
+def test_rows_with_equal_timestamps_may_fill_different_columns(load: Load) -> None:
     loaded = load(f"time,a,b\n{T},1,\n{T},,2\n")
     assert loaded.points == {"root.f.a": {MS: 1}, "root.f.b": {MS: 2}}
     assert loaded.counts == ValueCounts(read=4, stored=2, empty=2)
 
 
-def test_files_of_one_command_are_compared(load: Load) -> None:
+def test_import_detects_conflicting_values_across_files(load: Load) -> None:
     first, second = f"time,a\n{T},1\n", f"time,a,b\n{T},2,3\n"
     with pytest.raises(DataFileError, match=r"0/f.csv, line 2, and .*1/f.csv, line 2, give root.f.a different values"):
         load(first, second)
@@ -62,7 +62,7 @@ def test_files_of_one_command_are_compared(load: Load) -> None:
 
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("seed", range(8))
-def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_last_wins_import_matches_dict_model(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """Small limits force many blocks and sort buckets. With an odd seed, only the first and last rows conflict."""
     monkeypatch.setattr(records, "BLOCK_BYTES", 700)
     monkeypatch.setattr(overwrites, "BUCKET_RECORDS", 50)
@@ -78,7 +78,7 @@ def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed:
         for index in range(200)
     ]
     rows.append((*rows[0][:2], 99, ""))
-    texts = [
+    contents = [
         "time,device,n,s\n" + "".join(",".join(map(str, row)) + "\n" for row in half) for half in (rows[:90], rows[90:])
     ]
     expected: dict[str, dict[int, Any]] = {}
@@ -86,7 +86,7 @@ def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed:
         for name, value in zip("ns", values, strict=True):
             if value != "":
                 expected.setdefault(f"root.f.{device}.{name}", {})[time] = value
-    for files in (texts, [texts[0] + texts[1].partition("\n")[2]]):
+    for files in (contents, [contents[0] + contents[1].partition("\n")[2]]):
         with pytest.raises(DataFileError, match="would be overwritten"):
             load(*files)
         loaded = load(*files, last_wins=True)
@@ -97,7 +97,7 @@ def test_against_a_dictionary(load: Load, monkeypatch: pytest.MonkeyPatch, seed:
 
 @pytest.mark.parametrize("minutes", [60, 15, 1])
 @pytest.mark.parametrize("order", ["by time", "descending", "by device"])
-def test_the_repeated_hour_is_not_a_conflict(
+def test_repeated_dst_hour_is_not_an_import_conflict(
     load: Load, monkeypatch: pytest.MonkeyPatch, minutes: int, order: str
 ) -> None:
     monkeypatch.setattr(records, "BLOCK_BYTES", 1_500)
@@ -111,12 +111,12 @@ def test_the_repeated_hour_is_not_a_conflict(
     assert load("time,device,n\n" + "".join(lines), **BERLIN).points == {"root.f.a.n": expected, "root.f.b.n": expected}
 
 
-def test_a_time_that_the_clocks_skip_is_a_conflict(load: Load) -> None:
+def test_time_in_dst_gap_conflicts_with_the_following_hour(load: Load) -> None:
     with pytest.raises(DataFileError, match="same instant"):
         load("time,a\n2024-03-31 02:30,1\n2024-03-31 03:30,2\n", **BERLIN)
 
 
-def test_every_value_has_one_outcome(load: Load) -> None:
+def test_import_counts_each_value_as_stored_empty_rejected_or_excluded(load: Load) -> None:
     content = (
         "time,a(INT32),b,skip,unused\n"
         f"{MS},1,x,7,\n"  # 2 stored, 1 excluded, 1 empty

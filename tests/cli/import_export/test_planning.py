@@ -33,12 +33,12 @@ def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any)
     """Convert a small file. Return its values by series and UTC time, and the batch."""
     path = tmp_path / name
     path.write_bytes(content.encode() if isinstance(content, str) else content)
-    chosen, screen = Options(**options), ImportReporter(print)
-    inputs = column_inputs([InputSource(path, name)], chosen, screen, no_existing_series)
-    with closing(OverwriteDetector(inputs, last_wins=chosen.last_wins)) as overwrites:
-        overwrites.search(screen)
+    import_options, reporter = Options(**options), ImportReporter(print)
+    inputs = column_inputs([InputSource(path, name)], import_options, reporter, no_existing_series)
+    with closing(OverwriteDetector(inputs, last_wins=import_options.last_wins)) as overwrites:
+        overwrites.search(reporter)
         if overwrites.example is not None:
-            raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, chosen))
+            raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, import_options))
     (batch,) = inputs[0].batches(InputScan())
     series = {}
     for tablet in batch.tablets:
@@ -49,11 +49,11 @@ def read(tmp_path: Path, content: str | bytes, name: str = FILE, **options: Any)
     return series, batch
 
 
-CLEAN = {
+EXPECTED_SERIES = {
     "root.f.temp": {"2021-03-04T10:00": 20.5, "2021-03-14T10:05": 21.0},
     "root.f.state": {"2021-03-04T10:00": "ok", "2021-03-14T10:05": "Störung"},
 }
-SAME = {
+CSV_VARIANTS = {
     "clean": "time,temp,state\n2021-03-04 10:00,20.5,ok\n2021-03-14 10:05,21,Störung\n",
     "semicolons and decimal commas": "time;temp;state\n2021-03-04 10:00;20,5;ok\n2021-03-14 10:05;21;Störung\n",
     "tabs, Windows line ends": "time\ttemp\tstate\r\n2021-03-04 10:00\t20.5\tok\r\n2021-03-14 10:05\t21\tStörung\r\n",
@@ -74,14 +74,14 @@ SAME = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("kind", SAME)
-def test_written_another_way_it_is_the_same(tmp_path: Path, kind: str) -> None:
-    assert read(tmp_path, SAME[kind])[0] == CLEAN
+@pytest.mark.parametrize("kind", CSV_VARIANTS)
+def test_csv_dialect_variants_import_identical_series(tmp_path: Path, kind: str) -> None:
+    assert read(tmp_path, CSV_VARIANTS[kind])[0] == EXPECTED_SERIES
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "latin-1", "cp1252"])
-def test_encodings(tmp_path: Path, encoding: str) -> None:
-    assert read(tmp_path, SAME["clean"].encode(encoding))[0] == CLEAN
+def test_import_detects_text_encoding(tmp_path: Path, encoding: str) -> None:
+    assert read(tmp_path, CSV_VARIANTS["clean"].encode(encoding))[0] == EXPECTED_SERIES
 
 
 TOWNS = "day,town,a\n2021-01-01,Rome,1\n2021-01-01,Oslo,2\n2021-01-02,Rome,3\n2021-01-02,Oslo,4\n"
@@ -104,14 +104,14 @@ TOWNS = "day,town,a\n2021-01-01,Rome,1\n2021-01-01,Oslo,2\n2021-01-02,Rome,3\n20
         ("Time,root.a.b.c\n", "No records!"),
     ],
 )  # fmt: skip
-def test_what_can_be_read_in_two_ways_is_asked_for(tmp_path: Path, content: str | bytes, hint: str) -> None:
-    with pytest.raises(DataFileError) as question:
+def test_ambiguous_csv_fails_with_one_line_hint(tmp_path: Path, content: str | bytes, hint: str) -> None:
+    with pytest.raises(DataFileError) as error:
         read(tmp_path, content)
-    assert hint in str(question.value)
-    assert "\n" not in str(question.value)
+    assert hint in str(error.value)
+    assert "\n" not in str(error.value)
 
 
-def test_the_answers_settle_it(tmp_path: Path) -> None:
+def test_import_options_resolve_ambiguous_csv(tmp_path: Path) -> None:
     slashes = "time,a\n3/4/2021,1\n"
     assert list(read(tmp_path, slashes, time_format="day-first")[0]["root.f.a"]) == ["2021-04-03T00:00"]
     assert list(read(tmp_path, slashes, time_format="month-first")[0]["root.f.a"]) == ["2021-03-04T00:00"]
@@ -130,9 +130,9 @@ def test_the_answers_settle_it(tmp_path: Path) -> None:
     assert renamed == {"root.x.y.z": {"2021-01-01T00:00": 1}}
 
 
-def test_types_come_from_whole_columns(tmp_path: Path) -> None:
+def test_import_infers_type_from_all_values_of_a_column(tmp_path: Path) -> None:
     rows = ("n/a,20,1,true,4711_001,007", "#DIV/0!,20.5,ok,FALSE,4712_001,008", '"1,013.5",-,2,true,4713_001,009')
-    content = "Time,p,t,note,on,serial,code\n" + "".join(f"{at},{row}\n" for at, row in enumerate(rows))
+    content = "Time,p,t,note,on,serial,code\n" + "".join(f"{index},{row}\n" for index, row in enumerate(rows))
     _, batch = read(tmp_path, content)
     (tablet,) = batch.tablets
     names = [kind.name for kind in tablet.shape.types]
@@ -147,11 +147,11 @@ def test_types_come_from_whole_columns(tmp_path: Path) -> None:
     ]
 
 
-def test_rows_that_do_not_fit_come_out_with_their_line(tmp_path: Path) -> None:
+def test_rejected_rows_are_reported_with_line_numbers(tmp_path: Path) -> None:
     content = 'Time,Device,i(INT32),t(TEXT)\n1,root.e,1,"x\ny"\n2,root.e,2.5,y\n\n3,,3,z\n4,root.e,4\nsoon,root.e,5,z\n'
     _, batch = read(tmp_path, content)
     assert (batch.rows, batch.counts) == (5, ValueCounts(read=9, stored=2, rejected=7))
-    assert [(one.line, one.record) for one in batch.refused] == [
+    assert [(rejection.line, rejection.record) for rejection in batch.refused] == [
         (4, "2,root.e,2.5,y"),
         (6, "3,,3,z"),
         (7, "4,root.e,4"),
@@ -160,11 +160,11 @@ def test_rows_that_do_not_fit_come_out_with_their_line(tmp_path: Path) -> None:
     assert batch.refused[0].reason == "Line '4', column 'root.e.i': '2.5' can't convert to 'INT32'"
 
 
-def test_every_date_has_the_offset_of_its_own_day(tmp_path: Path) -> None:
+def test_local_times_use_the_utc_offset_of_their_date(tmp_path: Path) -> None:
     hours = ["2021-01-04 12:00", "2021-07-04 12:00", "2021-10-31 02:30", "2021-10-31 02:00", "2021-10-31 03:00"]
-    content = "Time,root.f.a\n" + "".join(f"{hour},{at}\n" for at, hour in enumerate(hours))
-    found = read(tmp_path, content, zone=ZoneInfo("Europe/Berlin"), zone_given=True)[0]
-    assert list(found["root.f.a"]) == [
+    content = "Time,root.f.a\n" + "".join(f"{hour},{index}\n" for index, hour in enumerate(hours))
+    actual = read(tmp_path, content, zone=ZoneInfo("Europe/Berlin"), zone_given=True)[0]
+    assert list(actual["root.f.a"]) == [
         "2021-01-04T11:00",
         "2021-07-04T10:00",
         "2021-10-31T00:30",
@@ -173,22 +173,24 @@ def test_every_date_has_the_offset_of_its_own_day(tmp_path: Path) -> None:
     ]
 
 
-def test_names_become_legal(tmp_path: Path) -> None:
+def test_headers_are_converted_to_valid_measurement_names(tmp_path: Path) -> None:
     content = 'time,Größe (mm),PT08.S1(CO),"x y",Температура,温度,start,x_y\n2021-01-01,1,2,3,4,5,6,7\n'
     names = ["Grosse_mm", "PT08_S1_CO", "x_y", '"Температура"', "温度", "start_", "x_y_2"]
     assert list(read(tmp_path, content)[0]) == [f"root.f.{name}" for name in names]
 
 
-def test_series_that_exist_keep_their_names_and_types(tmp_path: Path) -> None:
+def test_import_uses_names_and_types_of_existing_series(tmp_path: Path) -> None:
     path = tmp_path / FILE
     path.write_text('Time,root.d.temperature,"root.d.""I14.4"""\n1,20,1\n2,20.5,2\n')
-    known = {
+    existing = {
         "t1": ("t1", ClientType.FLOAT),
         "temperature": ("t1", ClientType.FLOAT),
         '"I14.4"': ('"I14.4"', ClientType.INT64),
     }
     plan = plan_file(InputSource(path, FILE), Options())
-    assert [(f"{device}.{name}", kind) for _, device, name, kind in plan.destinations((), lambda _: known) or ()] == [
+    assert [
+        (f"{device}.{name}", kind) for _, device, name, kind in plan.destinations((), lambda _: existing) or ()
+    ] == [
         ("root.d.t1", ClientType.FLOAT),
         ('root.d."I14.4"', ClientType.INT64),
     ]
@@ -197,23 +199,23 @@ def test_series_that_exist_keep_their_names_and_types(tmp_path: Path) -> None:
 def times_in(tmp_path: Path, precision: str, *cells: object) -> list[int]:
     """Return the timestamps that import sends for these time cells to a server with the given precision."""
     path = tmp_path / FILE
-    path.write_text("Time,root.d.a\n" + "".join(f"{cell},{at}\n" for at, cell in enumerate(cells)))
+    path.write_text("Time,root.d.a\n" + "".join(f"{cell},{index}\n" for index, cell in enumerate(cells)))
     plan = plan_file(InputSource(path, FILE), Options(precision=precision))
     (batch,) = (convert_part(plan, part, lambda _: {}) for part in plan.parts())
     times: list[int] = batch.tablets[0].times.tolist()
     return times
 
 
-def test_times_keep_all_digits_that_the_server_has(tmp_path: Path) -> None:
+def test_imported_times_are_truncated_to_server_precision(tmp_path: Path) -> None:
     cells = ("2021-01-01T00:00:00.000000001Z", "2021-01-01T00:00:00.000000002Z")
-    for precision, wanted in (("ns", [1, 2]), ("us", [0, 0]), ("ms", [0, 0])):
+    for precision, expected in (("ns", [1, 2]), ("us", [0, 0]), ("ms", [0, 0])):
         start = 1_609_459_200 * PER_SECOND[precision]
-        assert [time - start for time in times_in(tmp_path, precision, *cells)] == wanted
+        assert [time - start for time in times_in(tmp_path, precision, *cells)] == expected
 
 
 @pytest.mark.parametrize("precision", ["ms", "us", "ns"])
 @pytest.mark.parametrize("written", [(0, 864_000_000), (20_210_304, 20_210_305), (7, 864_000_000_000)])
-def test_numbers_of_an_export_have_the_unit_of_the_server(
+def test_small_numeric_timestamps_are_imported_in_server_precision(
     tmp_path: Path, precision: str, written: tuple[int, int]
 ) -> None:
     assert times_in(tmp_path, precision, *written) == list(written)
@@ -221,30 +223,30 @@ def test_numbers_of_an_export_have_the_unit_of_the_server(
     assert times_in(tmp_path, precision, seconds, seconds + 60)[0] == seconds * PER_SECOND[precision]
 
 
-def test_nanoseconds_reach_from_1678_to_2261(tmp_path: Path) -> None:
+def test_nanosecond_import_accepts_only_years_1678_to_2261(tmp_path: Path) -> None:
     times = times_in(tmp_path, "ns", "1 Jan 1678", "31 Dec 2261", "1 Jan 2263")
     assert [round(1970 + time / 31_556_952e9) for time in times] == [1678, 2262]
 
 
-def test_tablets_have_sizes_that_the_server_takes(tmp_path: Path) -> None:
-    _, batch = read(tmp_path, "time," + ",".join(f"s{at}" for at in range(1_500)) + "\n1" + ",2" * 1_500 + "\n")
+def test_import_splits_wide_rows_into_tablets_of_1000_columns(tmp_path: Path) -> None:
+    _, batch = read(tmp_path, "time," + ",".join(f"s{index}" for index in range(1_500)) + "\n1" + ",2" * 1_500 + "\n")
     assert [len(tablet.columns) for tablet in batch.tablets] == [1_000, 500]
     assert (batch.rows, batch.counts.stored) == (1, 1_500)
 
 
-def test_the_same_rows_twice_are_no_question(tmp_path: Path) -> None:
+def test_exact_duplicate_rows_are_not_a_conflict(tmp_path: Path) -> None:
     day = "2021-01-01 10:00,Rome,1\n2021-01-01 11:00,Rome,2\n2021-01-01 12:00,Rome,3\n"
     series, batch = read(tmp_path, f"time,town,a\n{day}{day}")
     assert list(series["root.f.a"].values()) == [1, 2, 3]
     assert (batch.rows, batch.counts.stored) == (6, 12)
 
 
-def test_dates_and_numbers_of_the_server_may_be_mixed(tmp_path: Path) -> None:
+def test_time_column_may_mix_dates_and_numeric_timestamps(tmp_path: Path) -> None:
     series, _ = read(tmp_path, "Time,root.f.a\n60000,1\n1970-01-01T00:02Z,2\n")
     assert series == {"root.f.a": {"1970-01-01T00:01": 1, "1970-01-01T00:02": 2}}
 
 
-def test_prices_are_no_clocks(tmp_path: Path) -> None:
+def test_decimal_columns_are_not_mistaken_for_time_of_day(tmp_path: Path) -> None:
     series, _ = read(tmp_path, "date,open,rain,at\n17-Sep-03,29.76,0.00,00:00\n18-Sep-03,12.30,0.00,00:00\n")
     assert {name: list(values.values()) for name, values in series.items()} == {
         "root.f.open": [29.76, 12.3],
@@ -252,7 +254,7 @@ def test_prices_are_no_clocks(tmp_path: Path) -> None:
     }
 
 
-MANY = [f"20.03.2021 {at // 4:02}:{15 * (at % 4):02};{at}" for at in range(96)]
+QUARTER_HOUR_ROWS = [f"20.03.2021 {index // 4:02}:{15 * (index % 4):02};{index}" for index in range(96)]
 
 USGS = "# USGS\n#\nsite\tdatetime\t69_060\n5s\t20d\t14n\n01\t2021-03-20 00:00\t7\n02\t2021-03-20 00:15\t8\n"
 
@@ -260,7 +262,7 @@ USGS = "# USGS\n#\nsite\tdatetime\t69_060\n5s\t20d\t14n\n01\t2021-03-20 00:00\t7
 @pytest.mark.parametrize(
     ("content", "first"),
     [
-        ("time;x;y\n" + "".join(f"{row},5;{at},25\n" for at, row in enumerate(MANY)), {"x": 0.5, "y": 0.25}),
+        ("time;x;y\n" + "".join(f"{row},5;{n},25\n" for n, row in enumerate(QUARTER_HOUR_ROWS)), {"x": 0.5, "y": 0.25}),
         ("year,doy,hour,min,x\n2021,79,0,0,1.5\n2021,79.0,13,5,2\n", {"x": 1.5}),
         ("   yyyy  mm  rain\n             mm\n   2021   3   1.5\n   2021   4  ---\n", {"rain": 1.5}),
         ("STATION;MESS_DATUM;x\n44;2021032000;   1.5\n44;2021032001;   2.5\n", {"STATION": 44, "x": 1.5}),
@@ -272,14 +274,14 @@ USGS = "# USGS\n#\nsite\tdatetime\t69_060\n5s\t20d\t14n\n01\t2021-03-20 00:00\t7
     ids=["decimal commas everywhere", "day of the year", "letters of a date", "hours without signs", "widths of fields",
          "numbers as names", "weeks", "ISO days of the year"],
 )  # fmt: skip
-def test_tables_as_public_services_publish_them(tmp_path: Path, content: str, first: dict[str, object]) -> None:
+def test_import_reads_time_layouts_of_public_data_sets(tmp_path: Path, content: str, first: dict[str, object]) -> None:
     path = tmp_path / FILE
     path.write_text(content)
     (batch,) = (convert_part(plan, part, lambda _: {}) for plan in [plan_file(InputSource(path, FILE), Options())]
                 for part in plan.parts())  # fmt: skip
     (tablet,) = batch.tablets
     assert not batch.refused
-    began = datetime.fromtimestamp(tablet.times[0] / 1000, UTC)
-    assert f"{began:%Y-%m-%d %H:%M}" in ("2021-03-20 00:00", "2021-03-01 00:00", "2021-03-15 00:00")
-    found = {name: column.tolist()[0] for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)}
-    assert found == first
+    first_time = datetime.fromtimestamp(tablet.times[0] / 1000, UTC)
+    assert f"{first_time:%Y-%m-%d %H:%M}" in ("2021-03-20 00:00", "2021-03-01 00:00", "2021-03-15 00:00")
+    actual = {name: column.tolist()[0] for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)}
+    assert actual == first

@@ -29,13 +29,13 @@ pytestmark = pytest.mark.slow(seconds=10)
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 120
-TEXTS = [
+STRINGS = [
     *("plain", 'a,"b"\nc', "motor\rstopped", "a\\,b", "", None, "NA"),
     *("4711_001", "007", " both ", "\u2028", "1,5", "true"),
 ]
 COLUMNS: dict[str, tuple[DataType, list[Any]]] = {
-    "t": (DataType.TEXT, TEXTS),
-    "code": (DataType.TEXT, [f"{at:03}" for at in range(13)]),
+    "t": (DataType.TEXT, STRINGS),
+    "code": (DataType.TEXT, [f"{index:03}" for index in range(13)]),
     "d": (DataType.DOUBLE, [0.1, 20.0, 1e22, float("nan"), float("-inf"), None, -0.0, 5e-324, 1.5, 2.5, 3, 1e-7, 7]),
     "f": (DataType.FLOAT, [0.1, 20.0, 3.4028235e38, None, 1.5, 2.5, 1e-45, 1.0, 2.0, 3.0, 4.0, 5.0, 6.5]),
     "i": (DataType.INT32, [1, -(1 << 31), (1 << 31) - 1, None, 0, 1, 2, 3, 4, 5, 6, 7, 8]),
@@ -51,36 +51,36 @@ def run(command: str, port: str, *arguments: str) -> tuple[int, str]:
     return result.returncode, result.stdout + result.stderr
 
 
-def run_process(command: str, port: str, *words: str, given: bytes | None = None, **env: str) -> tuple[int, str]:
+def run_process(command: str, port: str, *arguments: str, stdin: bytes | None = None, **env: str) -> tuple[int, str]:
     """Run the import or export command in a new process, in Berlin time. Return its exit code and output."""
-    done = subprocess.run(
-        [sys.executable, "-m", f"iotdb_cluster.tools.{command}_files", "-p", port, *words],
+    process = subprocess.run(
+        [sys.executable, "-m", f"iotdb_cluster.tools.{command}_files", "-p", port, *arguments],
         env={**os.environ, "PYTHONPATH": str(ROOT), "TZ": "Europe/Berlin", **env},
-        input=given,
-        stdin=subprocess.DEVNULL if given is None else None,
+        input=stdin,
+        stdin=subprocess.DEVNULL if stdin is None else None,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         timeout=WAIT_S,
         check=False,
     )
-    return done.returncode, done.stdout.decode()
+    return process.returncode, process.stdout.decode()
 
 
 @pytest.fixture
 def connection(port: str) -> Iterator[ServerConnection]:
-    made = ServerConnection("127.0.0.1", int(port))
-    made.open("root", "root", "UTC")
-    yield made
-    made.close()
+    opened = ServerConnection("127.0.0.1", int(port))
+    opened.open("root", "root", "UTC")
+    yield opened
+    opened.close()
 
 
 def rows(connection: ServerConnection, query: str) -> dict[str, list[Any]]:
-    found = connection.execute(query)
-    assert isinstance(found, RemoteResultSet)
+    result = connection.execute(query)
+    assert isinstance(result, RemoteResultSet)
     columns: dict[str, list[Any]] = {}
-    for page in found.pages():
-        for one in page.columns:
-            columns.setdefault(one.name, []).extend(map(repr, one.cells.tolist()))
+    for page in result.pages():
+        for item in page.columns:
+            columns.setdefault(item.name, []).extend(map(repr, item.cells.tolist()))
     return columns
 
 
@@ -93,19 +93,21 @@ def store(connection: ServerConnection, device: str) -> dict[str, list[Any]]:
 
 
 @pytest.mark.parametrize("name", ["all.csv", "all.csv.gz", "all.jsonl", "all.jsonl.zst", "all.parquet"])
-def test_an_export_goes_in_again(port: str, connection: ServerConnection, tmp_path: Path, name: str) -> None:
+def test_export_and_import_round_trip_in_each_format(
+    port: str, connection: ServerConnection, tmp_path: Path, name: str
+) -> None:
     """The series are deleted before the import, so their types must come from the file."""
     device = f"root.trip.{re.sub('[^a-z]', '_', name)}"
     before = store(connection, device)
     assert run("export", port, device, "-o", str(tmp_path / name), "--types", "--zone", "Europe/Berlin")[0] == 0
     connection.execute(f"delete timeseries {device}.*")
-    code, said = run("import", port, str(tmp_path / name))
-    assert (code, "Import completely!" in said) == (0, True), said
+    code, output = run("import", port, str(tmp_path / name))
+    assert (code, "Import completely!" in output) == (0, True), output
     after = rows(connection, f"select {', '.join(COLUMNS)} from {device}")
     assert after == before
 
 
-def test_what_stands_in_an_export(port: str, connection: ServerConnection) -> None:
+def test_export_prints_csv_jsonl_and_errors_in_expected_format(port: str, connection: ServerConnection) -> None:
     connection.execute("insert into root.out.d(time, t, x) values(2021-07-01T12:00:00+02:00, 'a \"b\"', 20)")
     code, csv = run_process("export", port, "select t, x from root.out.d", "--types")
     assert (code, csv) == (
@@ -115,29 +117,31 @@ def test_what_stands_in_an_export(port: str, connection: ServerConnection) -> No
     code, lines = run("export", port, "root.out.d", "--format", "jsonl", "--numbers")
     assert json.loads(lines) == {"Time": 1_625_133_600_000, "root.out.d.t": 'a "b"', "root.out.d.x": 20.0}
     assert run("export", port, "select count(x) from root.out.d") == (0, "count(root.out.d.x)\n1\n")
-    code, said = run("export", port, "nonsense")
-    assert (code, said[:4]) == (1, "401:")
+    code, output = run("export", port, "nonsense")
+    assert (code, output[:4]) == (1, "401:")
 
 
-def test_import_says_first_what_it_will_do(port: str, connection: ServerConnection, tmp_path: Path) -> None:
+def test_import_dry_run_prints_plan_and_writes_nothing(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     file = tmp_path / "boiler.csv"
     file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;n/a\n")
-    code, said = run_process("import", port, "--dry-run", str(file))
+    code, output = run_process("import", port, "--dry-run", str(file))
     assert code == 0
-    assert "time: date, read in Europe/Berlin" in said
-    assert "2021-03-03T23:00:00Z, 2021-07-13T22:00:00Z" in said
-    assert "root.boiler.temp_C DOUBLE: 20.5, 21.0  <- temp (°C)" in said
+    assert "time: date, read in Europe/Berlin" in output
+    assert "2021-03-03T23:00:00Z, 2021-07-13T22:00:00Z" in output
+    assert "root.boiler.temp_C DOUBLE: 20.5, 21.0  <- temp (°C)" in output
     assert rows(connection, "select * from root.boiler") == {}
-    code, said = run("import", port, str(file), "--device", "root.plant.boiler")
-    assert (code, "2 rows: 3 points, 2 series of 1 devices" in said) == (0, True), said
+    code, output = run("import", port, str(file), "--device", "root.plant.boiler")
+    assert (code, "2 rows: 3 points, 2 series of 1 devices" in output) == (0, True), output
     assert rows(connection, "select etat from root.plant.boiler")["root.plant.boiler.etat"] == ["b'ok'"]
 
 
-def test_refused_rows_can_be_mended_and_imported(port: str, connection: ServerConnection, tmp_path: Path) -> None:
+def test_rejected_rows_can_be_corrected_and_imported_again(
+    port: str, connection: ServerConnection, tmp_path: Path
+) -> None:
     file = tmp_path / "x.csv"
     file.write_text("Time,root.mend.a(INT32),root.mend.b\n1,1,x\n2,2.5,y\n3,3,z\n")
-    code, said = run("import", port, str(file))
-    assert (code, "2 of 3 rows were imported" in said) == (1, True), said
+    code, output = run("import", port, str(file))
+    assert (code, "2 of 3 rows were imported" in output) == (1, True), output
     failed = tmp_path / "x.csv.failed"
     assert failed.read_text() == "Time,root.mend.a(INT32),root.mend.b\n2,2.5,y\n"
     assert (tmp_path / "x.csv.failed.reasons").read_text().startswith("Line '3', column 'root.mend.a': '2.5' can't")
@@ -146,9 +150,9 @@ def test_refused_rows_can_be_mended_and_imported(port: str, connection: ServerCo
     assert rows(connection, "select a from root.mend")["root.mend.a"] == ["1", "2", "3"]
 
 
-def test_standard_input_and_folders(port: str, connection: ServerConnection, tmp_path: Path) -> None:
+def test_import_reads_standard_input_and_directories(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     text = b"time,a\n2021-01-01,1\n"
-    assert run_process("import", port, "-", "--device", "root.pipe", given=text)[0] == 0
+    assert run_process("import", port, "-", "--device", "root.pipe", stdin=text)[0] == 0
     for day in (2, 3):
         folder = tmp_path / "all" / str(day)
         folder.mkdir(parents=True)
@@ -159,61 +163,61 @@ def test_standard_input_and_folders(port: str, connection: ServerConnection, tmp
     assert rows(connection, "select a from root.folder")["root.folder.a"] == ["2.0", "2.5"]
 
 
-class Failing(ServerConnection):
+class FailingConnection(ServerConnection):
     """A connection that fails permanently from the third tablet on."""
 
     tablets = 0
 
     def send(self, method: str, *arguments: Any) -> None:
-        Failing.tablets += method == "insertTablet"
-        if method == "insertTablet" and Failing.tablets >= 3:
+        FailingConnection.tablets += method == "insertTablet"
+        if method == "insertTablet" and FailingConnection.tablets >= 3:
             raise Disconnected("the server closed the connection")
         super().send(method, *arguments)
 
 
-def test_an_interrupted_import_goes_on(
+def test_interrupted_import_resumes_where_it_stopped(
     port: str, connection: ServerConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tablet_sender, "IN_FLIGHT_MAX", 1)
-    monkeypatch.setattr(Failing, "tablets", 0)
+    monkeypatch.setattr(FailingConnection, "tablets", 0)
     file = tmp_path / "long.csv.gz"
     count = 400_000
-    lines = "".join(f"{1_700_000_000 + at},{at},Störung {at}\n" for at in range(count))
+    lines = "".join(f"{1_700_000_000 + index},{index},Störung {index}\n" for index in range(count))
     file.write_bytes(gzip.compress(f"time,n,t\n{lines}".encode("latin-1"), 1))
-    said: list[str] = []
+    output: list[str] = []
 
     def connect(kind: type[ServerConnection] = ServerConnection) -> ServerConnection:
-        made = kind("127.0.0.1", int(port))
-        made.open("root", "root", "UTC", V1_0)
-        return made
+        opened = kind("127.0.0.1", int(port))
+        opened.open("root", "root", "UTC", V1_0)
+        return opened
 
     def run_with(kind: type[ServerConnection]) -> bool:
-        said.clear()
+        output.clear()
         options = Options(device="root.long")
-        screen = ImportReporter(lambda *lines: said.extend(lines))
-        return import_files(lambda: connect(kind), [str(file)], options, screen, retry_s=0)
+        reporter = ImportReporter(lambda *lines: output.extend(lines))
+        return import_files(lambda: connect(kind), [str(file)], options, reporter, retry_s=0)
 
     with pytest.raises(RetriesExhausted):
-        run_with(Failing)
+        run_with(FailingConnection)
     assert (tmp_path / ".long.csv.gz.import-state").exists()
     connection.execute("delete from root.long")  # the remaining rows then show where the import resumed
     assert run_with(ServerConnection)
-    assert any("resuming after" in line for line in said)
-    assert f"{count:,} rows: {2 * count:,} points" in said[-2]
-    assert said[-1] == str(ValueCounts(read=2 * count, stored=2 * count))
-    found = rows(connection, "select count(n), sum(n) from root.long")
-    stored = int(found["count(root.long.n)"][0])
+    assert any("resuming after" in line for line in output)
+    assert f"{count:,} rows: {2 * count:,} points" in output[-2]
+    assert output[-1] == str(ValueCounts(read=2 * count, stored=2 * count))
+    result = rows(connection, "select count(n), sum(n) from root.long")
+    stored = int(result["count(root.long.n)"][0])
     assert 0 < stored < count
-    assert float(found["sum(root.long.n)"][0]) == sum(range(count - stored, count))
-    assert [one.name for one in tmp_path.iterdir()] == ["long.csv.gz"]
+    assert float(result["sum(root.long.n)"][0]) == sum(range(count - stored, count))
+    assert [item.name for item in tmp_path.iterdir()] == ["long.csv.gz"]
 
 
-def test_what_the_server_refuses_is_counted_as_such(port: str, connection: ServerConnection, tmp_path: Path) -> None:
+def test_rows_denied_by_server_are_counted_as_rejected(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     connection.execute("create user robert 'secret12'")
     file = tmp_path / "y.csv"
     file.write_text("Time,root.refused.a\n1,1\n2,2\n")
-    code, said = run("import", port, str(file), "-u", "robert", "-pw", "secret12")
+    code, output = run("import", port, str(file), "-u", "robert", "-pw", "secret12")
     assert code == 1
-    assert "Line '2': 803: No permissions for this operation" in said
-    assert "0 of 2 rows were imported\n0 rows: 0 points, 0 series of 0 devices" in said
+    assert "Line '2': 803: No permissions for this operation" in output
+    assert "0 of 2 rows were imported\n0 rows: 0 points, 0 series of 0 devices" in output
     assert (tmp_path / "y.csv.failed").read_text() == file.read_text()

@@ -36,7 +36,7 @@ def json_lines(name: str, first: str, second: str) -> str:
         (json_lines, "lotId", "20240314.123456789012", "20240314.5"),
     ],
 )
-def test_a_number_that_would_be_rounded_needs_a_type(
+def test_import_requires_explicit_type_for_number_that_would_be_rounded(
     load: Load, write: Callable[..., str], name: str, first: str, second: str
 ) -> None:
     content = write(name, first, second)
@@ -45,7 +45,7 @@ def test_a_number_that_would_be_rounded_needs_a_type(
     assert load(content, types={name: ClientType.TEXT}).values == {f"root.f.{name}": [first, second]}
 
 
-def test_a_chosen_type_rounds(load: Load) -> None:
+def test_explicit_double_type_permits_rounding_on_import(load: Load) -> None:
     assert load(table("n", ODD, "1.5"), types={"n": ClientType.DOUBLE}).values == {"root.f.n": [2.0**53, 1.5]}
     assert load(table("n(DOUBLE)", ODD, "1.5")).values == {"root.f.n": [2.0**53, 1.5]}
 
@@ -54,7 +54,7 @@ def test_a_chosen_type_rounds(load: Load) -> None:
 @pytest.mark.parametrize(
     "number", [str(2**53 + 2), "6.02214076e23", "1.000000000000000056e-01", "20.3333333333333333", f"{1e36:f}"]
 )
-def test_ordinary_readings_need_no_type(load: Load, write: Callable[..., str], number: str) -> None:
+def test_ordinary_floats_import_without_explicit_type(load: Load, write: Callable[..., str], number: str) -> None:
     assert load(write("n", number, "1.5")).values == {"root.f.n": [float(number), 1.5]}
 
 
@@ -63,7 +63,7 @@ def test_integers_beyond_64_bits_keep_their_digits(load: Load, write: Callable[.
     assert load(write("n", str(2**64 + 1), "2")).values == {"root.f.n": [str(2**64 + 1), "2"]}
 
 
-def test_decimals_in_another_file_or_of_the_same_tag_count(load: Load) -> None:
+def test_rounding_check_covers_all_values_of_a_series_across_files(load: Load) -> None:
     with pytest.raises(DataFileError, match=f"{ODD} would be rounded"):
         load(json_lines("n", ODD, "2"), "time,n\n2024-03-15T10:00:00Z,1.5\n")
     narrow = f"time,tag,value\n{T1},wh,{ODD}\n{T1},t,1.5\n"
@@ -72,7 +72,7 @@ def test_decimals_in_another_file_or_of_the_same_tag_count(load: Load) -> None:
         load(f"{narrow}{T2},wh,1.5\n")
 
 
-def test_an_existing_series_does_not_round_silently(tmp_path: Path) -> None:
+def test_import_rejects_rounding_into_existing_float_series(tmp_path: Path) -> None:
     (tmp_path / "f.csv").write_text(table("n", ODD, "2"))
     plans = [plan_file(source, Options()) for source in expand_sources([str(tmp_path / "f.csv")], None)]
     with pytest.raises(DataFileError, match=r"in a new series .* --type 'n=FLOAT' to round it"):

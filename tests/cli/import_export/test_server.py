@@ -31,7 +31,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import node_of
-from tests.cli.import_export.offline_import import Loaded
+from tests.cli.import_export.offline_import import ImportedData
 
 EXAMPLES = int(os.environ.get("IOTDB_ROUND_TRIPS", 12))
 NUMBERS = count()
@@ -52,9 +52,9 @@ def root(port: str) -> Iterator[ServerConnection]:
 
 @pytest.fixture(scope="module")
 def run(port: str) -> Callable[..., Result]:
-    def invoke(command: str, *words: object) -> Result:
+    def invoke(command: str, *arguments: object) -> Result:
         commands = {"import": import_command, "export": export_command}
-        return CliRunner().invoke(commands[command], ["--port", port, *map(str, words)], catch_exceptions=False)
+        return CliRunner().invoke(commands[command], ["--port", port, *map(str, arguments)], catch_exceptions=False)
 
     return invoke
 
@@ -75,7 +75,7 @@ def stored(connection: ServerConnection, prefix: str) -> Series:
     for page in result.pages():
         for column in page.columns[1:]:
             points = zip(page.columns[0].cells.tolist(), column.cells.tolist(), strict=True)
-            series[column.name][1].update({at: repr(value) for at, value in points if value is not None})
+            series[column.name][1].update({timestamp: repr(value) for timestamp, value in points if value is not None})
     return series
 
 
@@ -124,7 +124,7 @@ def devices(draw: st.DrawFn) -> tuple[str, list[int], list[tuple[str, ClientType
     )
 
 
-def exact(name: str) -> str:
+def quoted_node(name: str) -> str:
     return node_of("`" + name.replace("`", "``") + "`")
 
 
@@ -155,9 +155,9 @@ def test_export_and_import_preserve_names_types_and_values(
 ) -> None:
     name, times, columns = device
     prefix, folder = f"root.trip.n{next(NUMBERS)}", tmp_path_factory.mktemp("trip")
-    shape = client_shape(tuple(exact(name) for name, _, _ in columns), tuple(kind for _, kind, _ in columns))
+    shape = client_shape(tuple(quoted_node(name) for name, _, _ in columns), tuple(kind for _, kind, _ in columns))
     cells = [Column.of(kind.stored_type, values) for _, kind, values in columns]
-    tablet = Tablet(f"{prefix}.{exact(name)}", shape, np.array(times), cells)
+    tablet = Tablet(f"{prefix}.{quoted_node(name)}", shape, np.array(times), cells)
     root.raise_for_status(root.call("insertTablet", insert_request(root.session, tablet)))
     before = stored(root, prefix)
     assert sorted(kind for kind, _ in before.values()) == sorted(kind.name for _, kind, _ in columns)
@@ -169,7 +169,7 @@ def test_export_and_import_preserve_names_types_and_values(
         )
         assert result.exit_code == 0, result.output
     points = sum(len(values) for _, values in before.values())
-    read = len({at for _, values in before.values() for at in values}) * len(columns)
+    read = len({timestamp for _, values in before.values() for timestamp in values}) * len(columns)
     for file_name in files:
         root.execute(f"DELETE TIMESERIES {prefix}.**")
         result = run("import", folder / file_name)
@@ -195,7 +195,7 @@ def lots(root: ServerConnection) -> None:
     ("query", "falls_back"),
     [("root.lots", False), ("root.lots.*", False), ("root.lots.**", True), ("root.lots.`a-1`", True)],
 )
-def test_a_path_exports_everything_below_it_with_real_types(
+def test_export_of_path_includes_all_descendants_with_their_types(
     run: Callable[..., Result], query: str, falls_back: bool
 ) -> None:
     result = run("export", query, "--types", "--zone", "UTC")
@@ -230,15 +230,15 @@ def test_a_path_exports_everything_below_it_with_real_types(
         ),
     ],
 )
-def test_statements_of_0_12_report_real_types(run: Callable[..., Result], query: str, csv: str) -> None:
+def test_export_in_0_12_dialect_keeps_date_blob_and_string_types(
+    run: Callable[..., Result], query: str, csv: str
+) -> None:
     result = run("export", query, "--types", "--numbers", "--no-formula-escape", "--dialect", "0.12")
     assert (result.stdout, result.stderr) == (csv, "")
 
 
 @pytest.mark.usefixtures("lots")
-def test_an_export_without_types_keeps_what_its_values_show(
-    run: Callable[..., Result], load: Callable[..., Loaded]
-) -> None:
+def test_import_infers_types_from_untyped_export(run: Callable[..., Result], load: Callable[..., ImportedData]) -> None:
     types = load(run("export", "root.lots").stdout_bytes).types
     assert {path.rpartition(".")[2]: kind for path, kind in types.items()} == {
         "due": "DATE",
@@ -251,7 +251,7 @@ def test_an_export_without_types_keeps_what_its_values_show(
 # --- import -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_conflict_writes_nothing(
+def test_import_with_conflicting_values_writes_nothing(
     root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     path = file("Time,root.twice.a\n1,1\n2,2\n1,3\n")
@@ -271,7 +271,7 @@ def test_only_the_expired_rows_of_a_tablet_are_rejected(
     root.execute("SET TTL TO root.aging 3600000")
     now = int(time.time() * 1000)
     times = [now - age * 60_000 for age in (1, 500, 2, 3, 90, 4, 700)]
-    path = file("Time,root.aging.d.a,root.aging.d.b\n" + "".join(f"{at},1,2\n" for at in times))
+    path = file("Time,root.aging.d.a,root.aging.d.b\n" + "".join(f"{timestamp},1,2\n" for timestamp in times))
     result = run("import", path)
     assert result.exit_code == 1
     assert "14 values read = 8 stored + 0 empty + 6 rejected" in result.stdout
@@ -283,7 +283,7 @@ def test_only_the_expired_rows_of_a_tablet_are_rejected(
     assert [len(points) for _, points in stored(root, "root.aging").values()] == [4, 4]
 
 
-def test_only_the_forbidden_series_is_rejected(
+def test_import_rejects_only_series_without_write_permission(
     root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     root.execute("CREATE TIMESERIES root.shop.d.a FLOAT")
@@ -297,7 +297,7 @@ def test_only_the_forbidden_series_is_rejected(
     assert stored(root, "root.shop") == {"root.shop.d.a": ("FLOAT", {1: "1.5", 2: "2.5"})}
 
 
-def test_new_devices_of_a_template_and_aligned_devices(
+def test_import_into_new_device_uses_template_types(
     root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     for statement in (
@@ -309,15 +309,15 @@ def test_new_devices_of_a_template_and_aligned_devices(
     path = file("time,rpm,serial,extra\n2024-03-14T10:00:00Z,1450.5,12,7\n")
     assert "root.mill.m2.rpm FLOAT" in run("import", path, "--device", "root.mill.m2", "--dry-run").stdout
     assert run("import", path, "--device", "root.mill.m2").exit_code == 0
-    at = 1_710_410_400_000
+    timestamp = 1_710_410_400_000
     assert stored(root, "root.mill") == {
-        "root.mill.m2.rpm": ("FLOAT", {at: "1450.5"}),
-        "root.mill.m2.serial": ("STRING", {at: "b'12'"}),
-        "root.mill.m2.extra": ("INT32", {at: "7"}),
+        "root.mill.m2.rpm": ("FLOAT", {timestamp: "1450.5"}),
+        "root.mill.m2.serial": ("STRING", {timestamp: "b'12'"}),
+        "root.mill.m2.extra": ("INT32", {timestamp: "7"}),
     }
 
 
-def test_existing_series_are_found_by_their_exact_names(
+def test_import_matches_existing_series_with_quoted_names(
     root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     root.execute("CREATE TIMESERIES root.named.`web-1`.`a-b` INT64")
@@ -325,7 +325,7 @@ def test_existing_series_are_found_by_their_exact_names(
     assert stored(root, "root.named") == {"root.named.`web-1`.`a-b`": ("INT64", {1_704_067_200_000: "1"})}
 
 
-def test_tables_without_rows_are_skipped_with_a_note(
+def test_import_skips_empty_files_and_sheets_with_a_note(
     root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     folder, book = file("Time,root.book.t\n").parent, openpyxl.Workbook()
@@ -339,7 +339,7 @@ def test_tables_without_rows_are_skipped_with_a_note(
     assert stored(root, "root.book") == {"root.book.log.t": ("DOUBLE", {1_704_067_200_000: "20.5"})}
 
 
-def test_read_only_mode_is_not_a_rejection(
+def test_import_into_read_only_cluster_stops_without_rejecting_rows(
     root: ServerConnection, run: Callable[..., Result], file: Callable[[str], Path]
 ) -> None:
     path = file("Time,root.later.a\n1,1\n")
@@ -355,7 +355,7 @@ def test_read_only_mode_is_not_a_rejection(
 
 
 @pytest.mark.parametrize("fault", ["lost", 305, 720, 9999])
-def test_writes_without_a_final_response_are_repeated(
+def test_import_retries_writes_after_disconnect_or_transient_error(
     root: ServerConnection, port: str, file: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch, fault: object
 ) -> None:
     """Tablets 3 to 9 do not reach the database. Without retries, the import stops and resumes instead."""
@@ -383,8 +383,8 @@ def test_writes_without_a_final_response_are_repeated(
     path = file(f"Time,{device}.a\n" + "".join(f"{row},{row}\n" for row in range(100)))
 
     def attempt(retry_s: float) -> bool:
-        screen = ImportReporter(lambda *lines: print(*lines, file=output))
-        return import_files(lambda: connect(port, Flaky), [str(path)], Options(), screen, retry_s=retry_s)
+        reporter = ImportReporter(lambda *lines: print(*lines, file=output))
+        return import_files(lambda: connect(port, Flaky), [str(path)], Options(), reporter, retry_s=retry_s)
 
     with pytest.raises(RetriesExhausted):
         attempt(0)

@@ -20,7 +20,7 @@ def ms(text: str) -> int:
 @pytest.mark.parametrize(
     ("cell", "value"), [("45120000", 45120000), ("20240101", 20240101), ("2024-06-30", "2024-06-30")]
 )
-def test_unix_times_beside_a_column_that_looks_like_dates(load: Load, name: str, cell: str, value: object) -> None:
+def test_unix_time_column_is_preferred_over_date_like_column(load: Load, name: str, cell: str, value: object) -> None:
     assert load(f"other,{name}\n{cell},1710000000\n").points == {"root.f.other": {1_710_000_000_000: value}}
 
 
@@ -33,11 +33,11 @@ def test_unix_times_beside_a_column_that_looks_like_dates(load: Load, name: str,
         'Time,root.f.ended\n2024-03-14T08:00:00Z,"2024-03-14T09:41:00Z"\n',
     ],
 )
-def test_a_second_time_of_the_same_day_is_stored(load: Load, content: str) -> None:
+def test_second_datetime_column_is_imported_as_a_series(load: Load, content: str) -> None:
     assert load(content).points == {"root.f.ended": {ms("2024-03-14T08:00Z"): "2024-03-14T09:41:00Z"}}
 
 
-def test_a_column_is_redundant_only_if_it_is_so_in_every_row(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_drops_column_only_if_redundant_in_every_row(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "BLOCK_BYTES", 9_000)
     times = [f"2024-03-14 {minute // 60:02}:{minute % 60:02}" for minute in range(700)]
     content = ",time,copy,day,a\n" + "".join(f"{row},{time},{time},{time[:10]},1\n" for row, time in enumerate(times))
@@ -48,7 +48,7 @@ def test_a_column_is_redundant_only_if_it_is_so_in_every_row(load: Load, monkeyp
     )
 
 
-def test_small_numbers_called_time_beside_other_times_are_asked_about(load: Load) -> None:
+def test_ambiguous_time_column_requires_time_option(load: Load) -> None:
     with pytest.raises(DataFileError, match="--time 'time' or --time 'calibrated'"):
         load("time,calibrated,a\n1,2024-01-01 10:00,1\n2,2024-01-01 10:00,2\n")
 
@@ -63,14 +63,14 @@ def test_small_numbers_called_time_beside_other_times_are_asked_about(load: Load
         ("offset", ["+01:00", "-02:00"], ["00:30", "03:30"]),
     ],
 )
-def test_a_zone_column(load: Load, header: str, zones: list[str], times: list[str]) -> None:
+def test_zone_column_sets_time_zone_of_each_row(load: Load, header: str, zones: list[str], times: list[str]) -> None:
     content = f"datetime,{header},flow\n" + "".join(
         f"2024-11-03 01:30,{zone},{row}\n" for row, zone in enumerate(zones)
     )
     assert load(content).points == {"root.f.flow": {ms(f"2024-11-03T{time}Z"): row for row, time in enumerate(times)}}
 
 
-def test_an_ambiguous_zone_is_asked_about(load: Load) -> None:
+def test_ambiguous_zone_abbreviation_requires_zone_option(load: Load) -> None:
     content = "time,tz,a\n2024-07-01 12:00,IST,1\n"
     with pytest.raises(DataFileError, match="'IST' can mean several zones: use --zone"):
         load(content)
@@ -88,13 +88,13 @@ def test_an_ambiguous_zone_is_asked_about(load: Load) -> None:
         ("time,a\nUTC+3,m", "09:00"),
     ],
 )
-def test_a_zone_in_the_header(load: Load, header: str, utc: str) -> None:
+def test_time_zone_in_header_overrides_default_zone(load: Load, header: str, utc: str) -> None:
     loaded = load(f"{header}\n2024-07-01 12:00,1\n2024-07-02 12:00,2\n", zone=ZoneInfo("Asia/Tokyo"))
     assert next(iter(loaded.points["root.f.a"])) == ms(f"2024-07-01T{utc}Z")
 
 
 @pytest.mark.parametrize("mark", ["#", ""])
-def test_units_below_the_names(load: Load, mark: str) -> None:
+def test_import_skips_unit_row_below_header(load: Load, mark: str) -> None:
     loaded = load(
         f"{mark}YY  MM DD hh mm WSPD PRES\n{mark}yr  mo dy hr mn m/s  hPa\n"
         "2024 03 14 10 00 3.5 1008.5\n2024 03 14 10 10 4.5 1008.6\n"

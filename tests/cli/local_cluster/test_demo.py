@@ -40,13 +40,13 @@ class Demo:
 
 def run_demo(directory: Path, offset: int) -> str:
     (command,) = re.findall(r"^(sbin/iotdb demo)\b", "\n".join(PAGES[0].read_text().splitlines()[:25]), re.MULTILINE)
-    script, *words = command.split()
-    done = subprocess.run(
-        [ROOT / script, *words, "--port-offset", str(offset)],
+    script, *arguments = command.split()
+    process = subprocess.run(
+        [ROOT / script, *arguments, "--port-offset", str(offset)],
         cwd=directory, capture_output=True, text=True, timeout=120, check=False,
     )  # fmt: skip
-    assert (done.returncode, done.stderr) == (0, "")
-    return done.stdout
+    assert (process.returncode, process.stderr) == (0, "")
+    return process.stdout
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,7 @@ def first_column(port: int, statement: str) -> list[object]:
     return [value.decode() if isinstance(value, bytes) else value for value in values]
 
 
-def test_the_demo_loads_data_runs_a_query_and_says_how_to_go_on(started: Demo) -> None:
+def test_demo_loads_data_runs_a_query_and_prints_next_steps(started: Demo) -> None:
     assert re.findall(r"^\|(root\.demo\.press\d)\| +(\d+)\|", started.output, re.MULTILINE) == [
         (f"root.demo.press{number}", str(24 * 120)) for number in (1, 2, 3)
     ]
@@ -78,7 +78,7 @@ def test_the_demo_loads_data_runs_a_query_and_says_how_to_go_on(started: Demo) -
     assert [path.name for path in started.directory.iterdir()] == ["iotdb-demo"]
 
 
-def test_a_second_run_reuses_the_node_and_changes_no_value(started: Demo) -> None:
+def test_second_demo_run_reuses_node_and_keeps_data(started: Demo) -> None:
     port, pid = started.node.client_port, started.node.pid
     (last,) = first_column(port, "SELECT max_time(pressure) FROM root.demo.press1")
     total = f"SELECT sum(temperature) FROM root.demo.press1 WHERE time <= {last}"
@@ -91,9 +91,9 @@ def test_a_second_run_reuses_the_node_and_changes_no_value(started: Demo) -> Non
 def test_the_demo_refuses_a_directory_with_other_content(tmp_path: Path, started: Demo) -> None:
     (tmp_path / "cluster.json").write_text("{}")
     command = [ROOT / "sbin/iotdb", "demo", "--data", tmp_path, "--port-offset", str(started.node.offset)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 1
-    assert "was not created by the demo" in done.stderr
+    process = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert process.returncode == 1
+    assert "was not created by the demo" in process.stderr
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("cluster.json", "{}")]
 
 
@@ -134,9 +134,9 @@ def defaults(monkeypatch: pytest.MonkeyPatch) -> LoopbackNode:
     return member
 
 
-def failure_of(capsys: pytest.CaptureFixture[str], command: str, port: int, *words: str) -> str:
+def failure_of(capsys: pytest.CaptureFixture[str], command: str, port: int, *arguments: str) -> str:
     try:
-        code = main([command, "-p", str(port), *words])
+        code = main([command, "-p", str(port), *arguments])
     except SystemExit as stop:
         code = int(stop.code or 0)
     assert code != 0
@@ -156,15 +156,15 @@ def test_commands_suggest_the_port_of_the_node_in_the_current_directory(
     (tmp_path / "readings.csv").write_text("time,level\n2024-01-01 00:00,1\n")
     attribute = "client_port" if command in CLIENT_COMMANDS else "nodetool_port"
     default, actual = getattr(defaults, attribute), getattr(started.node, attribute)
-    words = (CLIENT_COMMANDS | ADMIN_COMMANDS)[command]
-    assert "the node in" not in failure_of(capsys, command, default, *words)
+    arguments = (CLIENT_COMMANDS | ADMIN_COMMANDS)[command]
+    assert "the node in" not in failure_of(capsys, command, default, *arguments)
     (tmp_path / "iotdb-data").symlink_to(started.directory / "iotdb-demo")
     hint = f"the node in ./iotdb-data uses port {actual}: add -p {actual}"
-    assert hint in failure_of(capsys, command, default, *words)
-    assert "the node in" not in failure_of(capsys, command, default + 1, *words)
+    assert hint in failure_of(capsys, command, default, *arguments)
+    assert "the node in" not in failure_of(capsys, command, default + 1, *arguments)
 
 
-def test_the_hint_says_how_to_start_a_stopped_node(
+def test_connection_error_suggests_starting_the_stopped_node(
     defaults: LoopbackNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -190,7 +190,7 @@ def examples_of(page: Path) -> list[tuple[list[str], str]]:
         if language == "sql" or (not language and SQL_START.match(text)):
             examples.append((["-e", text], table))
         else:
-            examples += [(shlex.split(words, comments=True), "") for words in SQL_COMMAND.findall(text)]
+            examples += [(shlex.split(arguments, comments=True), "") for arguments in SQL_COMMAND.findall(text)]
     return examples
 
 
@@ -210,28 +210,28 @@ def reset(port: int) -> None:
         first_column(port, f"UNSET TTL TO {path}")
 
 
-def test_the_examples_of_the_manual_are_found() -> None:
+def test_sql_examples_are_extracted_from_the_manual() -> None:
     pages = {page.name for page in PAGES if examples_of(page)}
     assert pages >= {"README.md", "sql-select.md", "sql-schema.md", "sql-inserts.md", "continuous-queries.md"}
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if examples_of(page)], ids=lambda page: page.name)
-def test_every_sql_example_runs_in_iotdb_sql(started: Demo, capsys: pytest.CaptureFixture[str], page: Path) -> None:
+def test_manual_sql_examples_run_and_print_documented_output(
+    started: Demo, capsys: pytest.CaptureFixture[str], page: Path
+) -> None:
     reset(started.node.client_port)
-    for words, table in examples_of(page):
+    for arguments, table in examples_of(page):
         address = ["--host", "127.0.0.1", "--port", str(started.node.client_port)]
-        code = main(["sql", *words, *address, "--zone", "UTC"])
+        code = main(["sql", *arguments, *address, "--zone", "UTC"])
         out, errors = capsys.readouterr()
-        assert (code, errors) == (0, ""), words
-        assert table in out, words
+        assert (code, errors) == (0, ""), arguments
+        assert table in out, arguments
 
 
 # --- last: this moves the node ----------------------------------------------------------------------------------------
 
 
-def test_stop_finds_the_demo_and_a_restart_moves_it_off_taken_ports(
-    started: Demo, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stopped_demo_restarts_on_free_ports_with_its_data(started: Demo, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(started.directory)
     first_column(started.node.client_port, "INSERT INTO root.mine.d(time, v) VALUES (1, 2.5)")
     offset = processes.free_offset()  # differs from the node's only while the node runs

@@ -36,26 +36,28 @@ def taken() -> Iterator[socket.socket]:
 
 
 @pytest.mark.slow(seconds=11)
-def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path) -> None:
+def test_scripts_start_and_stop_cluster_and_reject_changed_settings(tmp_path: Path) -> None:
     offset = processes.free_offset()
     data = tmp_path / "data"
     try:
         began = time.monotonic()
-        made = script(
+        started = script(
             "start-cluster.sh", 2, "--replication", 2, "--data", data, "--port-offset", offset, "--precision", "us"
         )
-        assert (made.returncode, made.stderr) == (0, "")
-        assert "2 of 2 nodes started in" in made.stdout
-        assert f"port {55_560 + offset}, {55_561 + offset}" in made.stdout
-        assert f"sbin/stop-cluster.sh --data {data}" in made.stdout
+        assert (started.returncode, started.stderr) == (0, "")
+        assert "2 of 2 nodes started in" in started.stdout
+        assert f"port {55_560 + offset}, {55_561 + offset}" in started.stdout
+        assert f"sbin/stop-cluster.sh --data {data}" in started.stdout
         print(f"two nodes in {time.monotonic() - began:.1f} s")
 
         again = script("start-cluster.sh", "--data", data)
         assert (again.returncode, "all 2 nodes are running" in again.stdout) == (0, True)
 
-        told = "INSERT INTO root.a.b(time, c) VALUES (2021-01-01T00:00:00.000001+00:00, 1); SELECT c FROM root.a.b"
-        asked = script("start-cli.sh", "-p", 55_560 + offset, "-e", told)
-        assert (asked.returncode, "00:00.000001" in asked.stdout) == (0, True), asked
+        statements = (
+            "INSERT INTO root.a.b(time, c) VALUES (2021-01-01T00:00:00.000001+00:00, 1); SELECT c FROM root.a.b"
+        )
+        queried = script("start-cli.sh", "-p", 55_560 + offset, "-e", statements)
+        assert (queried.returncode, "00:00.000001" in queried.stdout) == (0, True), queried
 
         for words, text in (
             ([3], "nodes = 2, not 3"),
@@ -74,16 +76,16 @@ def test_a_cluster_from_start_to_stop_with_the_scripts(tmp_path: Path) -> None:
         assert "Another cluster may be running" in other.stderr
         assert [member.pid for member in LoopbackCluster(tmp_path / "other").members] == []
     finally:
-        ended = script("stop-cluster.sh", "--data", data)
-    assert (ended.returncode, ended.stderr) == (0, "")
-    assert "2 nodes stopped" in ended.stdout
+        stopped = script("stop-cluster.sh", "--data", data)
+    assert (stopped.returncode, stopped.stderr) == (0, "")
+    assert "2 nodes stopped" in stopped.stdout
     assert [member.pid for member in LoopbackCluster(data).members] == [None, None]
-    nothing = script("stop-cluster.sh", "--data", data)
-    assert (nothing.returncode, nothing.stdout) == (0, "no nodes are running there\n")
+    second_stop = script("stop-cluster.sh", "--data", data)
+    assert (second_stop.returncode, second_stop.stdout) == (0, "no nodes are running there\n")
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path) -> None:
+def test_local_cluster_binds_loopback_and_is_private_to_its_owner(tmp_path: Path) -> None:
     data = tmp_path / "data"
     cluster = LoopbackCluster(data, processes.KEYS)
     cluster.configure(1, None, processes.free_offset())
@@ -100,10 +102,10 @@ def test_a_cluster_is_for_this_machine_and_this_user_alone(tmp_path: Path) -> No
             assert path.stat().st_mode & 0o777 == 0o700, path
 
         (tmp_path / "elsewhere").mkdir()
-        lost = script("stop-cluster.sh", "--data", tmp_path / "elsewhere")
-        assert (lost.returncode, lost.stdout) == (1, "")
-        assert "no cluster was found in" in lost.stderr
-        assert str(data) in lost.stderr.partition("nodes run in ")[2]
+        not_found = script("stop-cluster.sh", "--data", tmp_path / "elsewhere")
+        assert (not_found.returncode, not_found.stdout) == (1, "")
+        assert "no cluster was found in" in not_found.stderr
+        assert str(data) in not_found.stderr.partition("nodes run in ")[2]
 
         if os.getuid() == 0:
             other = as_nobody("stop", "--data", data)
@@ -131,7 +133,7 @@ def as_nobody(*words: object) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_stopping_where_nothing_was_ever_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_stop_reports_missing_cluster_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["stop", "--data", str(tmp_path / "nowhere")]) == 1
     assert f"no cluster was found in {tmp_path}/nowhere" in capsys.readouterr().err
     assert not (tmp_path / "nowhere").exists()
@@ -144,7 +146,7 @@ def test_stopping_where_nothing_was_ever_says_so(tmp_path: Path, capsys: pytest.
      ["1", "--replication", "3"], ["--nodes", "2", "--replication", "3"], ["2", "--nodes", "2"]],
     ids=" ".join,
 )  # fmt: skip
-def test_what_cannot_be_meant_is_refused_with_1(
+def test_start_exits_with_1_on_invalid_arguments(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], words: list[str]
 ) -> None:
     assert main(["start", *words, "--data", str(tmp_path / "data")]) == 1
@@ -152,7 +154,7 @@ def test_what_cannot_be_meant_is_refused_with_1(
     assert not (tmp_path / "data").exists()
 
 
-def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, taken: socket.socket) -> None:
+def test_start_reports_port_in_use_and_launches_no_node(tmp_path: Path, taken: socket.socket) -> None:
     port = taken.getsockname()[1]
     cluster = LoopbackCluster(tmp_path / "data")
     cluster.configure(3, None, port - 55_561)
@@ -163,7 +165,7 @@ def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, taken: soc
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_taken_nodetool_port_is_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_start_only_warns_if_nodetool_port_is_in_use(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = LoopbackCluster(tmp_path / "data", processes.KEYS)
     cluster.configure(1, None, processes.free_offset())
     (member,) = cluster.members
@@ -177,7 +179,7 @@ def test_a_taken_nodetool_port_is_a_warning(tmp_path: Path, capsys: pytest.Captu
     assert member.pid is None
 
 
-def test_no_room_on_disk_is_said_before_anything_is_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_fails_early_on_insufficient_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = namedtuple("usage", "total used free")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage(1 << 40, 0, 1 << 20))
     cluster = LoopbackCluster(tmp_path / "data")
@@ -188,7 +190,7 @@ def test_no_room_on_disk_is_said_before_anything_is_started(tmp_path: Path, monk
     assert not any(member.directory.exists() for member in cluster.members)
 
 
-def test_a_directory_that_cannot_be_made_is_unusable(tmp_path: Path) -> None:
+def test_start_fails_if_data_directory_cannot_be_created(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     cluster = LoopbackCluster(tmp_path / "file" / "data")
     cluster.configure(1, None, 8_000)
@@ -197,7 +199,7 @@ def test_a_directory_that_cannot_be_made_is_unusable(tmp_path: Path) -> None:
     assert refused.value.code == 4
 
 
-def test_a_damaged_memory_of_the_cluster_is_unusable(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_stop_reports_corrupt_cluster_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for text in ("{", "[]", '{"nodes": 3}'):
         (tmp_path / "cluster.json").write_text(text)
         assert main(["stop", "--data", str(tmp_path)]) == 4
@@ -205,7 +207,7 @@ def test_a_damaged_memory_of_the_cluster_is_unusable(tmp_path: Path, capsys: pyt
 
 
 @pytest.mark.slow(seconds=4)
-def test_half_started_leaves_no_process_behind(tmp_path: Path) -> None:
+def test_failed_start_leaves_no_node_running(tmp_path: Path) -> None:
     cluster = LoopbackCluster(tmp_path / "data", processes.KEYS)
     cluster.configure(3, None, processes.free_offset())
     bad = cluster.members[1].conf / loopback.CLUSTER_FILE
@@ -220,7 +222,7 @@ def test_half_started_leaves_no_process_behind(tmp_path: Path) -> None:
 
 @pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_a_start_that_is_ended_by_a_signal_ends_its_nodes(tmp_path: Path, node: int) -> None:
+def test_sigterm_during_start_stops_launched_nodes(tmp_path: Path, node: int) -> None:
     data = tmp_path / "data"
     start = subprocess.Popen(
         [str(ROOT / "sbin" / "start-cluster.sh"), "--data", str(data), "--port-offset", str(processes.free_offset())],
@@ -236,10 +238,10 @@ def test_a_start_that_is_ended_by_a_signal_ends_its_nodes(tmp_path: Path, node: 
 
 def commands() -> list[str]:
     """Return the command lines of all processes."""
-    found = []
+    command_lines = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
-            found.append(path.read_bytes().replace(b"\0", b" ").decode(errors="replace"))
+            command_lines.append(path.read_bytes().replace(b"\0", b" ").decode(errors="replace"))
         except OSError:
             continue  # the process has exited
-    return found
+    return command_lines

@@ -71,7 +71,7 @@ def fail_call(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, number: in
     monkeypatch.setattr(owner, name, failing)
 
 
-def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
+def test_interrupted_migration_resumes_and_copies_read_only_source(
     source: ServerConnection,
     target: ServerConnection,
     migrate: Migrate,
@@ -108,7 +108,7 @@ def test_everything_is_copied_from_a_read_only_source_despite_an_interruption(
     assert (code, f"{points:,} points were already on the target" in output) == (0, True), output
 
 
-def test_catching_up(
+def test_repeated_migration_copies_changes_incrementally(
     source: ServerConnection, target: ServerConnection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options, query = ("--path", "root.live", "--no-users"), "SELECT a FROM root.live.* ALIGN BY DEVICE"
@@ -136,7 +136,9 @@ def test_catching_up(
 
 
 @pytest.mark.parametrize("version", ["0.12", "0.13"])
-def test_older_sources(source: ServerConnection, target: ServerConnection, migrate: Migrate, version: str) -> None:
+def test_migrate_copies_from_0_12_and_0_13_sources(
+    source: ServerConnection, target: ServerConnection, migrate: Migrate, version: str
+) -> None:
     database, user = f"root.old{version[2:]}", f"user{version[2:]}"
     execute(
         source,
@@ -160,8 +162,10 @@ def test_older_sources(source: ServerConnection, target: ServerConnection, migra
         assert rows(session, f"SELECT s FROM {database}.d") == [(1, 1.5), (2, 2.5)]
 
 
-def test_tables(source: ServerConnection, target: ServerConnection, migrate: Migrate) -> None:
-    old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
+def test_migrate_copies_table_rows_schema_and_privileges(
+    source: ServerConnection, target: ServerConnection, migrate: Migrate
+) -> None:
+    old, new = (server.open_another(server.dialect, tables=True) for server in (source, target))
     with closing(old), closing(new):
         execute(
             old,
@@ -188,7 +192,7 @@ def tables(
 ) -> Iterator[Any]:
     """Migrate a new database. Yield table sessions on both servers and a function that repeats the migration."""
     database = request.node.name[:60]
-    old, new = (each.open_another(each.dialect, tables=True) for each in (source, target))
+    old, new = (server.open_another(server.dialect, tables=True) for server in (source, target))
 
     def run(*options: str, code: int = 0) -> str:
         result, output = migrate("--path", database, "--no-users", *options)
@@ -210,7 +214,7 @@ def tables(
         yield old, new, run
 
 
-def test_the_time_column_keeps_its_name(tables: Any) -> None:
+def test_migrate_keeps_name_of_time_column(tables: Any) -> None:
     old, new, run = tables
     assert rows(new, "DESC t") == rows(old, "DESC t")
     execute(new, "DROP TABLE t", "CREATE TABLE t (k TAG)", "INSERT INTO t VALUES (9, '')")
@@ -218,7 +222,7 @@ def test_the_time_column_keeps_its_name(tables: Any) -> None:
     assert rows(new, "SELECT time, v FROM t ORDER BY 1") == [(1, 1), (2, 2), (3, 3)]
 
 
-def test_attributes_are_updated_without_copying_rows(tables: Any) -> None:
+def test_migrate_updates_attributes_without_copying_rows(tables: Any) -> None:
     old, new, run = tables
     execute(old, "UPDATE t SET a = null WHERE a != 'y'", "UPDATE untagged SET a = null")
     assert "--delete clears it" in run(code=1)
@@ -229,7 +233,7 @@ def test_attributes_are_updated_without_copying_rows(tables: Any) -> None:
     assert rows(new, "SELECT a, v FROM untagged") == [(None, 1)]
 
 
-def test_devices_are_deleted_only_if_all_times_are_selected(tables: Any) -> None:
+def test_migrate_deletes_devices_only_without_time_filter(tables: Any) -> None:
     old, new, run = tables
     many = ", ".join(f"(1, 'd{number}')" for number in range(120))
     execute(new, f"INSERT INTO t(ts, k) VALUES {many}")
@@ -240,7 +244,7 @@ def test_devices_are_deleted_only_if_all_times_are_selected(tables: Any) -> None
     assert rows(new, "SHOW DEVICES FROM t") == [(b"", b"y")]
 
 
-def test_dropped_tables_and_columns_are_reported_and_kept(tables: Any) -> None:
+def test_migrate_reports_and_keeps_tables_and_columns_dropped_on_source(tables: Any) -> None:
     old, new, run = tables
     execute(old, "DROP TABLE untagged", "ALTER TABLE t DROP COLUMN w")
     output = run("--delete")
@@ -254,7 +258,7 @@ def test_dropped_tables_and_columns_are_reported_and_kept(tables: Any) -> None:
     assert rows(new, "SELECT v FROM t ORDER BY ts") == [(1,), (3,)]
 
 
-def test_dropped_series_and_databases_are_reported(
+def test_migrate_reports_series_and_databases_dropped_on_source(
     source: ServerConnection, target: ServerConnection, migrate: Migrate
 ) -> None:
     execute(source, *(f"INSERT INTO root.gone{number}.d(time, a, b) VALUES (1, 1, 2)" for number in (1, 2)))
@@ -267,7 +271,9 @@ def test_dropped_series_and_databases_are_reported(
     assert (code, rows(target, "SELECT b FROM root.gone1.d, root.gone2.d")) == (0, [(1, 2.0, 2.0)])
 
 
-def test_filters_and_conflicts(source: ServerConnection, target: ServerConnection, migrate: Migrate) -> None:
+def test_migrate_applies_filters_and_reports_type_and_ttl_conflicts(
+    source: ServerConnection, target: ServerConnection, migrate: Migrate
+) -> None:
     now = int(time.time()) * 1_000
     values = f"({now - 1}, 1, 1, 1), ({now}, 2, 2, 2), ({now + 5}, 3, 3, 3)"
     execute(source, *(f"INSERT INTO root.part.{device}(time, a, b, c) VALUES {values}" for device in ("d1", "d2", "x")))
@@ -282,7 +288,7 @@ def test_filters_and_conflicts(source: ServerConnection, target: ServerConnectio
     assert rows(target, "SELECT ** FROM root.part") == [(1, None, None, None, 1.0), (now, 2.0, None, 2.0, None)]
 
 
-def test_a_copy_that_differs_is_reported(
+def test_migrate_reports_checksum_mismatch(
     source: ServerConnection, migrate: Migrate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     execute(source, "INSERT INTO root.swap.d(time, a, b) VALUES (1, 1, 5), (2, 2, 5)")
@@ -298,7 +304,7 @@ def test_a_copy_that_differs_is_reported(
     assert "root.swap.d.a from 1 to 2: the checksums differ" in output
 
 
-def test_bad_arguments(migrate: Migrate, tmp_path: Path) -> None:
+def test_migrate_rejects_invalid_arguments(migrate: Migrate, tmp_path: Path) -> None:
     assert migrate("--from", "nowhere")[0] == migrate("--since", "soon")[0] == 1
     assert "0.11 is not supported" in migrate("--source-version", "0.11")[1]
     assert "matches nothing" in migrate("--path", "root.absent", "--no-users")[1]
@@ -309,7 +315,7 @@ def test_bad_arguments(migrate: Migrate, tmp_path: Path) -> None:
     assert (migrate()[0], (tmp_path / "state").read_text()) == (1, "notes " * 100)
 
 
-def test_a_repeated_result_column_is_expanded() -> None:
+def test_tsblock_decoder_expands_run_length_encoded_column() -> None:
     block = struct.pack(">iBi2B", 1, 5, 2, 2, 4) + struct.pack(">B2q", 0, 7, 8) + struct.pack(">BBi", 3, 0, 2) + b"ab"
     times, (column,) = decode_ts_block(block)
     assert (times.tolist(), column.tolist()) == ([7, 8], [b"ab", b"ab"])

@@ -68,7 +68,7 @@ def connect(host: str, port: int, user: str = "root", password: str = "root") ->
 
 def rows(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
     pages = connection.execute(query).pages()
-    return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
+    return [row for page in pages for row in zip(*(item.cells.tolist() for item in page.columns), strict=True)]
 
 
 def _column(kind: ClientType, count: int, rng: np.random.Generator, nulls: float, positive: bool) -> Column:
@@ -169,8 +169,8 @@ def result(connection: ServerConnection, query: str) -> list[tuple[str, str, byt
                 parts[0].name,
                 parts[0].client_type.name,
                 b"".join(part.cells.mask().tobytes() for part in parts),
-                b"".join(each.lengths.tobytes() for each in values) if is_text else b"",
-                b"".join(each.packed() if is_text else each.tobytes() for each in values),
+                b"".join(item.lengths.tobytes() for item in values) if is_text else b"",
+                b"".join(item.packed() if is_text else item.tobytes() for item in values),
             )
         )
     assert columns, query
@@ -180,7 +180,9 @@ def result(connection: ServerConnection, query: str) -> list[tuple[str, str, byt
 def differences(source: ServerConnection, target: ServerConnection, *, schema: bool) -> list[str]:
     different = [query for query in data_queries() if result(source, query) != result(target, query)]
     for query, indexes in SCHEMA_QUERIES.items() if schema else ():
-        ours, theirs = ({tuple(row[at] for at in indexes) for row in rows(each, query)} for each in (source, target))
-        if ours != theirs or not ours:
-            different.append(f"{query}: {ours ^ theirs}")
+        source_rows, target_rows = (
+            {tuple(row[index] for index in indexes) for row in rows(item, query)} for item in (source, target)
+        )
+        if source_rows != target_rows or not source_rows:
+            different.append(f"{query}: {source_rows ^ target_rows}")
     return different

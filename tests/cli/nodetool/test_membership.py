@@ -15,14 +15,14 @@ from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.cli.nodetool.remove import main as remove_main
 from tests.support import processes
 from tests.support.commands import run_iotdb
-from tests.support.manual_nodes import ByHand, script
+from tests.support.manual_nodes import ManualNodes, script
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 SETTLED_S_MAX = 180.0
 
 
-class Operator(ByHand):
+class Operator(ManualNodes):
     """Starts additional nodes next to a running three-node cluster."""
 
     start_script = "add-node.sh"
@@ -31,18 +31,18 @@ class Operator(ByHand):
         super().__init__(directory, cluster.loopback.offset, {"start_timeout_ms": 3_000, **cluster.loopback.keys})
         self.cluster = cluster
 
-    def tool(self, *words: str, node: int = 1) -> Any:
+    def nodetool_json(self, *words: str, node: int = 1) -> Any:
         run = run_iotdb("nodetool", "-p", self.cluster.member(node).nodetool_port, "--json", *words)
         assert run.returncode == 0, run.stderr
         return json.loads(run.stdout)
 
-    def settled(self, node: int = 1) -> None:
+    def wait_until_settled(self, node: int = 1) -> None:
         deadline = time.monotonic() + SETTLED_S_MAX
         while True:
-            told = self.tool("migration", node=node)
-            if told["change"] is None:
+            report = self.nodetool_json("migration", node=node)
+            if report["change"] is None:
                 return
-            assert time.monotonic() < deadline, told
+            assert time.monotonic() < deadline, report
             time.sleep(0.1)
 
 
@@ -50,9 +50,9 @@ class Operator(ByHand):
 def operator(new_cluster: Callable[..., Processes], tmp_path: Path) -> Iterator[Operator]:
     cluster = new_cluster(nodes=3)
     cluster.loopback.start()
-    made = Operator(cluster, tmp_path / "beside")
-    yield made
-    made.close()
+    instance = Operator(cluster, tmp_path / "beside")
+    yield instance
+    instance.close()
 
 
 def remove(cluster: Processes, *words: str) -> subprocess.CompletedProcess[str]:
@@ -74,19 +74,19 @@ def remove(cluster: Processes, *words: str) -> subprocess.CompletedProcess[str]:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_wrong_words_for_remove_node(words: list[str], text: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_remove_node_rejects_invalid_arguments(words: list[str], text: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert remove_main(words) == 1
     assert text in capsys.readouterr().err
 
 
-def test_nobody_answers_remove_node(capsys: pytest.CaptureFixture[str]) -> None:
+def test_remove_node_exits_with_2_if_no_seed_responds(capsys: pytest.CaptureFixture[str]) -> None:
     port = 9003 + processes.free_offset()
     assert remove_main(["4", "-seed_nodes", f"127.0.0.1:{port}:1:2"]) == 2
     assert f"no cluster member could start the removal: 127.0.0.1:{port}" in capsys.readouterr().err
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_joiner_needs_somebody_else_to_ask(tmp_path: Path) -> None:
+def test_join_rejects_self_as_only_seed_and_invalid_replace_argument(tmp_path: Path) -> None:
     (tmp_path / "conf").mkdir()
     (tmp_path / "conf" / "iotdb-cluster.properties").write_text(
         "cluster_rpc_ip=127.0.0.1\ninternal_meta_port=9003\nseed_nodes=127.0.0.1:9003:40010:55560\n"
@@ -102,32 +102,32 @@ def test_a_joiner_needs_somebody_else_to_ask(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=16)
-def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
+def test_refused_membership_changes_report_reason_and_exit_code(operator: Operator) -> None:
     cluster = operator.cluster
     first, absent = cluster.member(1), operator.member(9)
 
     other = operator.write(4, cluster_name="other", default_replica_num=2, partition_interval=1)
-    code, said = operator.fails(4)
+    code, output = operator.fails(4)
     assert code == 3
     name = f"127.0.0.1:{other.meta_port}"
-    assert f"cluster_name is 'other' at {name} and 'default' in the cluster" in said
-    assert f"default_replica_num is 2 at {name} and 3 in the cluster" in said
-    assert f"partition_interval is 1 at {name} and 604800 in the cluster" in said
+    assert f"cluster_name is 'other' at {name} and 'default' in the cluster" in output
+    assert f"default_replica_num is 2 at {name} and 3 in the cluster" in output
+    assert f"partition_interval is 1 at {name} and 604800 in the cluster" in output
 
     operator.write(4, seed_nodes=f"{first.seed},{absent.seed}")
-    code, said = operator.fails(4)
+    code, output = operator.fails(4)
     assert code == 3
-    assert f"seed_nodes has ['127.0.0.1:{absent.meta_port}'] at {name}, but the cluster's members are [" in said
+    assert f"seed_nodes has ['127.0.0.1:{absent.meta_port}'] at {name}, but the cluster's members are [" in output
 
     operator.write(4, seed_nodes=absent.seed, start_timeout_ms=1_000)
-    code, said = operator.fails(4)
+    code, output = operator.fails(4)
     assert code == 2
-    assert f"no seed node admitted this node within 1 s: 127.0.0.1:{absent.meta_port}: " in said
+    assert f"no seed node admitted this node within 1 s: 127.0.0.1:{absent.meta_port}: " in output
 
     operator.write(4)
-    code, said = operator.fails(4, by="start-node.sh")
+    code, output = operator.fails(4, by="start-node.sh")
     assert code == 3
-    assert "to add a node to a running cluster, start it with add-node.sh" in said
+    assert "to add a node to a running cluster, start it with add-node.sh" in output
 
     for target, text in (
         (
@@ -152,7 +152,7 @@ def test_each_refusal_has_its_words_and_its_code(operator: Operator) -> None:
 
 
 @pytest.mark.slow(seconds=4)
-def test_the_last_node_stays(new_cluster: Callable[..., Processes]) -> None:
+def test_last_node_cannot_be_removed(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1)
     cluster.loopback.start()
     run = script("remove-node.sh", "1", "-c", cluster.member(1).conf)
@@ -164,39 +164,39 @@ def test_the_last_node_stays(new_cluster: Callable[..., Processes]) -> None:
 
 
 @pytest.mark.slow(seconds=38)
-def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) -> None:
+def test_node_joins_restarts_and_leaves_while_invalid_joins_are_refused(operator: Operator) -> None:
     cluster = operator.cluster
-    peer = Peer("127.0.0.1", cluster.ports[0], {})
+    peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
     peer.close()
 
     fourth = operator.write(4)
     process = operator.start(4)
-    operator.until_said(4, "serves clients on port")
-    operator.settled()
-    assert operator.tool("ring")["nodes"][3] == [4, fourth.seed, "normal"]
-    assert sorted(count for _, count in operator.tool("slot")["groups"]) == [2_500] * 4
+    operator.wait_for_output(4, "serves clients on port")
+    operator.wait_until_settled()
+    assert operator.nodetool_json("ring")["nodes"][3] == [4, fourth.seed, "normal"]
+    assert sorted(count for _, count in operator.nodetool_json("slot")["groups"]) == [2_500] * 4
     for by in ("start-node.sh", "add-node.sh"):  # no other node lists node 4 as a seed
         assert operator.end(4) == 0
         process = operator.start(4, by=by)
-        operator.until_said(4, "serves clients on port")
-    peer = Peer("127.0.0.1", fourth.client_port, {})
+        operator.wait_for_output(4, "serves clients on port")
+    peer = TranscriptSession("127.0.0.1", fourth.client_port, {})
     assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
 
     # A copy of the node's directories is refused at another address.
     fifth = operator.write(5)
     shutil.copytree(fourth.directory / "data", fifth.directory / "data")
-    code, said_by = operator.fails(5, by="start-node.sh")
+    code, output = operator.fails(5, by="start-node.sh")
     assert code == 3
-    assert f"these directories are a copy of those of node 4, which runs at 127.0.0.1:{fourth.meta_port}" in said_by
+    assert f"these directories are a copy of those of node 4, which runs at 127.0.0.1:{fourth.meta_port}" in output
     shutil.rmtree(fifth.directory / "data")
 
     # The directories of another cluster are refused.
-    _founded_elsewhere(operator, fifth)
-    code, said_by = operator.fails(5)
+    _bootstrap_other_cluster(operator, fifth)
+    code, output = operator.fails(5)
     assert code == 4
-    assert "these directories belong to node 1 of another cluster" in said_by
+    assert "these directories belong to node 1 of another cluster" in output
     shutil.rmtree(fifth.directory / "data")
 
     # A join is refused while another change is in progress.
@@ -205,74 +205,74 @@ def test_a_node_joins_restarts_waits_is_copied_and_leaves(operator: Operator) ->
     assert (run.returncode, "has started" in run.stdout) == (0, True)
     paused = cluster.nodetool("pause")
     if paused.returncode == 0:  # otherwise the change has already finished
-        code, said_by = operator.fails(5)
+        code, output = operator.fails(5)
         assert code == 3
-        assert "the previous membership change has not finished (the replication factor is changing)" in said_by
+        assert "the previous membership change has not finished (the replication factor is changing)" in output
         run = remove(cluster, "4")
         assert (run.returncode, "the previous membership change has not finished" in run.stderr) == (3, True)
         assert "Some slots are in the state of data migration" in cluster.nodetool("migration").stdout
         assert cluster.nodetool("resume").returncode == 0
-    operator.settled()
+    operator.wait_until_settled()
 
     run = remove(cluster, f"127.0.0.1:{fourth.client_port}")
     assert run.returncode == 0, run.stderr
     assert run.stdout.splitlines()[0] == f"node 4 ({fourth.seed}) will be removed; its data is moved first"
     assert f"node 4 ({fourth.seed}) is successfully removed (" in run.stdout.splitlines()[-1]
     assert process.wait(60) == 3
-    assert "node 4 was removed: it is no longer a member of the cluster" in operator.said(4)
-    for by, wanted in (("start-node.sh", 3), ("add-node.sh", 4)):  # the removed node cannot return
-        code, said_by = operator.fails(4, by=by)
-        assert code == wanted
-        assert ("is not a member of the cluster" if wanted == 3 else "or to a removed node") in said_by
+    assert "node 4 was removed: it is no longer a member of the cluster" in operator.output(4)
+    for by, expected_code in (("start-node.sh", 3), ("add-node.sh", 4)):  # the removed node cannot return
+        code, output = operator.fails(4, by=by)
+        assert code == expected_code
+        assert ("is not a member of the cluster" if expected_code == 3 else "or to a removed node") in output
 
 
-def _founded_elsewhere(operator: Operator, member: LoopbackNode) -> None:
+def _bootstrap_other_cluster(operator: Operator, member: LoopbackNode) -> None:
     """Fill a node's directories with the data of a separate cluster, then configure it for the operator's cluster."""
     operator.write(member.number, seed_nodes=member.seed, default_replica_num=1)
     operator.start(member.number, by="start-node.sh")
-    operator.until_said(member.number, "serves clients on port")
+    operator.wait_for_output(member.number, "serves clients on port")
     assert operator.end(member.number) == 0
     operator.write(member.number, default_replica_num=1)
 
 
 @pytest.mark.slow(seconds=12)
-def test_a_machine_is_replaced_by_one_with_its_address(operator: Operator) -> None:
+def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -> None:
     cluster = operator.cluster
-    peer = Peer("127.0.0.1", cluster.ports[0], {})
+    peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
     peer.close()
     cluster.kill(3)
     third = operator.write(3)  # empty directories, the same address
-    code, said = operator.fails(3, by="start-node.sh")
+    code, output = operator.fails(3, by="start-node.sh")
     assert code == 3
-    assert "add-node.sh --replace NODE" in said
-    code, said = operator.fails(3)
+    assert "add-node.sh --replace NODE" in output
+    code, output = operator.fails(3)
     assert code == 3
-    assert f"node 3 is already at 127.0.0.1:{third.meta_port}, with different data: replace it with this node" in said
+    assert f"node 3 is already at 127.0.0.1:{third.meta_port}, with different data: replace it with this node" in output
 
     operator.start(3, "--replace", "3")
-    operator.until_said(3, "serves clients on port")
-    operator.settled()
-    assert [(node, state) for node, _, state in operator.tool("ring")["nodes"]] == [
+    operator.wait_for_output(3, "serves clients on port")
+    operator.wait_until_settled()
+    assert [(node, state) for node, _, state in operator.nodetool_json("ring")["nodes"]] == [
         (1, "normal"),
         (2, "normal"),
         (4, "normal"),
     ]
-    peer = Peer("127.0.0.1", third.client_port, {})
+    peer = TranscriptSession("127.0.0.1", third.client_port, {})
     assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
-    assert all(row["equal"] and len(row["digests"]) == 3 for row in operator.tool("digest")["groups"])
+    assert all(row["equal"] and len(row["digests"]) == 3 for row in operator.nodetool_json("digest")["groups"])
     assert operator.end(3) == 0
 
 
 @pytest.mark.slow(seconds=12)
-def test_a_machine_with_the_only_copy_is_replaced_when_the_loss_is_accepted(
+def test_replacing_node_with_only_replica_requires_accept_loss(
     new_cluster: Callable[..., Processes], tmp_path: Path
 ) -> None:
     cluster = new_cluster(nodes=3, replication=1)
     cluster.loopback.start()
     operator = Operator(cluster, tmp_path / "beside")
-    peer = Peer("127.0.0.1", cluster.ports[0], {})
+    peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     for number in range(9):
         assert peer.answer(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     peer.close()
@@ -286,26 +286,26 @@ def test_a_machine_with_the_only_copy_is_replaced_when_the_loss_is_accepted(
 def _replace_with_loss(operator: Operator) -> None:
     cluster = operator.cluster
     operator.write(4, default_replica_num=1)
-    code, said = operator.fails(4, "--replace", "2", "--accept-loss")
+    code, output = operator.fails(4, "--replace", "2", "--accept-loss")
     assert code == 3
-    assert "node 2 is alive, so it cannot be replaced: remove it with remove-node.sh" in said
+    assert "node 2 is alive, so it cannot be replaced: remove it with remove-node.sh" in output
 
     cluster.kill(2)
     operator.write(2, default_replica_num=1)  # empty directories, the same address
-    code, said = operator.fails(2, "--replace", "2")
+    code, output = operator.fails(2, "--replace", "2")
     assert code == 3
-    assert "node 2 holds the only copy of 3333 slots (3334-6666) of the group headed by node 2: " in said
-    assert "bring it back, or accept the loss with --accept-loss: these slots are then reset to empty" in said
+    assert "node 2 holds the only copy of 3333 slots (3334-6666) of the group headed by node 2: " in output
+    assert "bring it back, or accept the loss with --accept-loss: these slots are then reset to empty" in output
 
     operator.start(2, "--replace", "2", "--accept-loss")
-    operator.until_said(2, "serves clients on port")
-    told = "3333 slots whose only copy was on the dead node 2 are reset to empty (the loss was accepted)"
-    assert told in operator.said(2)
-    operator.settled()
-    assert [node for node, _, _ in operator.tool("ring")["nodes"]] == [1, 3, 4]
+    operator.wait_for_output(2, "serves clients on port")
+    report = "3333 slots whose only copy was on the dead node 2 are reset to empty (the loss was accepted)"
+    assert report in operator.output(2)
+    operator.wait_until_settled()
+    assert [node for node, _, _ in operator.nodetool_json("ring")["nodes"]] == [1, 3, 4]
     shown = cluster.nodetool("migration").stdout
     assert "3333 slots whose only replica was on dead node 2 were recreated empty" in shown
-    rows = operator.tool("digest")["groups"]
+    rows = operator.nodetool_json("digest")["groups"]
     assert rows
     assert all(row["equal"] for row in rows)
     assert operator.end(2) == 0

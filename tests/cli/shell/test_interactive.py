@@ -73,24 +73,24 @@ SEEN_MAX = 1 << 20  # characters of unmatched output that `Terminal` keeps
         ),
     ],
 )
-def test_statements_end_at_semicolons_and_with_lines(text: str, expected: list[str]) -> None:
+def test_shell_splits_statements_at_semicolons_and_line_ends(text: str, expected: list[str]) -> None:
     assert list(split_statements(text.splitlines())) == expected
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="\r\n;'\"`()-", exclude_categories=["Cs", "Cc", "Zl", "Zp"]))))
-def test_semicolons_cut_everything(pieces: list[str]) -> None:
+def test_unquoted_semicolon_always_ends_a_statement(pieces: list[str]) -> None:
     expected = [piece.strip() for piece in pieces if piece.strip()]
     assert list(split_statements(";".join(pieces).split("\n"))) == expected
 
 
 @given(st.text("ab;'\"()\\, \n"))
-def test_any_text_is_cut_and_nothing_is_lost(text: str) -> None:
-    found = list(split_statements(text.split("\n")))
-    assert re.sub(r"[\s;]", "", "".join(found)) == re.sub(r"[\s;]", "", text)
+def test_statement_splitting_preserves_all_text(text: str) -> None:
+    result = list(split_statements(text.split("\n")))
+    assert re.sub(r"[\s;]", "", "".join(result)) == re.sub(r"[\s;]", "", text)
     is_incomplete(text)
 
 
-def test_what_goes_on_is_seen() -> None:
+def test_shell_detects_incomplete_statements() -> None:
     assert [is_incomplete(text) for text in ("a (", "a 'b", "a,", "select", "a where")] == [True] * 5
     assert [is_incomplete(text) for text in ("", "a", "a (b)", "a 'b'", "(; a")] == [False] * 5
 
@@ -104,13 +104,13 @@ def test_what_goes_on_is_seen() -> None:
         [UTC, timezone(timedelta(hours=8)), timezone(-timedelta(hours=3, minutes=30)), ZoneInfo("Asia/Kolkata")]
     ),
 )
-def test_iso_times_are_those_of_the_library(time_ms: int, zone: Any) -> None:
-    moment = (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=time_ms)).astimezone(zone)
-    expected = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+def test_iso_time_format_matches_datetime_isoformat(time_ms: int, zone: Any) -> None:
+    local_time = (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=time_ms)).astimezone(zone)
+    expected = local_time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     assert TimeFormat("default", "ms", zone).text(time_ms) == expected
 
 
-def test_times_beyond_dates_and_of_finer_precision() -> None:
+def test_time_format_handles_extreme_years_and_sub_millisecond_precision() -> None:
     ns, us = TimeFormat("iso8601", "ns", UTC), TimeFormat("ISO8601", "us", UTC)
     assert ns.text(1_609_459_200_000_000_001) == "2021-01-01T00:00:00.000000001Z"
     assert us.text(-1) == "1969-12-31T23:59:59.999999Z"
@@ -120,7 +120,7 @@ def test_times_beyond_dates_and_of_finer_precision() -> None:
     assert TimeFormat("long", "ms", UTC).text(-5) == "-5"
 
 
-def test_date_patterns() -> None:
+def test_time_format_supports_java_date_patterns() -> None:
     def text(pattern: str, precision: str = "ms", scale: int = 1) -> str:
         check_pattern(pattern)
         return TimeFormat(pattern, precision, timezone(timedelta(hours=8))).text(1_609_462_801_234 * scale)
@@ -148,7 +148,7 @@ def page() -> ResultPage:
     return ResultPage(columns, 2)
 
 
-def test_tables_are_as_wide_as_their_widest_cell() -> None:
+def test_result_page_is_formatted_as_table_csv_and_json() -> None:
     times = TimeFormat("long", "ms", UTC)
     assert format_page(page(), "table", times, True) == [
         "+----+----+------+",
@@ -159,20 +159,22 @@ def test_tables_are_as_wide_as_their_widest_cell() -> None:
         "+----+----+------+",
     ]
     assert format_page(page(), "csv", times, True) == ["Time,t,d", "1,漢字,1.0E10", '2,"a', 'b",']
-    texts = ResultPage([PageColumn("t", Column.of(DataType.TEXT, ["a\rb", "c\x85d", "e "]))], 3)
-    assert format_page(texts, "csv", times, False) == ['"a\rb"', "c\x85d", "e "]
+    strings = ResultPage([PageColumn("t", Column.of(DataType.TEXT, ["a\rb", "c\x85d", "e "]))], 3)
+    assert format_page(strings, "csv", times, False) == ['"a\rb"', "c\x85d", "e "]
     assert [json.loads(line)["d"] for line in format_page(page(), "json", times, True)] == [1e10, None]
 
 
 @given(st.lists(st.integers(1, 7), max_size=6), st.integers(0, 9))
-def test_pages_hold_the_same_rows(blocks: list[int], rows: int) -> None:
-    made, at = [], 0
+def test_repaginate_preserves_rows(blocks: list[int], rows: int) -> None:
+    input_pages, offset = [], 0
     for count in blocks:
-        made.append(ResultPage([PageColumn("n", Column.of(DataType.INT64, list(range(at, at + count))))], count))
-        at += count
-    pages = list(repaginate(iter(made), rows))
-    assert [cell for one in pages for cell in one.columns[0].cells.tolist()] == list(range(at))
-    assert [one.rows for one in pages] == ([len(b) for b in _chunks(list(range(at)), rows)] if rows else blocks)
+        input_pages.append(
+            ResultPage([PageColumn("n", Column.of(DataType.INT64, list(range(offset, offset + count))))], count)
+        )
+        offset += count
+    pages = list(repaginate(iter(input_pages), rows))
+    assert [cell for item in pages for cell in item.columns[0].cells.tolist()] == list(range(offset))
+    assert [item.rows for item in pages] == ([len(b) for b in _chunks(list(range(offset)), rows)] if rows else blocks)
 
 
 def _chunks(items: list[int], size: int) -> list[list[int]]:
@@ -182,17 +184,17 @@ def _chunks(items: list[int], size: int) -> list[list[int]]:
 # --- the command line -------------------------------------------------------------------------------------------------
 
 
-def test_arguments() -> None:
-    found = parse_arguments(["-h", "a", "-p", "1", "-u", "me", "-pw", "x", "-maxPRC", "-1", "-c", "-e", "'a", "b'"])
-    assert (found.host, found.port, found.user, found.password, found.page_rows) == ("a", 1, "me", "x", 0)
-    assert (found.text, found.compact) == ("a b", True)
+def test_cli_parses_options_and_rejects_invalid_ones() -> None:
+    result = parse_arguments(["-h", "a", "-p", "1", "-u", "me", "-pw", "x", "-maxPRC", "-1", "-c", "-e", "'a", "b'"])
+    assert (result.host, result.port, result.user, result.password, result.page_rows) == ("a", 1, "me", "x", 0)
+    assert (result.text, result.compact) == ("a b", True)
     assert parse_arguments([]).password == "root"
     assert parse_arguments(["-pw"]).password is None
     assert parse_arguments(["-pw", "-u", "x"]).password is None
     assert parse_arguments(["-e"]).text is None
-    for words in (["-x"], ["-p"], ["-p", "x"], ["-maxPRC", "x"], ["-format", "x"], ["stray"]):
+    for arguments in (["-x"], ["-p"], ["-p", "x"], ["-maxPRC", "x"], ["-format", "x"], ["stray"]):
         with pytest.raises(BadUsage):
-            parse_arguments(words)
+            parse_arguments(arguments)
 
 
 # --- with a server ----------------------------------------------------------------------------------------------------
@@ -200,9 +202,9 @@ def test_arguments() -> None:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
-    with Processes(tmp_path_factory.mktemp("cli"), nodes=1) as made:
-        yield made
-    assert made.complaints() == []
+    with Processes(tmp_path_factory.mktemp("cli"), nodes=1) as cluster:
+        yield cluster
+    assert cluster.complaints() == []
 
 
 @pytest.fixture
@@ -210,14 +212,14 @@ def port(node: Processes) -> str:
     return str(node.ports[0])
 
 
-def cli(*words: str, stdin: str | None = None) -> tuple[int, str]:
+def cli(*arguments: str, stdin: str | None = None) -> tuple[int, str]:
     """Run the shell, and return its exit code and its output without timings."""
-    done = run_iotdb("cli", *words, stdin=stdin)
-    assert done.stderr == ""
-    return done.returncode, re.sub(r"It costs \d+\.\d{3}s", "It costs", done.stdout)
+    process = run_iotdb("cli", *arguments, stdin=stdin)
+    assert process.stderr == ""
+    return process.returncode, re.sub(r"It costs \d+\.\d{3}s", "It costs", process.stdout)
 
 
-def test_one_statement_and_exit(port: str) -> None:
+def test_cli_e_option_runs_statements_and_sets_exit_code(port: str) -> None:
     code, out = cli("-p", port, "-e", "show version")
     assert (code, out.splitlines()) == (
         0,
@@ -239,12 +241,12 @@ def test_one_statement_and_exit(port: str) -> None:
     assert out.endswith("Current fetch size: 1000\n")
 
 
-def test_tables_of_all_kinds_and_pages(port: str) -> None:
-    made = (
+def test_cli_prints_aligned_unaligned_paged_and_empty_results(port: str) -> None:
+    inserts = (
         "insert into root.cli.d(timestamp, b, i, t) values(1, true, 1, 'one; two'); "
         "insert into root.cli.d(timestamp, i) values(1609459200000, 2)"
     )
-    assert cli("-p", port, "-e", made) == (0, "Msg: The statement is executed successfully.\n" * 2)
+    assert cli("-p", port, "-e", inserts) == (0, "Msg: The statement is executed successfully.\n" * 2)
     _, out = cli("-p", port, "-c", "-e", "select b, t, i from root.cli.d")
     assert out.splitlines()[1:6] == [
         "|                    Time|root.cli.d.b|root.cli.d.t|root.cli.d.i|",
@@ -266,7 +268,7 @@ def test_tables_of_all_kinds_and_pages(port: str) -> None:
     assert out == "Time,timeseries,value,dataType\n1970-01-01T00:00:00.001Z,root.cli.d.t,one; two,TEXT\n"
 
 
-def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> None:
+def test_cli_reads_statements_from_pipe_and_file(port: str, tmp_path: Path) -> None:
     text = (
         "set time_display_type=yyyy-MM-dd\nset fetch_size=1\nselect i\n  from root.cli.d\n"
         "show nonsense\nset time_zone=+08:00\nshow time_zone\nset time_zone=bogus\nset max_display_num=x\nhelp\n"
@@ -287,8 +289,8 @@ def test_statements_from_a_pipe_and_from_a_file(port: str, tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_files_as_editors_save_them(port: str, tmp_path: Path, encoding: str) -> None:
-    made = tmp_path / "statements.sql"
+def test_cli_detects_encoding_of_script_file(port: str, tmp_path: Path, encoding: str) -> None:
+    script = tmp_path / "statements.sql"
     lines = (
         "-- sizes",
         "insert into root.size.d(time, t) values(1, 'Größe')",
@@ -296,15 +298,15 @@ def test_files_as_editors_save_them(port: str, tmp_path: Path, encoding: str) ->
         "show version",
     )
     text = "\r\n".join(lines)
-    made.write_bytes(text.encode(encoding))
-    code, out = cli("-p", port, "-format", "csv", "-disableISO8601", "-f", str(made))
+    script.write_bytes(text.encode(encoding))
+    code, out = cli("-p", port, "-format", "csv", "-disableISO8601", "-f", str(script))
     assert (code, out) == (0, "Time,root.size.d.t\n1,Größe\n        version\n0.12.5\n")
 
 
 def test_a_file_of_unknown_encoding_is_refused_in_one_line(port: str, tmp_path: Path) -> None:
-    made = tmp_path / "statements.sql"
-    made.write_bytes("insert into root.size.d(time, t) values(1, '温度传感器')".encode("gb18030"))
-    code, out = cli("-p", port, "-f", str(made))
+    script = tmp_path / "statements.sql"
+    script.write_bytes("insert into root.size.d(time, t) values(1, '温度传感器')".encode("gb18030"))
+    code, out = cli("-p", port, "-f", str(script))
     assert code == 1
     assert "line 1: the text is neither UTF-8 nor a Western code page" in out
     assert out.endswith("save it as UTF-8\n")
@@ -312,14 +314,14 @@ def test_a_file_of_unknown_encoding_is_refused_in_one_line(port: str, tmp_path: 
 
 
 @pytest.mark.parametrize("style", ["csv", "json"])
-def test_errors_do_not_stand_among_rows_for_programs(port: str, style: str) -> None:
-    done = run_iotdb("cli", "-p", port, "-format", style, "-e", "nonsense")
-    assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.startswith("Msg: 401")
+def test_cli_prints_errors_to_stderr_in_csv_and_json_formats(port: str, style: str) -> None:
+    process = run_iotdb("cli", "-p", port, "-format", style, "-e", "nonsense")
+    assert (process.returncode, process.stdout) == (1, "")
+    assert process.stderr.startswith("Msg: 401")
 
 
 @pytest.mark.slow(seconds=1)
-def test_a_port_that_is_none_for_clients_is_known_by_its_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_times_out_on_silent_port_with_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cli.client.connection.CONNECT_TIMEOUT_S", 1.0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
@@ -328,7 +330,7 @@ def test_a_port_that_is_none_for_clients_is_known_by_its_silence(monkeypatch: py
     assert out.endswith("(no response within 1 s: check that this is the client port)\n")
 
 
-def test_who_cannot_log_in_is_told_why(port: str) -> None:
+def test_cli_explains_login_connection_and_usage_errors(port: str) -> None:
     code, out = cli("-p", port, "-u", "root", "-pw", "wrong", "-e", "show version")
     assert (code, out) == (
         1,
@@ -346,10 +348,10 @@ def test_who_cannot_log_in_is_told_why(port: str) -> None:
 
 
 @pytest.mark.slow(seconds=2)
-def test_a_reader_that_has_enough_is_no_error(port: str) -> None:
-    for words in ("-help", f"-p {port} -maxPRC 0 -e show functions"):
-        line = f"set -o pipefail; {sys.executable} -m iotdb_cluster.tools.cli {words} | head -1"
-        done = subprocess.run(
+def test_cli_exits_cleanly_when_output_pipe_closes(port: str) -> None:
+    for arguments in ("-help", f"-p {port} -maxPRC 0 -e show functions"):
+        line = f"set -o pipefail; {sys.executable} -m iotdb_cluster.tools.cli {arguments} | head -1"
+        process = subprocess.run(
             ["bash", "-c", line],
             cwd=ROOT,
             env={**os.environ, "PYTHONPATH": str(ROOT)},
@@ -358,10 +360,10 @@ def test_a_reader_that_has_enough_is_no_error(port: str) -> None:
             timeout=WAIT_S,
             check=False,
         )
-        assert (done.returncode, done.stderr) == (0, "")
+        assert (process.returncode, process.stderr) == (0, "")
 
 
-def test_import(port: str, tmp_path: Path) -> None:
+def test_cli_import_statement_loads_csv_and_reports_bad_rows(port: str, tmp_path: Path) -> None:
     good = tmp_path / "good.csv"
     good.write_text(
         'Time,root.imp.d.i(INT64),root.imp.d.t,root.imp.d.f\n1,5,"a, ""b""",1.5\n1970-01-01T00:00:00.002Z,,c,\n'
@@ -412,11 +414,11 @@ class Terminal:
     def expect(self, text: str) -> str:
         """Wait for `text` and return the output up to and including it, without escape sequences."""
         deadline = time.monotonic() + WAIT_S
-        looked = 0  # avoids searching megabytes of output repeatedly
-        while self._seen.find(text, looked) < 0:
+        searched = 0  # avoids searching megabytes of output repeatedly
+        while self._seen.find(text, searched) < 0:
             if len(self._seen) > SEEN_MAX:
                 self._seen = self._seen[-len(text) :]
-            looked = max(0, len(self._seen) - len(text))
+            searched = max(0, len(self._seen) - len(text))
             assert time.monotonic() < deadline, f"{text!r} did not come: {self._seen[-800:]!r}"
             if select.select([self._master], [], [], 0.1)[0]:
                 try:
@@ -425,9 +427,9 @@ class Terminal:
                     part = ""
                 assert part, f"it ended before {text!r}: {self._seen[-800:]!r}"
                 self._seen += re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]|\x1b[=>]|\r", "", part)
-        at = self._seen.index(text) + len(text)
-        found, self._seen = self._seen[:at], self._seen[at:]
-        return found
+        offset = self._seen.index(text) + len(text)
+        result, self._seen = self._seen[:offset], self._seen[offset:]
+        return result
 
     def type(self, text: str) -> None:
         os.write(self._master, text.encode())
@@ -455,19 +457,21 @@ class Terminal:
 
 @pytest.fixture
 def terminal(port: str, tmp_path: Path) -> Iterator[Callable[[], Terminal]]:
-    made: list[Terminal] = []
+    terminals: list[Terminal] = []
 
     def start() -> Terminal:
-        made.append(Terminal(port, tmp_path))
-        return made[-1]
+        terminals.append(Terminal(port, tmp_path))
+        return terminals[-1]
 
     yield start
-    for one in made:
-        one.end()
+    for item in terminals:
+        item.end()
 
 
 @pytest.mark.slow(seconds=2)
-def test_a_session_in_a_terminal(terminal: Callable[[], Terminal], tmp_path: Path) -> None:
+def test_terminal_session_supports_completion_paging_paste_and_history(
+    terminal: Callable[[], Terminal], tmp_path: Path
+) -> None:
     shell = terminal()
     assert "version 0.12.5" in shell.expect("login successfully")
     shell.expect("IoTDB>")
@@ -500,20 +504,20 @@ def test_a_session_in_a_terminal(terminal: Callable[[], Terminal], tmp_path: Pat
     assert "half" not in kept
 
 
-def running(port: str) -> list[bytes]:
+def running_statements(port: str) -> list[bytes]:
     """Return the statements that are running on the server."""
     connection = ServerConnection("127.0.0.1", int(port))
     try:
         connection.open("root", "root", "UTC")
-        found = connection.execute("SHOW QUERY PROCESSLIST")
-        assert isinstance(found, RemoteResultSet)
-        return [text for page in found.pages() for text in page.columns[2].cells.tolist()]
+        result = connection.execute("SHOW QUERY PROCESSLIST")
+        assert isinstance(result, RemoteResultSet)
+        return [text for page in result.pages() for text in page.columns[2].cells.tolist()]
     finally:
         connection.close()
 
 
 @pytest.mark.slow(seconds=2)
-def test_ctrl_c_ends_what_runs(terminal: Callable[[], Terminal], port: str) -> None:
+def test_ctrl_c_cancels_running_query_on_server(terminal: Callable[[], Terminal], port: str) -> None:
     """The query would return two billion rows, so it ends only if it is cancelled."""
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
     shell = terminal()
@@ -523,17 +527,17 @@ def test_ctrl_c_ends_what_runs(terminal: Callable[[], Terminal], port: str) -> N
     shell.expect("Max display number has set to 0")
     shell.type("select count(s) from root.tty.c group by ([0, 2100000000), 1ms)\r")
     shell.expect("1970-01-01T00:00:02.000")
-    assert running(port) == [b"select count(s) from root.tty.c group by ([0, 2100000000), 1ms)"]
+    assert running_statements(port) == [b"select count(s) from root.tty.c group by ([0, 2100000000), 1ms)"]
     shell.type("\x03")
     shell.expect("Msg: ")
     shell.type("show version\r")
     shell.expect("0.12.5")
-    assert running(port) == []
+    assert running_statements(port) == []
     shell.type("quit\r")
     assert shell.exit_code() == 0
 
 
-class Interrupted(ServerConnection):
+class InterruptedConnection(ServerConnection):
     """A connection that raises SIGINT a given number of times before and after it sends its first `fetchResults`."""
 
     def __init__(self, port: str, before: int, behind: int) -> None:
@@ -556,9 +560,9 @@ ROWS_TO_CANCEL = "select count(s) from root.tty.c group by ([0, 100000), 1ms)"
 
 
 @pytest.mark.parametrize(("before", "behind"), [(1, 0), (0, 1)])
-def test_ctrl_c_parts_no_call_from_its_answer(port: str, before: int, behind: int) -> None:
+def test_connection_stays_usable_after_ctrl_c_during_fetch(port: str, before: int, behind: int) -> None:
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
-    connection = Interrupted(port, before, behind)
+    connection = InterruptedConnection(port, before, behind)
     results = connection.execute(ROWS_TO_CANCEL)
     assert isinstance(results, RemoteResultSet)
     with pytest.raises(RequestRefused, match=r"was killed|Has not executed query"):
@@ -569,9 +573,9 @@ def test_ctrl_c_parts_no_call_from_its_answer(port: str, before: int, behind: in
     connection.close()
 
 
-def test_ctrl_c_twice_gives_the_connection_up(port: str) -> None:
+def test_second_ctrl_c_closes_connection(port: str) -> None:
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
-    connection = Interrupted(port, 0, 2)
+    connection = InterruptedConnection(port, 0, 2)
     results = connection.execute(ROWS_TO_CANCEL)
     assert isinstance(results, RemoteResultSet)
     with pytest.raises(Disconnected):
@@ -581,7 +585,7 @@ def test_ctrl_c_twice_gives_the_connection_up(port: str) -> None:
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_server_that_goes_and_comes_back(node: Processes, terminal: Callable[[], Terminal]) -> None:
+def test_shell_reconnects_after_server_restart(node: Processes, terminal: Callable[[], Terminal]) -> None:
     shell = terminal()
     shell.expect("login successfully")
     node.kill(1)

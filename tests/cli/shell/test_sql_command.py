@@ -74,7 +74,9 @@ def test_results_have_all_ten_types_and_their_nulls(port: int, fetch_rows: int) 
         assert isinstance(result, RemoteResultSet)
         assert [column.client_type.name for column in result.empty_page().columns[1:]] == list(VALUES)
         values = [value for _, value in VALUES.values()]
-        single = [(2 + row, *(value if row == at else None for at, value in enumerate(values))) for row in range(10)]
+        single = [
+            (2 + row, *(value if row == index else None for index, value in enumerate(values))) for row in range(10)
+        ]
         assert rows_of(result) == [(1, *values), *single]
 
 
@@ -85,13 +87,13 @@ def test_columns_of_the_same_name_keep_their_own_values(port: int) -> None:
         assert rows_of(result) == [(1, b"root.twins.d", 10.0, 20.0)]
 
 
-def test_status_400_is_a_success_only_from_1_0() -> None:
+def test_status_400_means_success_only_in_1_0_dialect() -> None:
     status = SimpleNamespace(code=400, subStatus=None)
     assert first_failure(status, V1_0) is None
     assert first_failure(status, V0_12) is status
 
 
-def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) -> None:
+def test_dialect_fallback_runs_statement_once_and_only_after_parse_error(port: int) -> None:
     notes: list[str] = []
     with login(port, V0_12) as connection, closing(DialectFallback(notes.append)) as fallback:
         fallback.execute(connection, "CREATE DATABASE root.once")  # a second execution would fail
@@ -109,7 +111,7 @@ def test_fallback_runs_a_statement_once_and_only_after_a_parse_error(port: int) 
         assert notes == [NOTICE] * 3
 
 
-def test_fallback_follows_the_time_zone_of_the_session(port: int) -> None:
+def test_dialect_fallback_uses_session_time_zone(port: int) -> None:
     with login(port, V0_12) as connection, closing(DialectFallback(lambda _: None)) as fallback:
         for zone, value in (("+00:00", 1), ("+01:00", 2)):
             connection.set_zone(zone)
@@ -117,7 +119,7 @@ def test_fallback_follows_the_time_zone_of_the_session(port: int) -> None:
         assert rows_of(fallback.execute(connection, "SELECT ** FROM root.zones")) == [(3_600_000, 2), (7_200_000, 1)]
 
 
-def test_fallback_reports_a_failed_second_login(port: int) -> None:
+def test_dialect_fallback_reports_failed_login(port: int) -> None:
     notes: list[str] = []
     with login(port, V1_0) as admin:
         admin.execute("CREATE USER fallback_user 'first_password'")
@@ -136,8 +138,8 @@ def test_fallback_reports_a_failed_second_login(port: int) -> None:
 def iotdb(port: int, capsys: pytest.CaptureFixture[str]) -> Run:
     """Run a command against the node; return its exit code, standard output and standard error."""
 
-    def run(command: str, *words: str) -> tuple[int, str, str]:
-        code = main([command, "--port" if command == "sql" else "-p", str(port), *words])
+    def run(command: str, *arguments: str) -> tuple[int, str, str]:
+        code = main([command, "--port" if command == "sql" else "-p", str(port), *arguments])
         return code, *capsys.readouterr()
 
     return run
@@ -159,7 +161,7 @@ def test_sql_prints_all_ten_types(port: int, iotdb: Run) -> None:
     ]  # fmt: skip
 
 
-def test_a_star_is_one_level_in_sql_and_all_levels_in_cli(iotdb: Run) -> None:
+def test_wildcard_matches_one_level_in_sql_command_and_all_levels_in_cli(iotdb: Run) -> None:
     fill = "INSERT INTO root.a.line.d(time, v) VALUES (1, 1); INSERT INTO root.a.line.d.motor(time, v) VALUES (1, 2)"
     count = ("--format", "csv", "-e", "SELECT count(v) FROM root.a.line.d; SELECT count(v) FROM root.a.line.d.motor")
     assert iotdb("sql", "-e", fill, "-e", "DELETE FROM root.a.line.d.*")[0] == 0
@@ -169,7 +171,7 @@ def test_a_star_is_one_level_in_sql_and_all_levels_in_cli(iotdb: Run) -> None:
 
 
 @pytest.mark.parametrize(("dialect", "version"), [("current", "2.0.1"), ("0.13", "0.13.0"), ("0.12", "0.12.5")])
-def test_sql_speaks_the_chosen_dialect(iotdb: Run, dialect: str, version: str) -> None:
+def test_sql_command_uses_selected_dialect(iotdb: Run, dialect: str, version: str) -> None:
     code, out, _ = iotdb("sql", "--dialect", dialect, "--format", "csv", "-e", "SHOW VERSION")
     assert code == 0
     assert out.splitlines()[1].startswith(version)
@@ -198,7 +200,7 @@ def test_sql_reads_a_file_standard_input_and_the_password_variable(
     assert iotdb("sql", "--user", "root", "--password", "root", "-e", "SHOW VERSION")[0] == 0
 
 
-def test_cli_falls_back_and_says_so_on_standard_error(iotdb: Run) -> None:
+def test_cli_reports_dialect_fallback_on_stderr(iotdb: Run) -> None:
     script = (
         "CREATE DATABASE root.fell; INSERT INTO root.fell.d(time, `a;b`) VALUES (1, 1), (2, 2); "
         "SELECT `a;b` * 2 AS twice FROM root.fell.**; SHOW DATABASES root.fell; SHOW CQS"
@@ -219,7 +221,7 @@ def test_cli_falls_back_and_says_so_on_standard_error(iotdb: Run) -> None:
     ],
 )
 @pytest.mark.parametrize("command", ["sql", "cli"])
-def test_import_takes_the_file_name_as_typed(
+def test_shell_import_accepts_file_names_with_spaces_and_quotes(
     iotdb: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, name: str, typed: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -247,7 +249,7 @@ def test_import_takes_the_file_name_as_typed(
         "DROP ROLE explain",
     ],
 )
-def test_statements_of_the_current_dialect_stay_whole(statement: str) -> None:
+def test_multiline_statements_are_not_split(statement: str) -> None:
     lines = split_lines(f"{statement}\nSHOW VERSION")
     assert list(split_statements(lines, V1_0)) == [statement, "SHOW VERSION"]
     assert list(split_statements([f"{line}\n" for line in lines], V1_0)) == [statement, "SHOW VERSION"]
@@ -255,5 +257,5 @@ def test_statements_of_the_current_dialect_stay_whole(statement: str) -> None:
 
 
 @pytest.mark.parametrize(("typed", "word"), [("show datab", "databases"), ("CREATE C", "CQ"), ("... HAV", "HAVING")])
-def test_current_keywords_are_completed(typed: str, word: str) -> None:
+def test_shell_completes_keywords_of_current_dialect(typed: str, word: str) -> None:
     assert word in [completion.text for completion in complete_word(typed, V1_0)]

@@ -36,30 +36,32 @@ def run(node: ServerConnection, *arguments: object) -> Result:
 
 def rows(node: ServerConnection, query: str) -> list[tuple[Any, ...]]:
     pages = node.execute(query).pages()
-    return [row for page in pages for row in zip(*(each.cells.tolist() for each in page.columns), strict=True)]
+    return [row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)]
 
 
-def test_the_samples_are_stored(node: ServerConnection, expected: Callable[[Path], Any], tmp_path: Path) -> None:
+def test_tsfile_import_stores_all_points_of_samples(
+    node: ServerConnection, expected: Callable[[Path], Any], tmp_path: Path
+) -> None:
     samples = sorted((HERE / "samples").glob("v*.tsfile"))
-    wanted = {key: value for sample in samples for key, value in expected(sample).items()}
+    expected_points = {key: value for sample in samples for key, value in expected(sample).items()}
     dry = run(node, "--dry-run", *samples)
     assert (dry.exit_code, rows(node, "SHOW DATABASES root.plain")) == (0, [])
-    assert f"{len(wanted):,} points read" in dry.output
+    assert f"{len(expected_points):,} points read" in dry.output
     result = run(node, "--state", tmp_path, *samples)
     assert (result.exit_code, list(tmp_path.iterdir())) == (0, []), result.output
     stored = {}
-    for database in {path.split(".")[1] for path, _, _ in wanted}:
+    for database in {path.split(".")[1] for path, _, _ in expected_points}:
         for page in node.execute(f"SELECT ** FROM root.{database}").pages():
             for column in page.columns[1:]:
                 cells = zip(page.columns[0].cells.tolist(), column.cells.tolist(), strict=True)
                 stored |= {
                     (column.name, column.client_type.name, time): cell for time, cell in cells if cell is not None
                 }
-    assert stored == wanted
+    assert stored == expected_points
     assert [row[1] for row in rows(node, "SHOW DEVICES root.deleted.**")] == [b"false", b"true"]
 
 
-def test_newer_files_win_also_after_an_interruption(
+def test_newer_tsfiles_take_precedence_in_resumed_import(
     node: ServerConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def write(space: str, name: str, *chunks: dict[int, float]) -> Path:
@@ -86,7 +88,9 @@ def test_newer_files_win_also_after_an_interruption(
     assert [row[0] for row in rows(node, "SHOW DATABASES root.site.**")] == [b"root.site.a"]
 
 
-def test_errors_are_reported(node: ServerConnection, tmp_path: Path) -> None:
+def test_tsfile_import_reports_truncation_type_mismatch_and_invalid_path(
+    node: ServerConnection, tmp_path: Path
+) -> None:
     good, bad = tmp_path / "good.tsfile", tmp_path / "bad.tsfile"
     write_tsfile(good, [("root.e.d", "s", {1: 1.5}), ("root.e.d", "flag", {1: 1.5}), ("pump", "s", {1: 1.5})])
     bad.write_bytes(good.read_bytes()[:-1])
@@ -102,7 +106,7 @@ def test_errors_are_reported(node: ServerConnection, tmp_path: Path) -> None:
     assert "1 points stored" in result.output
 
 
-def test_tables_are_stored(node: ServerConnection, tmp_path: Path) -> None:
+def test_tsfile_import_stores_table_rows(node: ServerConnection, tmp_path: Path) -> None:
     samples = sorted((HERE / "samples").glob("table_*.tsfile"))
     assert "use --database" in run(node, "--state", tmp_path, *samples).output
     result = run(node, "--state", tmp_path, "--database", "works", *samples)
@@ -120,6 +124,6 @@ def test_tables_are_stored(node: ServerConnection, tmp_path: Path) -> None:
         ]
 
 
-def test_load_points_to_the_command(node: ServerConnection) -> None:
+def test_load_statement_error_suggests_import_command(node: ServerConnection) -> None:
     with pytest.raises(RequestRefused, match="iotdb import"):
         node.execute("LOAD '/data/1-1-0-0.tsfile'")

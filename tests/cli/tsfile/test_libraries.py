@@ -36,7 +36,7 @@ def stored(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("sample", content.SETTINGS)
-def test_tables_of_the_python_library(sample: str) -> None:
+def test_reader_decodes_tables_written_by_python_tsfile_library(sample: str) -> None:
     expected = {
         (("pumps", content.site(row)) if content.site(row) else ("pumps",), name, row): stored(value)
         for row in range(content.ROWS)
@@ -45,7 +45,7 @@ def test_tables_of_the_python_library(sample: str) -> None:
     assert read(SAMPLES / f"{sample}.tsfile") == (expected, [])
 
 
-def test_camel_and_rlbe_of_the_java_library() -> None:
+def test_reader_decodes_camel_and_rlbe_written_by_java_library() -> None:
     points, errors = read(SAMPLES / "java_encodings.tsfile")
     assert points == {
         ("root.j.d", name, row): content.fields(row)[kind]
@@ -58,7 +58,7 @@ def test_camel_and_rlbe_of_the_java_library() -> None:
 
 
 @pytest.mark.parametrize("sample", ["python_camel_lzo", "java_encodings"])
-def test_corruption_is_reported_without_a_crash(sample: str, tmp_path: Path) -> None:
+def test_corrupt_tsfile_is_reported_without_crash(sample: str, tmp_path: Path) -> None:
     rng, path, reported = random.Random(1), tmp_path / "mutated", 0
     for _ in range(60):
         data = bytearray((SAMPLES / f"{sample}.tsfile").read_bytes())

@@ -45,32 +45,34 @@ def times_of(path: Path, prefix_paths: bool | None = None) -> dict[str, list[int
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.stem)
-def test_a_sample_has_the_points_that_iotdb_returns(sample: Path, expected: Callable[[Path], Any]) -> None:
+def test_tsfile_reader_returns_same_points_as_iotdb(sample: Path, expected: Callable[[Path], Any]) -> None:
     assert read(sample) == (expected(sample), [])
 
 
-def test_long_series_in_every_encoding_and_several_pages() -> None:
+def test_tsfile_reader_decodes_every_encoding_and_multi_page_series() -> None:
     """IoTDB 2.0.1 wrote these files from the formulas below."""
     points: dict[tuple[str, str, int], Any] = {}
     for sample in (HERE / "samples").glob("long_*.tsfile"):
         values, errors = read(sample)
         points |= values
         assert errors == []
-    wanted: dict[tuple[str, str, int], Any] = {}
+    expected_points: dict[tuple[str, str, int], Any] = {}
     for kind in ("INT32", "INT64", "FLOAT", "DOUBLE"):
         is_integer = kind.startswith("INT")
         for encoding in ["plain", "rle", "ts_2diff", "gorilla", "chimp", "sprintz", "rlbe"] + ["zigzag"] * is_integer:
             for row in range(300):
                 number = row * row * 7919 % 1009 // (1 + row % 3 * 50) + 1
-                wanted[f"root.long.d.{kind.lower()}_{encoding}", kind, 3 * row] = (
+                expected_points[f"root.long.d.{kind.lower()}_{encoding}", kind, 3 * row] = (
                     number - 200 if is_integer else number / 4
                 )
-    wanted |= {("root.long.d.paged.a", "INT64", row): 2 * row for row in range(25_000) if row % 5}
-    wanted |= {("root.long.d.paged.b", "INT32", row): row // 1_000 for row in [*range(100), *range(24_000, 25_000)]}
-    assert points == wanted
+    expected_points |= {("root.long.d.paged.a", "INT64", row): 2 * row for row in range(25_000) if row % 5}
+    expected_points |= {
+        ("root.long.d.paged.b", "INT32", row): row // 1_000 for row in [*range(100), *range(24_000, 25_000)]
+    }
+    assert points == expected_points
 
 
-def test_table_rows_after_deletions() -> None:
+def test_tsfile_reader_applies_deletions_to_table_rows() -> None:
     """The rows are those that IoTDB 2.0.1 returns after deletions by tags and by time, and a dropped column."""
     rows, errors = {}, []
     for sample in (HERE / "samples").glob("table_*.tsfile"):
@@ -93,7 +95,7 @@ def test_table_rows_after_deletions() -> None:
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.stem)
-def test_a_truncated_file_is_refused(sample: Path, tmp_path: Path) -> None:
+def test_truncated_tsfile_is_rejected(sample: Path, tmp_path: Path) -> None:
     data = sample.read_bytes()
     for size in [*range(20), *range(20, len(data), 97), len(data) - 1]:
         (tmp_path / "cut").write_bytes(data[:size])
@@ -104,7 +106,7 @@ def test_a_truncated_file_is_refused(sample: Path, tmp_path: Path) -> None:
 def is_unprotected(key: tuple[str, str, int], value: Any, original: dict[tuple[str, str, int], Any]) -> bool:
     """Return whether the TsFile format has no redundancy that could reveal this changed point."""
     series, kind, time = key
-    times = sorted(each[2] for each in original if each[:2] == (series, kind))
+    times = sorted(point[2] for point in original if point[:2] == (series, kind))
     if not times:
         return False
     if kind == "BLOB" or (kind in ("TEXT", "STRING") and times[0] < time < times[-1]):
@@ -113,7 +115,7 @@ def is_unprotected(key: tuple[str, str, int], value: Any, original: dict[tuple[s
         return times[0] < time < times[-1]
     if kind in ("FLOAT", "DOUBLE"):  # the last bits, or the last decimal of a lossy encoding
         is_lossy = any(encoding in series for encoding in ("_rle_", "_ts_2diff_", "_rlbe_"))
-        largest = max(abs(cell) for each, cell in original.items() if each[0] == series)
+        largest = max(abs(cell) for point, cell in original.items() if point[0] == series)
         return bool(abs(value - original[key]) <= (0.05 if is_lossy else 1e-13 * largest))
     return False
 
@@ -165,14 +167,14 @@ def test_fuzzed_deletion_files_raise_only_tsfile_errors(tmp_path: Path) -> None:
         (b"encryptLevel\x020", b"encryptLevel\x021", "encrypted files are not supported"),
     ],
 )
-def test_unsupported_files_are_named(old: bytes, new: bytes, message: str, tmp_path: Path) -> None:
+def test_unsupported_tsfile_is_rejected_with_reason(old: bytes, new: bytes, message: str, tmp_path: Path) -> None:
     data = (HERE / "samples" / "v4_plain.tsfile").read_bytes().replace(b"UNENCRYPTED", b"AES128_CTR_")
     (tmp_path / "f").write_bytes(data.replace(old, new))
     with pytest.raises(TsFileError, match=message):
         read(tmp_path / "f")
 
 
-def test_a_text_deletion_applies_only_to_earlier_chunks(tmp_path: Path) -> None:
+def test_mods_file_deletion_applies_only_to_earlier_chunks(tmp_path: Path) -> None:
     path, points = tmp_path / "f.tsfile", dict.fromkeys(range(1, 8), 1.0)
     chunks = [("root.a.d", "s", points), ("root.a.d", "`x,1`", points), ("root.a.d", "s", {3: 2.0})]
     offsets = write_tsfile(path, chunks)
@@ -183,7 +185,7 @@ def test_a_text_deletion_applies_only_to_earlier_chunks(tmp_path: Path) -> None:
         read(path)
 
 
-def test_a_deletion_that_depends_on_the_release_is_not_guessed(tmp_path: Path) -> None:
+def test_version_dependent_deletion_pattern_requires_source_version(tmp_path: Path) -> None:
     path = tmp_path / "f.tsfile"
     write_tsfile(path, [("root.a.d", "s", {1: 1.0, 2: 2.0}), ("root.a.d.inner", "s", {1: 1.0, 2: 2.0})])
     Path(f"{path}.mods").write_text("DELETION,root.a.d.*,9999,0,1\n")
@@ -206,11 +208,11 @@ def test_a_deletion_that_depends_on_the_release_is_not_guessed(tmp_path: Path) -
         ("root.*.`p.q`", 'root.a."p.q"', True),
     ],
 )
-def test_patterns(pattern: str, path: str, matches: bool) -> None:
+def test_apache_path_pattern_matches_wildcards_and_quoted_nodes(pattern: str, path: str, matches: bool) -> None:
     assert ApachePathPattern(pattern).matches(names_of(path)) is matches
 
 
-def test_files_are_sorted_by_space_version_and_compaction(tmp_path: Path) -> None:
+def test_tsfiles_are_ordered_by_sequence_space_version_and_compaction_count(tmp_path: Path) -> None:
     order = ["sequence/root.a/1/0/9-2-0-0", "sequence/root.a/1/0/9-2-1-0", "sequence/root.a/1/0/5-10-0-0"]
     order += ["unsequence/root.a/1/0/7-1-0-0", "unsequence/root.a/1/0/6-11-0"]
     for name in [*order, "snapshot/x/sequence/root.a/1/0/1-1-0-0", "load/1-1-0-0"]:

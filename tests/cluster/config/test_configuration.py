@@ -13,30 +13,30 @@ from iotdb_cluster.cluster.coordinator.admin.reloading import value_of
 from iotdb_cluster.common.value_types import DataType
 
 
-def of(text: str, engine: str = "", **overrides: str):
+def load_properties(text: str, engine: str = "", **overrides: str):
     files = [PropertyFile(CLUSTER_FILE, "c.properties", text), PropertyFile(ENGINE_FILE, "e.properties", engine)]
     return load(files, overrides, "/base")
 
 
-def test_defaults_are_those_of_the_documents() -> None:
-    settings = of("").settings
+def test_default_settings_match_the_documentation() -> None:
+    settings = load_properties("").settings
     assert settings.address == NodeAddress("127.0.0.1", 9003, 40010, 55560)
     assert (settings.consistency, settings.replication) == ("strong", 3)
     assert (settings.heartbeat_interval_ms, settings.election_timeout_ms) == (100, 500)
     assert [seed.meta_port for seed in settings.seeds] == [9003, 9005, 9007]
     assert settings.wal_path == "/base/data/wal"
-    assert of("", "wal_dir=data/wal\ndata_dirs=data/a,/b").settings.wal_path == "/base/data/wal"
+    assert load_properties("", "wal_dir=data/wal\ndata_dirs=data/a,/b").settings.wal_path == "/base/data/wal"
 
 
 def test_command_line_wins_over_the_file() -> None:
-    settings = of("internal_meta_port=1111\ncluster_rpc_port = 2222 ", internal_meta_port="3333").settings
+    settings = load_properties("internal_meta_port=1111\ncluster_rpc_port = 2222 ", internal_meta_port="3333").settings
     assert (settings.address.meta_port, settings.address.client_port) == (3333, 2222)
 
 
-def test_clients_are_redirected_on_request_to_addresses_that_they_can_use() -> None:
-    assert not of("").settings.redirect_clients
+def test_redirect_clients_and_client_addresses_keys_are_parsed() -> None:
+    assert not load_properties("").settings.redirect_clients
     text = "redirect_clients=true\nclient_addresses=node1:6667=db1.example.com:16667, 10.0.0.2:6667=[2001:db8::1]:6667"
-    settings = of(text).settings
+    settings = load_properties(text).settings
     assert settings.redirect_clients
     assert settings.client_addresses == {
         "node1:6667": ("db1.example.com", 16667),
@@ -44,20 +44,29 @@ def test_clients_are_redirected_on_request_to_addresses_that_they_can_use() -> N
     }
 
 
-def test_renamed_keys_count_where_the_first_name_is_absent() -> None:
-    assert of("internal_ip=10.0.0.1", "rpc_port=6667").settings.address == NodeAddress("10.0.0.1", 9003, 40010, 6667)
-    both = of("internal_ip=10.0.0.1\ncluster_rpc_ip=10.0.0.2\ncluster_rpc_port=1", "rpc_port=6667").settings
+def test_alternative_key_name_applies_only_if_the_primary_key_is_absent() -> None:
+    assert load_properties("internal_ip=10.0.0.1", "rpc_port=6667").settings.address == NodeAddress(
+        "10.0.0.1", 9003, 40010, 6667
+    )
+    both = load_properties(
+        "internal_ip=10.0.0.1\ncluster_rpc_ip=10.0.0.2\ncluster_rpc_port=1", "rpc_port=6667"
+    ).settings
     assert (both.address.host, both.address.client_port) == ("10.0.0.2", 1)
 
 
 def test_host_and_zone_are_optional() -> None:
-    unset, named = of("node_host=").settings, of("node_host=db-1.plant\nnode_zone=eu_west:1a").settings
+    unset, named = (
+        load_properties("node_host=").settings,
+        load_properties("node_host=db-1.plant\nnode_zone=eu_west:1a").settings,
+    )
     assert (unset.node_host, unset.node_zone) == ("", "")
     assert (named.node_host, named.node_zone) == ("db-1.plant", "eu_west:1a")
 
 
-def test_values_with_units() -> None:
-    settings = of("", "partition_interval=60\nmemtable_memory_mb=7\ninteger_string_infer_type=int64\n").settings
+def test_values_are_converted_to_internal_units_and_types() -> None:
+    settings = load_properties(
+        "", "partition_interval=60\nmemtable_memory_mb=7\ninteger_string_infer_type=int64\n"
+    ).settings
     assert settings.partition_interval_ms == 60_000
     assert settings.memtable_bytes_max == 7 * 1024 * 1024
     assert settings.inference.integer is DataType.INT64
@@ -80,20 +89,20 @@ def test_values_with_units() -> None:
         ("", "admin_name=abc", "admin_name=abc: expected a name of at least 4 characters"),
     ],
 )
-def test_refusals_name_key_value_file_and_line(cluster: str, engine: str, message: str) -> None:
+def test_configuration_errors_name_the_key_value_file_and_line(cluster: str, engine: str, message: str) -> None:
     with pytest.raises(BadConfiguration) as refused:
-        of(cluster, engine)
+        load_properties(cluster, engine)
     assert message in str(refused.value)
 
 
-def test_notices_never_silence() -> None:
-    notices = of("use_batch_in_catch_up=true\nheartbeat_intervall_ms=5\nmulti_raft_factor=1").notices
+def test_ineffective_and_misspelled_keys_produce_notices() -> None:
+    notices = load_properties("use_batch_in_catch_up=true\nheartbeat_intervall_ms=5\nmulti_raft_factor=1").notices
     assert len(notices) == 2
     assert "no effect" in notices[0]
     assert "did you mean heartbeat_interval_ms?" in notices[1]
 
 
-def test_properties_syntax() -> None:
+def test_properties_parser_handles_comments_escapes_and_continuation_lines() -> None:
     text = "# c\n! c\n a = b \nwin=c:\\\\data\nlong=x,\\\n   y\nempty=\ncolon: v"
     assert parse_properties(text) == [
         (3, "a", "b"),
@@ -105,12 +114,12 @@ def test_properties_syntax() -> None:
 
 
 @given(st.text())
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_arbitrary_text_loads_or_raises_a_configuration_error(text: str) -> None:
     with contextlib.suppress(BadConfiguration):
-        of(text)
+        load_properties(text)
 
 
-def test_seed_forms() -> None:
+def test_seed_parser_accepts_host_names_and_ipv6_and_rejects_malformed_addresses() -> None:
     assert parse_seed(" node-1.plant:9003:40010:55560 ") == NodeAddress("node-1.plant", 9003, 40010, 55560)
     assert parse_seed("h:9003") == NodeAddress("h", 9003, 0, 0)
     assert parse_seed("[::1]:9003:40010:55560") == NodeAddress("::1", 9003, 40010, 55560)
@@ -122,15 +131,15 @@ def test_seed_forms() -> None:
             parse_seed(wrong)
 
 
-def test_every_honoured_key_names_a_setting() -> None:
+def test_every_supported_configuration_key_maps_to_a_setting() -> None:
     for keys in KEYS.values():
         for key in keys:
             assert (key.support in ("honoured", "renamed")) == bool(key.setting), key.name
             assert key.support != "refused" or key.refused_value, key.name
 
 
-def test_hot_keys_are_settings_that_are_no_part_of_what_a_cluster_is_founded_on() -> None:
-    settings = of("").settings
+def test_reloadable_keys_exclude_settings_fixed_at_bootstrap() -> None:
+    settings = load_properties("").settings
     hot = {key.setting for keys in KEYS.values() for key in keys if key.reloadable}
     assert hot == RELOADABLE_SETTINGS
     assert not RELOADABLE_SETTINGS & set(settings.fixed_values())

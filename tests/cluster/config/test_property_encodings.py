@@ -31,21 +31,21 @@ FILES = {
 
 
 @pytest.mark.parametrize("data", FILES.values(), ids=FILES)
-def test_every_key_is_read_and_no_comment(tmp_path: Path, data: bytes) -> None:
+def test_property_file_is_parsed_in_every_supported_encoding(tmp_path: Path, data: bytes) -> None:
     (tmp_path / ENGINE_FILE).write_bytes(data)
     loaded = read_settings(NodeArguments(conf=tmp_path, explicit_home=tmp_path))
     assert loaded.notices == ()
     assert (loaded.settings.query_series_max, loaded.settings.log_directory) == (5000, "/srv/Kühlung")
 
 
-def test_a_truncated_file_is_named(tmp_path: Path) -> None:
+def test_truncated_utf16_property_file_fails_with_its_name(tmp_path: Path) -> None:
     (tmp_path / ENGINE_FILE).write_bytes(TEXT.encode("utf-16")[:-1])
     with pytest.raises(BadConfiguration, match=rf"{ENGINE_FILE}: invalid UTF-16 .*save it as UTF-8"):
         read_settings(NodeArguments(conf=tmp_path, explicit_home=tmp_path))
 
 
 @pytest.mark.slow(seconds=6)
-def test_a_node_starts_and_reloads_with_such_files(new_cluster: Callable[..., Processes]) -> None:
+def test_node_starts_and_reloads_with_property_files_in_other_encodings(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1)
     cluster.loopback.start()
     conf = cluster.member(1).conf

@@ -28,7 +28,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> Any:
     return found
 
 
-def test_slow_and_traced_queries(logged: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_slow_query_and_tracing_logs_record_query_details(logged: Any, caplog: pytest.LogCaptureFixture) -> None:
     with Trial(1, slow_query_threshold_ms=1) as trial:
         for row in range(3):
             trial.execute(f"INSERT INTO root.a.d(timestamp, x) VALUES ({row}, 1)")
@@ -44,12 +44,14 @@ def test_slow_and_traced_queries(logged: Any, caplog: pytest.LogCaptureFixture) 
         trial.run(trial.client(1).query("SELECT count(x) FROM root.a.d"))
         facts = logged("tracing")
         assert {"MatchSeries", "Aggregate"} <= facts[-2]["stages"].keys() | facts[0]["stages"].keys()
-        nodes = {one["node"]: one["calls"] for one in facts if "node" in one}
+        nodes = {entry["node"]: entry["calls"] for entry in facts if "node" in entry}
         assert nodes.keys() <= set(trial.numbers)
         assert {"read schema", "points"} <= set().union(*nodes.values())
 
 
-def test_the_audit_log(logged: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_audit_log_records_logins_denials_and_administration_without_passwords(
+    logged: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     with Trial(2, nodes=1, replication=1) as trial:
         trial.execute("CREATE USER evelyn 'opensesame'")
         trial.execute("INSERT INTO root.a.d(timestamp, x) VALUES (1, 1)")
@@ -60,17 +62,17 @@ def test_the_audit_log(logged: Any, caplog: pytest.LogCaptureFixture) -> None:
         stranger = SimulatedClient(trial.world, node_name(1), CLIENT_PORT, user="evelyn\nroot", password="guessed")
         with pytest.raises(CallerError):
             trial.run(stranger.execute("FLUSH"))
-        found = [(one["event"], one["user"], one.get("outcome") or one["reason"]) for one in logged("audit")]
-        assert [one for one in found if one[0] == "administration"] == [
+        events = [(entry["event"], entry["user"], entry.get("outcome") or entry["reason"]) for entry in logged("audit")]
+        assert [entry for entry in events if entry[0] == "administration"] == [
             ("administration", "root", "done"),
             ("administration", "nodetool", "failed: no membership change is in progress"),
         ]
-        assert ("denied", "evelyn", "No permissions for this operation DELETE_STORAGE_GROUP") in found
+        assert ("denied", "evelyn", "No permissions for this operation DELETE_STORAGE_GROUP") in events
         assert {
             ("login", "root", "accepted"),
             ("login", "evelyn", "accepted"),
             ("login", "evelyn\nroot", "refused"),
-        } <= set(found)
+        } <= set(events)
         lines = [record.getMessage() for record in caplog.records if record.name == "iotdb_cluster.audit"]
         assert all("\n" not in line for line in lines)
         assert "opensesame" not in caplog.text

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.log_model import Bench
+from tests.support.log_model import LogHarness
 
 
 @pytest.fixture
-def make_bench() -> Iterator[Callable[..., Bench]]:
-    benches: list[Bench] = []
+def make_bench() -> Iterator[Callable[..., LogHarness]]:
+    benches: list[LogHarness] = []
 
-    def make(seed: int = 0, **options: Any) -> Bench:
-        benches.append(Bench(seed, **options))
+    def make(seed: int = 0, **options: Any) -> LogHarness:
+        benches.append(LogHarness(seed, **options))
         return benches[-1]
 
     yield make

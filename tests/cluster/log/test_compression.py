@@ -18,7 +18,7 @@ from iotdb_cluster.raft import Entries
 
 def entries(payloads: list[bytes], first: int = 7) -> Entries:
     count = len(payloads)
-    return Entries(first, [3 + at // 2 for at in range(count)], [0] * count, payloads)
+    return Entries(first, [3 + index // 2 for index in range(count)], [0] * count, payloads)
 
 
 def encoded(payloads: list[bytes]) -> bytes:
@@ -44,13 +44,13 @@ PAYLOADS = st.one_of(
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(PAYLOADS, min_size=1, max_size=8))
-def test_what_was_appended_comes_back(payloads: list[bytes]) -> None:
+def test_appended_entries_round_trip_through_compression(payloads: list[bytes]) -> None:
     content = encoded(payloads)
     assert len(content) <= plain_bytes(payloads)
-    found = decode_content(RecordKind.APPEND, 5, content)
-    assert isinstance(found, AppendRecord)
+    decoded = decode_content(RecordKind.APPEND, 5, content)
+    assert isinstance(decoded, AppendRecord)
     expected = entries(payloads)
-    assert (found.entries.first, found.entries.terms, found.entries.kinds, found.entries.data) == (
+    assert (decoded.entries.first, decoded.entries.terms, decoded.entries.kinds, decoded.entries.data) == (
         expected.first,
         expected.terms,
         expected.kinds,
@@ -58,11 +58,11 @@ def test_what_was_appended_comes_back(payloads: list[bytes]) -> None:
     )
     first, count, starts, changes = decode_terms(content)
     assert (first, count) == (7, len(payloads))
-    assert changes == [7 + at for at, kind in enumerate(entries(payloads).kinds) if kind]
-    assert starts == [(7 + at, 3 + at // 2) for at in range(0, len(payloads), 2)]
+    assert changes == [7 + index for index, kind in enumerate(entries(payloads).kinds) if kind]
+    assert starts == [(7 + index, 3 + index // 2) for index in range(0, len(payloads), 2)]
 
 
-def test_what_repeats_is_compressed_and_full_precision_is_not() -> None:
+def test_repetitive_payloads_are_compressed_and_random_doubles_are_not() -> None:
     text = [b'{"pump": "on", "valve": "off"}' * 1_000]
     assert len(encoded(text)) < plain_bytes(text) // 10
     rounded = [np.round(np.cumsum(np.random.default_rng(1).normal(size=10_000)), 2).astype(">f4").tobytes()]
@@ -71,19 +71,19 @@ def test_what_repeats_is_compressed_and_full_precision_is_not() -> None:
     assert len(encoded(rounded)) <= plain_bytes(rounded)
 
 
-def test_little_stays_as_it_is() -> None:
+def test_payloads_below_the_minimum_size_are_not_compressed() -> None:
     few = [b"x" * (LOG_COMPRESS_BYTES_MIN - 1)]
     assert len(encoded(few)) == plain_bytes(few)
     assert len(encoded([b"x" * LOG_COMPRESS_BYTES_MIN])) < 100
 
 
-def test_a_sample_that_lies_costs_nothing() -> None:
+def test_payload_stays_uncompressed_if_only_its_sample_compresses() -> None:
     noise = random.Random(1)
     payload = [noise.randbytes(50_000) + bytes(LOG_SAMPLE_BYTES) + noise.randbytes(50_000)]
     assert len(encoded(payload)) == plain_bytes(payload)
 
 
-def test_a_cut_block_is_told() -> None:
+def test_truncated_compressed_record_raises_corrupt_data() -> None:
     """Bit flips are left to the checksum; this covers only truncation."""
     content = encoded([b"abcdefgh" * 1_000])
     with pytest.raises(CorruptData, match="decompressed"):

@@ -14,15 +14,17 @@ from iotdb_cluster.cluster.log.record import StateRecord
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import PowerCut
 from tests.support import log_model
-from tests.support.log_model import Bench
+from tests.support.log_model import LogHarness
 
 
-async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: list[Any], acked: list[int]) -> None:
+async def submit_randomly(
+    log: DurableLog, bench: LogHarness, model: log_model.LogModel, states: list[Any], acked: list[int]
+) -> None:
     """Submit random records. `states[n]` is the model after n submissions, and `acked` counts the durable ones."""
-    generator = log_model.Generator(bench.rng)
+    generator = log_model.SubmissionGenerator(bench.rng)
     writer = asyncio.ensure_future(log.run())
 
-    def answered() -> None:
+    def on_durable() -> None:
         acked[0] += 1
 
     for _ in range(bench.rng.randint(1, 60)):
@@ -30,7 +32,7 @@ async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: li
         for record in sorted(records, key=lambda record: not isinstance(record, StateRecord)):
             model.apply(record)
         states.append(model.copy())
-        log.submit(records, answered)
+        log.submit(records, on_durable)
         if bench.rng.random() < 0.5:
             await asyncio.sleep(bench.rng.choice((0.0, 0.002, 0.01)))
         elif bench.rng.random() < 0.05:
@@ -47,9 +49,9 @@ async def life(log: DurableLog, bench: Bench, model: log_model.Model, states: li
 
 @pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize("seed", [*range(120), 1005, 1293])
-def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callable[..., Bench]) -> None:
+def test_acknowledged_records_survive_any_power_cut(seed: int, make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(seed, spare_segments=seed % 3)
-    model = log_model.Model()
+    model = log_model.LogModel()
     states = [model.copy()]
     acked = [0]
     for _ in range(6):
@@ -59,16 +61,16 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callabl
             bench.disk.cut_power = kind == "cut"
         try:
             log = bench.open()
-            found = log_model.holds(log)
+            contents = log_model.log_contents(log)
             # The log must hold a prefix of the submissions that includes every acknowledged one.
-            match = [n for n in range(acked[0], len(states)) if plain(states[n].replicas) == plain(found)]
+            match = [n for n in range(acked[0], len(states)) if non_empty(states[n].replicas) == non_empty(contents)]
             assert match, f"{acked[0]} of {len(states) - 1} submissions were answered"
             model = states[match[-1]].copy()
             states = [model.copy()]
             acked = [0]
             if kind == "fault":
                 bench.disk.inject(bench.rng.choice(("write", "sync")), ".log", skip=bench.rng.randint(0, 30))
-            bench.run(life(log, bench, model, states, acked))
+            bench.run(submit_randomly(log, bench, model, states, acked))
             assert kind == "fault" or not bench.faults
         except PowerCut:
             pass
@@ -82,13 +84,13 @@ def test_what_was_answered_survives_any_power_cut(seed: int, make_bench: Callabl
         bench.disk.power_on()
         if kind in ("kill", "fault") and bench.rng.random() < 0.5:
             # A restarted node may send what it has read to its peers, so that must already be durable.
-            read = plain(bench.reopened())
+            read = non_empty(bench.reopened())
             bench.disk.power_cut()
-            assert plain(bench.reopened()) == read
-    assert plain(bench.reopened()) in [plain(state.replicas) for state in states[acked[0] :]]
+            assert non_empty(bench.reopened()) == read
+    assert non_empty(bench.reopened()) in [non_empty(state.replicas) for state in states[acked[0] :]]
 
 
-def plain(replicas: Any) -> Any:
+def non_empty(replicas: Any) -> Any:
     """Drop empty replicas, which the log may or may not list."""
     return {number: replica for number, replica in sorted(replicas.items()) if not empty(replica)}
 
@@ -98,20 +100,22 @@ def empty(replica: Any) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Callable[..., Bench]) -> None:
+def test_log_recovers_from_a_power_cut_at_successive_disk_operations(
+    seed: int, make_bench: Callable[..., LogHarness]
+) -> None:
     """The run includes segment releases, new segments and restarts."""
     call = 0
     finished = False
     while not finished:
         call += 7 if call > 60 else 1
         bench = make_bench(seed, segment_bytes=8 * log_model.BLOCK, batch_bytes_max=5 * log_model.BLOCK)
-        model = log_model.Model()
+        model = log_model.LogModel()
         states = [model.copy()]
         acked = [0]
         bench.disk.cut_at = bench.disk.calls + call
         try:
             log = bench.open()
-            bench.run(life(log, bench, model, states, acked))
+            bench.run(submit_randomly(log, bench, model, states, acked))
             finished = bench.disk.cut_at is not None
         except PowerCut:
             pass
@@ -119,30 +123,30 @@ def test_power_cut_at_each_call_of_one_run(seed: int, make_bench: Callable[..., 
         if bench.disk.powered:
             bench.disk.power_cut()
         bench.disk.power_on()
-        found = plain(bench.reopened())
-        assert found in [plain(state.replicas) for state in states[acked[0] :]], f"call {call}"
-        assert plain(bench.reopened()) == found
+        contents = non_empty(bench.reopened())
+        assert contents in [non_empty(state.replicas) for state in states[acked[0] :]], f"call {call}"
+        assert non_empty(bench.reopened()) == contents
 
 
 @pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("seed", range(40))
-def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[..., Bench]) -> None:
+def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(seed)
-    model = log_model.Model()
+    model = log_model.LogModel()
     states = [model.copy()]
     acked = [0]
     for _ in range(3):
         log = bench.open()
-        bench.run(life(log, bench, model, states, acked))
+        bench.run(submit_randomly(log, bench, model, states, acked))
         log.abandon()
         bench.disk.process_crash()
         log = bench.open()
-        found = plain(log_model.holds(log))
+        contents = non_empty(log_model.log_contents(log))
         bench.run(log.close())
-        model = next(state for state in reversed(states) if plain(state.replicas) == found).copy()
+        model = next(state for state in reversed(states) if non_empty(state.replicas) == contents).copy()
         states, acked = [model.copy()], [0]
-    expected = plain(bench.reopened())
-    assert expected == plain(model.replicas)
+    expected = non_empty(bench.reopened())
+    assert expected == non_empty(model.replicas)
     names = [name for name in bench.disk.list(log_model.DIRECTORY) if name.startswith("segment")]
     for _ in range(40):
         saved = copy.deepcopy(bench.disk)  # opening may repair the log
@@ -156,11 +160,11 @@ def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[.
         log = None
         try:
             log = bench.open()
-            found = plain(log_model.holds(log))
-            assert found == expected
+            contents = non_empty(log_model.log_contents(log))
+            assert contents == expected
         except CorruptData as exception:
             assert "offset" in str(exception)  # noqa: PT017
         if log is not None:
             log.abandon()
         bench.disk = saved
-    assert plain(bench.reopened()) == expected
+    assert non_empty(bench.reopened()) == expected

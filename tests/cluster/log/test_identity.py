@@ -19,24 +19,24 @@ def disk_of(seed: int = 0) -> SimulatedDisk:
     return SimulatedDisk(random.Random(seed), directories=("/node", "/mnt"))
 
 
-def test_starts_are_counted_and_the_rest_stays() -> None:
+def test_starts_are_counted_and_the_identity_is_preserved() -> None:
     disk = disk_of()
     assert read_identity(disk, LOG) is None
     first = open_identity(disk, LOG, DATA, disk.random)
     assert first.identifier == 0
     assert first.incarnation > 0
     assert first.start_number == 1
-    given = set_identifier(disk, LOG, first, 3)
+    assigned = set_identifier(disk, LOG, first, 3)
     disk.power_cut()
     again = open_identity(disk, LOG, DATA, disk.random)
     assert again == Identity(3, first.incarnation, 2)
     assert set_identifier(disk, LOG, again, 3) == again
     with pytest.raises(InvariantViolation):
-        set_identifier(disk, LOG, given, 4)
+        set_identifier(disk, LOG, assigned, 4)
     assert read_identity(disk, LOG) == again
 
 
-def test_all_directories_or_none() -> None:
+def test_start_fails_if_any_directory_lacks_the_identity_marker() -> None:
     disk = disk_of()
     open_identity(disk, LOG, DATA, disk.random)
     disk.remove(f"{DATA[1]}/incarnation")
@@ -49,7 +49,7 @@ def test_all_directories_or_none() -> None:
         open_identity(disk, LOG, DATA, disk.random)
 
 
-def test_mixed_up_and_damaged_directories() -> None:
+def test_start_fails_with_foreign_directories_or_a_corrupt_identity_file() -> None:
     disk = disk_of()
     open_identity(disk, LOG, DATA, disk.random)
     open_identity(disk, "/node/other", ("/node/other-data",), disk.random)
@@ -60,7 +60,7 @@ def test_mixed_up_and_damaged_directories() -> None:
         open_identity(disk, LOG, DATA, disk.random)
 
 
-def test_start_numbers_never_repeat_whatever_call_the_power_goes_at() -> None:
+def test_start_numbers_never_repeat_after_a_power_cut() -> None:
     for call in range(1, 150):
         disk = SimulatedDisk(random.Random(call))
         call = 1 + call % 75

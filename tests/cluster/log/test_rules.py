@@ -38,33 +38,36 @@ from iotdb_cluster.raft import (
 )
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from tests.support import log_model
-from tests.support.log_model import Bench
+from tests.support.log_model import LogHarness
 from tests.support.raft_drivers import watch_reads
 
 
 def append(replica: int, first: int, *payloads: bytes, term: int = 1) -> AppendRecord:
     """Build an append record. Long payloads are replaced with incompressible bytes of the same length."""
-    data = [one[:1] + random.Random(1).randbytes(len(one) - 1) if len(one) > 1_000 else one for one in payloads]
+    data = [
+        payload[:1] + random.Random(1).randbytes(len(payload) - 1) if len(payload) > 1_000 else payload
+        for payload in payloads
+    ]
     return AppendRecord(replica, Entries(first, [term] * len(payloads), [0] * len(payloads), data))
 
 
-def segments(bench: Bench) -> list[str]:
+def segments(bench: LogHarness) -> list[str]:
     return [
         f"{log_model.DIRECTORY}/{name}" for name in bench.disk.list(log_model.DIRECTORY) if name.startswith("segment")
     ]
 
 
-def batches(bench: Bench) -> dict[int, tuple[str, int]]:
+def batches(bench: LogHarness) -> dict[int, tuple[str, int]]:
     """Return the path and offset of each complete batch, by sequence number."""
-    found = {}
+    contents = {}
     for line in describe(bench.disk, log_model.DIRECTORY):
         words = line.split()
         if words[0] == "batch":
-            found[int(words[1])] = (words[3], int(words[5].rstrip(":")))
-    return found
+            contents[int(words[1])] = (words[3], int(words[5].rstrip(":")))
+    return contents
 
 
-def test_an_empty_log(make_bench: Callable[..., Bench]) -> None:
+def test_new_log_is_empty_and_cannot_be_opened_twice(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     log = bench.open()
     view = log.view(1)
@@ -82,15 +85,15 @@ def test_an_empty_log(make_bench: Callable[..., Bench]) -> None:
     log.abandon()
 
 
-def test_the_view(make_bench: Callable[..., Bench]) -> None:
+def test_replica_view_returns_the_same_entries_from_cache_and_disk(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     log = bench.open()
     first = append(1, 1, b"a", b"bb", b"ccc")
     second = AppendRecord(1, Entries(4, [2, 2, 3], [0, 1, 2], [b"d" * 100, b"", b"f"]))
-    answered = bench.write(
+    completed = bench.write(
         log, [[first, StateRecord(1, HardState(3, 2, 3))], [second, ConfigurationRecord(1, ConfState((1, 2)))], []]
     )
-    assert answered == [0, 1, 2]
+    assert completed == [0, 1, 2]
     for cached in (True, False):
         if not cached:
             bench.disk.power_cut()
@@ -108,7 +111,7 @@ def test_the_view(make_bench: Callable[..., Bench]) -> None:
             view.entries(3, 8, 1)
 
 
-def test_what_cancels_what(make_bench: Callable[..., Bench]) -> None:
+def test_later_log_records_supersede_earlier_entries(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     log = bench.open()
     bench.write(
@@ -127,14 +130,14 @@ def test_what_cancels_what(make_bench: Callable[..., Bench]) -> None:
             [RemoveRecord(3)],
         ],
     )
-    found = bench.reopened()
-    assert {index: entry[2] for index, entry in found[1].entries.items()} == {2: b"2", 3: b"3'", 4: b"4'"}
-    assert found[1].mark == (1, 1)
-    assert found[1].hard_state == HardState(5, 1, 2)
-    assert found[2].mark == (9, 4)
-    assert found[2].conf_state == ConfState((3,))
-    assert {index: entry[2] for index, entry in found[2].entries.items()} == {10: b"z"}
-    assert sorted(found) == [1, 2]
+    contents = bench.reopened()
+    assert {index: entry[2] for index, entry in contents[1].entries.items()} == {2: b"2", 3: b"3'", 4: b"4'"}
+    assert contents[1].mark == (1, 1)
+    assert contents[1].hard_state == HardState(5, 1, 2)
+    assert contents[2].mark == (9, 4)
+    assert contents[2].conf_state == ConfState((3,))
+    assert {index: entry[2] for index, entry in contents[2].entries.items()} == {10: b"z"}
+    assert sorted(contents) == [1, 2]
     log = bench.open()
     with pytest.raises(Compacted):
         log.view(1).entries(1, 3, 100)
@@ -147,19 +150,21 @@ def test_what_cancels_what(make_bench: Callable[..., Bench]) -> None:
     log.abandon()
 
 
-def test_a_ready_is_not_split_and_its_hard_state_comes_first(make_bench: Callable[..., Bench]) -> None:
+def test_submission_stays_in_one_batch_with_its_hard_state_first(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     log = bench.open()
     ready = [append(1, 1, b"a" * 9_000), append(2, 1, b"b" * 9_000), StateRecord(1, HardState(1, 1, 0))]
     bench.write(log, [[append(3, 1, b"c" * 9_000)], ready, [append(3, 2, b"d" * 9_000)]])
     lines = list(describe(bench.disk, log_model.DIRECTORY))
-    at = next(number for number, line in enumerate(lines) if "state term" in line)
-    assert "append" in lines[at + 1]
-    assert "append" in lines[at + 2]
+    position = next(number for number, line in enumerate(lines) if "state term" in line)
+    assert "append" in lines[position + 1]
+    assert "append" in lines[position + 2]
     assert sum(line.startswith("batch") for line in lines) == 4  # the last one closes the log
 
 
-def test_one_batch_at_a_time_and_answers_in_order(make_bench: Callable[..., Bench]) -> None:
+def test_log_syncs_one_batch_at_a_time_and_completes_submissions_in_order(
+    make_bench: Callable[..., LogHarness],
+) -> None:
     bench = make_bench()
     log = bench.open()
     order: list[int] = []
@@ -188,7 +193,9 @@ def test_one_batch_at_a_time_and_answers_in_order(make_bench: Callable[..., Benc
     assert order == [1, 2, 3, 4]
 
 
-def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_bench: Callable[..., Bench]) -> None:
+def test_corrupt_batch_before_the_log_end_fails_the_start_with_its_file_and_offset(
+    make_bench: Callable[..., LogHarness],
+) -> None:
     bench = make_bench()
     log = bench.open()
     for replica in (1, 2):
@@ -197,42 +204,44 @@ def test_corruption_before_the_end_refuses_the_start_and_names_the_place(make_be
     bench.write(log, [[append(1, 3, b"c")], [append(2, 3, b"d"), StateRecord(2, HardState(5, 1, 3))]])
     log = bench.open()
     bench.write(log, [[append(1, 4, b"e")]])
-    places = batches(bench)
-    path, offset = places[3]  # replica 2's first batch; 2 and 4 are empty shutdown batches
+    positions = batches(bench)
+    path, offset = positions[3]  # replica 2's first batch; 2 and 4 are empty shutdown batches
     bench.disk.flip(path, offset + 150, 3)
     with pytest.raises(CorruptData, match=rf"{path} offset {offset}: batch 3 of the log"):
         bench.open()
-    found = bench.reopened(accept_loss=True)
+    contents = bench.reopened(accept_loss=True)
     # Contiguous entries are kept, and the commit index never points past them.
-    assert sorted(found[1].entries) == [1, 2, 3, 4]
-    assert found[1].hard_state == HardState(4, 1, 2)
-    assert sorted(found[2].entries) == []
-    assert found[2].hard_state == HardState(5, 1, 0)
-    assert bench.reopened() == found  # the acceptance is persistent
+    assert sorted(contents[1].entries) == [1, 2, 3, 4]
+    assert contents[1].hard_state == HardState(4, 1, 2)
+    assert sorted(contents[2].entries) == []
+    assert contents[2].hard_state == HardState(5, 1, 0)
+    assert bench.reopened() == contents  # the acceptance is persistent
     log = bench.open()
     bench.write(log, [[append(2, log.view(2).last_index() + 1, b"new")]])
     assert bench.reopened()[2].entries[max(bench.reopened()[2].entries)][2] == b"new"
-    path, offset = places[5]
+    path, offset = positions[5]
     bench.disk.flip(path, offset + 60, 3)
     with pytest.raises(CorruptData, match="offset"):  # other corruption is not covered by it
         bench.open()
 
 
-def test_a_lost_record_of_a_term_does_not_take_the_term_along(make_bench: Callable[..., Bench]) -> None:
+def test_term_is_recovered_from_entries_if_the_hard_state_is_lost(make_bench: Callable[..., LogHarness]) -> None:
     """Only the hard state is lost, and the entries after it carry the term."""
     bench = make_bench()
     for records in ([append(1, 1, b"a"), StateRecord(1, HardState(1, 2, 1))], [StateRecord(1, HardState(7, 3, 1))]):
         bench.write(bench.open(), [records])
     bench.write(bench.open(), [[AppendRecord(1, Entries(2, [7], [0], [b"b"]))]])
-    places = batches(bench)
-    path, offset = places[3]  # 2, 4 and 6 are empty shutdown batches
+    positions = batches(bench)
+    path, offset = positions[3]  # 2, 4 and 6 are empty shutdown batches
     bench.disk.flip(path, offset + 60, 3)
-    found = bench.reopened(accept_loss=True)[1]
-    assert sorted(found.entries) == [1, 2]
-    assert found.hard_state == HardState(7, 0, 1)
+    contents = bench.reopened(accept_loss=True)[1]
+    assert sorted(contents.entries) == [1, 2]
+    assert contents.hard_state == HardState(7, 0, 1)
 
 
-def test_a_begun_batch_behind_a_damaged_one_is_corruption(make_bench: Callable[..., Bench]) -> None:
+def test_corrupt_batch_followed_by_a_partial_batch_is_reported_as_corruption(
+    make_bench: Callable[..., LogHarness],
+) -> None:
     bench = make_bench(idle_ms=1e9, batch_bytes_max=3 * log_model.BLOCK)
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * 5_000)]], close=False)
@@ -240,16 +249,16 @@ def test_a_begun_batch_behind_a_damaged_one_is_corruption(make_bench: Callable[.
     log = bench.open()
     bench.write(log, [[append(1, 2, b"b" * 5_000)], [append(1, 3, b"c" * 9_000)]], close=False)
     bench.disk.process_crash()
-    places = batches(bench)
-    for sequence in list(places)[-2:]:
-        path, offset = places[sequence]
+    positions = batches(bench)
+    for sequence in list(positions)[-2:]:
+        path, offset = positions[sequence]
         bench.disk.flip(path, offset + 300)
     with pytest.raises(CorruptData, match="was started"):
         bench.open()
     assert bench.reopened(accept_loss=True)[1].last in (0, 1)
 
 
-def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: Callable[..., Bench]) -> None:
+def test_a_torn_last_batch_is_discarded_and_zeroed(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(idle_ms=1e9)
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * 100)]], close=False)
@@ -265,7 +274,7 @@ def test_a_torn_last_batch_is_no_corruption_and_its_place_is_zeroed(make_bench: 
     assert sorted(bench.reopened()[1].entries) == [1]
 
 
-def test_segments_are_released_in_order_and_used_again(make_bench: Callable[..., Bench]) -> None:
+def test_segments_are_released_in_order_and_used_again(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(segment_bytes=8 * log_model.BLOCK, batch_bytes_max=4 * log_model.BLOCK)
     log = bench.open()
     submissions: list[list[Any]] = [[StateRecord(9, HardState(7, 3, 0)), ConfigurationRecord(9, ConfState((9, 8)))]]
@@ -275,10 +284,10 @@ def test_segments_are_released_in_order_and_used_again(make_bench: Callable[...,
             submissions.append([CompactRecord(1, index - 3, 1)])
     bench.write(log, submissions)
     assert len(segments(bench)) < 12
-    found = bench.reopened()
-    assert found[9].hard_state == HardState(7, 3, 0)  # an idle group does not forget its vote
-    assert found[9].conf_state == ConfState((9, 8))
-    assert sorted(found[1].entries) == list(range(188, 200))
+    contents = bench.reopened()
+    assert contents[9].hard_state == HardState(7, 3, 0)  # an idle group does not forget its vote
+    assert contents[9].conf_state == ConfState((9, 8))
+    assert sorted(contents[1].entries) == list(range(188, 200))
     log = bench.open()
     assert log.bytes_pinned() <= 10 * 8 * log_model.BLOCK
     (pin,) = log.pins()
@@ -291,14 +300,14 @@ def test_segments_are_released_in_order_and_used_again(make_bench: Callable[...,
     log.abandon()
 
 
-def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Callable[..., Bench]) -> None:
+def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Callable[..., LogHarness]) -> None:
     for seed in range(10):
         bench = make_bench(
             seed, segment_bytes=8 * log_model.BLOCK, batch_bytes_max=7 * log_model.BLOCK, spare_segments=0
         )
         log = bench.open()
 
-        async def main(log: DurableLog = log, bench: Bench = bench) -> None:
+        async def main(log: DurableLog = log, bench: LogHarness = bench) -> None:
             writer = asyncio.ensure_future(log.run())
             log.submit([append(1, 1, b"a" * 9_000)], lambda: None)
             await asyncio.sleep(0.02)
@@ -323,7 +332,7 @@ def test_a_segment_is_not_used_again_before_its_release_is_synced(make_bench: Ca
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_a_failed_write_or_sync_is_the_end(make_bench: Callable[..., Bench], operation: Any) -> None:
+def test_log_stops_accepting_records_after_an_io_error(make_bench: Callable[..., LogHarness], operation: Any) -> None:
     bench = make_bench()
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a")]], close=False)
@@ -339,9 +348,7 @@ def test_a_failed_write_or_sync_is_the_end(make_bench: Callable[..., Bench], ope
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_a_full_disk_is_waited_for_and_the_batch_written_again(
-    make_bench: Callable[..., Bench], operation: Any
-) -> None:
+def test_log_retries_a_batch_after_a_disk_full_error(make_bench: Callable[..., LogHarness], operation: Any) -> None:
     bench = make_bench()
     log = bench.open()
     bench.disk.inject(operation, "segment", errno.ENOSPC, 3)
@@ -351,7 +358,7 @@ def test_a_full_disk_is_waited_for_and_the_batch_written_again(
     assert set(bench.reopened()[1].entries) == {1, 2}
 
 
-def test_a_full_disk(make_bench: Callable[..., Bench]) -> None:
+def test_log_waits_for_free_space_but_cannot_open_without_a_segment(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(segment_bytes=8 * log_model.BLOCK)
     bench.disk.capacity = 2 * 8 * log_model.BLOCK  # one in use and one spare, not the second
     log = bench.open()
@@ -373,29 +380,29 @@ def test_a_full_disk(make_bench: Callable[..., Bench]) -> None:
         other.open()
 
 
-def test_unknown_versions_are_refused(make_bench: Callable[..., Bench]) -> None:
+def test_log_with_an_unknown_format_version_fails_to_open(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     bench.write(bench.open(), [[append(1, 1, b"a")]])
     path, offset = batches(bench)[1]
 
-    def patch(at: int, begin: int, end: int) -> bytes:
+    def patch(position: int, begin: int, end: int) -> bytes:
         """Set the version byte at `position` to 2, fix the CRC of [begin, end), and return the old bytes."""
         file = bench.disk.open(path)
         old = file.read(begin, end + 4 - begin)
         head = bytearray(old[:-4])
-        head[at - begin] = 2
+        head[position - begin] = 2
         file.write(begin, bytes(head) + struct.pack(">I", crc32c(head)))
         return old
 
-    for at, begin, end in ((4, 0, 24), (offset + 4, offset, offset + 44)):
-        old = patch(at, begin, end)
+    for position, begin, end in ((4, 0, 24), (offset + 4, offset, offset + 44)):
+        old = patch(position, begin, end)
         with pytest.raises(CorruptData, match=r"offset.*version 2"):
             bench.open()
         bench.disk.open(path).write(begin, old)
     assert sorted(bench.reopened()[1].entries) == [1]
 
 
-def test_damaged_and_missing_segments_are_refused(make_bench: Callable[..., Bench]) -> None:
+def test_log_with_a_corrupt_or_missing_segment_fails_to_open(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(segment_bytes=8 * log_model.BLOCK)
     bench.write(bench.open(), [[append(1, index, b"a" * 5_000)] for index in range(1, 20)])
     paths = segments(bench)
@@ -409,12 +416,12 @@ def test_damaged_and_missing_segments_are_refused(make_bench: Callable[..., Benc
     bench.disk.remove(paths[1])
     with pytest.raises(CorruptData, match=f"{paths[1]}: this log segment is missing"):
         bench.open()
-    found = bench.reopened(accept_loss=True)
-    assert found[1].last < 19
-    assert bench.reopened() == found
+    contents = bench.reopened(accept_loss=True)
+    assert contents[1].last < 19
+    assert bench.reopened() == contents
 
 
-def test_rot_is_found_when_entries_are_read_back(make_bench: Callable[..., Bench]) -> None:
+def test_corruption_is_detected_when_entries_are_read_from_disk(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(cache_bytes_max=0)
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * 5_000)]], close=False)
@@ -425,7 +432,7 @@ def test_rot_is_found_when_entries_are_read_back(make_bench: Callable[..., Bench
     log.abandon()
 
 
-def test_the_cache_is_bounded_and_forgets_what_is_gone(make_bench: Callable[..., Bench]) -> None:
+def test_entry_cache_is_bounded_and_drops_compacted_entries(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(cache_bytes_max=10_000)
     log = bench.open()
     bench.write(log, [[append(1, index, b"a" * 1_000)] for index in range(1, 30)], close=False)
@@ -444,7 +451,7 @@ def test_the_cache_is_bounded_and_forgets_what_is_gone(make_bench: Callable[...,
     log.abandon()
 
 
-def test_settled_entries_are_on_disk_alone(make_bench: Callable[..., Bench]) -> None:
+def test_evicted_entries_are_read_back_from_disk(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(cache_bytes_max=100_000)
     log = bench.open()
     bench.write(log, [[append(1, index, *[b"a" * 1_000] * 3)] for index in range(1, 30, 3)], close=False)
@@ -462,7 +469,7 @@ def test_settled_entries_are_on_disk_alone(make_bench: Callable[..., Bench]) -> 
     log.abandon()
 
 
-def test_a_submission_larger_than_a_segment_is_refused(make_bench: Callable[..., Bench]) -> None:
+def test_a_submission_larger_than_a_segment_is_refused(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     log = bench.open()
     bench.write(log, [[append(1, 1, b"a" * (14 * log_model.BLOCK))]])  # over the batch bound, yet it fits
@@ -472,7 +479,7 @@ def test_a_submission_larger_than_a_segment_is_refused(make_bench: Callable[...,
     log.abandon()
 
 
-def test_leftovers_and_another_logs_batches_are_not_taken(make_bench: Callable[..., Bench]) -> None:
+def test_recovery_ignores_stale_fragments_and_batches_of_another_log(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     bench.write(bench.open(), [[append(1, 1, b"a")], [append(1, 2, b"b")]])
     path, offset = batches(bench)[1]
@@ -482,13 +489,13 @@ def test_leftovers_and_another_logs_batches_are_not_taken(make_bench: Callable[.
     )
     other.submit([append(1, index, b"no") for index in range(1, 9)], lambda: None)
     bench.run(other.close())
-    alien = stranger.open(f"{log_model.DIRECTORY}/segment-00000001.log").read(4096, 4096)
-    bench.disk.open(path).write(10 * log_model.BLOCK, alien)
+    foreign_batch = stranger.open(f"{log_model.DIRECTORY}/segment-00000001.log").read(4096, 4096)
+    bench.disk.open(path).write(10 * log_model.BLOCK, foreign_batch)
     bench.disk.open(path).write(12 * log_model.BLOCK, bench.disk.open(path).read(offset, 100)[:40])
     assert sorted(bench.reopened()[1].entries) == [1, 2]
 
 
-def test_describe_tells_all_and_changes_nothing(make_bench: Callable[..., Bench]) -> None:
+def test_log_viewer_lists_all_records_without_modifying_the_log(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench()
     records = [
         StateRecord(1, HardState(2, 3, 0)),
@@ -516,7 +523,7 @@ def test_describe_tells_all_and_changes_nothing(make_bench: Callable[..., Bench]
     assert "torn or damaged" in text
 
 
-def test_without_workers_and_on_the_real_files(tmp_path: Any) -> None:
+def test_log_round_trips_on_a_real_file_system_without_workers(tmp_path: Any) -> None:
     from iotdb_cluster.runtime.world import RealFileSystem
 
     files = RealFileSystem()
@@ -539,8 +546,8 @@ def test_without_workers_and_on_the_real_files(tmp_path: Any) -> None:
     log.abandon()
 
 
-def test_who_reads_old_entries_finds_the_next_ones_in_memory(
-    make_bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
+def test_sequential_reads_of_old_entries_are_prefetched(
+    make_bench: Callable[..., LogHarness], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A lagging follower reads from the start. After the first read, workers do most of the disk reads."""
     count, size = 60, 3_000
@@ -577,7 +584,9 @@ def test_who_reads_old_entries_finds_the_next_ones_in_memory(
 
 
 @pytest.mark.parametrize("cache_bytes", [1, 5_000, 40_000])
-def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Callable[..., Bench], cache_bytes: int) -> None:
+def test_asynchronous_log_reader_never_reads_the_disk_on_the_event_loop(
+    make_bench: Callable[..., LogHarness], cache_bytes: int
+) -> None:
     """Two readers retry when notified, and both make progress however small the cache is."""
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=cache_bytes, segment_bytes=1 << 20)
@@ -589,7 +598,7 @@ def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Callable[...
     refused = 0
     on_the_loop: list[int] = []
 
-    def go_on() -> None:
+    def read_next() -> None:
         nonlocal refused
         for reader, index in list(readers.items()):
             try:
@@ -601,14 +610,14 @@ def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Callable[...
             readers[reader] = entries.last + 1
             if entries.last == count:
                 del readers[reader]
-            asyncio.get_running_loop().call_soon(go_on)
+            asyncio.get_running_loop().call_soon(read_next)
 
     async def main() -> None:
         writer = asyncio.ensure_future(log.run())
         await asyncio.sleep(0)
         watch_reads(log, on_the_loop)
-        view.entries_read = go_on
-        go_on()
+        view.entries_read = read_next
+        read_next()
         async with asyncio.timeout(60):
             while readers:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
@@ -620,7 +629,7 @@ def test_an_owner_that_can_wait_never_reads_on_the_loop(make_bench: Callable[...
     assert not on_the_loop
 
 
-def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callable[..., Bench]) -> None:
+def test_asynchronous_read_of_corrupt_entries_raises_corrupt_data(make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(cache_bytes_max=1, segment_bytes=1 << 20)
     log = bench.open()
     bench.write(log, [[append(1, index, bytes([index]) * 3_000)] for index in (1, 2, 3)])
@@ -628,8 +637,8 @@ def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callabl
     view = log.view(1)
     path, offset = batches(bench)[1]
     bench.disk.flip(path, offset + 4_500)  # inside the second entry
-    told: list[int] = []
-    view.entries_read = lambda: told.append(1)
+    notifications: list[int] = []
+    view.entries_read = lambda: notifications.append(1)
 
     async def main() -> None:
         writer = asyncio.ensure_future(log.run())
@@ -637,7 +646,7 @@ def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callabl
         with pytest.raises(NotInMemory):
             view.entries(2, 4, 1 << 20)
         async with asyncio.timeout(60):
-            while not told:  # noqa: ASYNC110
+            while not notifications:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         with pytest.raises(CorruptData, match="checksum"):
             view.entries(2, 4, 1 << 20)
@@ -647,8 +656,8 @@ def test_who_waits_for_damaged_entries_is_told_of_the_damage(make_bench: Callabl
     bench.run(main())
 
 
-def test_a_long_slice_of_old_entries_looks_ahead_once(
-    make_bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
+def test_reading_many_old_entries_needs_a_linear_number_of_cache_lookups(
+    make_bench: Callable[..., LogHarness], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restarted node reads thousands of small entries at once, so cache lookups must stay linear."""
     count = 400
@@ -657,22 +666,22 @@ def test_a_long_slice_of_old_entries_looks_ahead_once(
     bench.write(log, [[append(1, index, b"%04d" % index)] for index in range(1, count + 1)])
     log = bench.open()
     view = log.view(1)
-    looks = 0
+    lookups = 0
     get = EntryCache.get
 
     def counted(self: EntryCache, position: int) -> Any:
-        nonlocal looks
-        looks += 1
+        nonlocal lookups
+        lookups += 1
         return get(self, position)
 
     async def main() -> None:
-        nonlocal looks
+        nonlocal lookups
         writer = asyncio.ensure_future(log.run())
         await asyncio.sleep(0)
         monkeypatch.setattr(EntryCache, "get", counted)
         entries = view.entries(1, count + 1, 1 << 20)
         assert [int(data) for data in entries.data] == list(range(1, count + 1))
-        assert looks < 3 * count
+        assert lookups < 3 * count
         await log.close()
         await writer
 

@@ -83,7 +83,7 @@ class Space(Trial):
         "SET TTL TO root.big.d 1000",
     ],
 )
-def test_an_idle_cluster_frees_space(statement: str, shared_shards_min: int) -> None:
+def test_idle_cluster_frees_disk_space_after_a_drop_delete_or_ttl(statement: str, shared_shards_min: int) -> None:
     with Space(shared_shards_min=shared_shards_min) as trial:
         trial.fill("root.other.d", rows=10)
         trial.fill("root.big.d", days=2)
@@ -123,7 +123,7 @@ def test_longer_and_infinite_ttls_below_a_short_one_keep_their_points() -> None:
 
 
 @pytest.mark.parametrize("statement", [f"SET TTL TO root.thin {3 * DAY}", "DELETE FROM root.thin.** WHERE time < {}"])
-def test_a_mostly_dead_shared_file_is_rewritten(statement: str) -> None:
+def test_shared_file_with_mostly_deleted_points_is_rewritten(statement: str) -> None:
     with Space() as trial:
         trial.fill("root.thin.d", days_ago=60, days=60, rows=6_000)
         before, cut = trial.flush(), trial.today - 3 * DAY
@@ -153,7 +153,7 @@ def test_a_small_delete_frees_space_without_a_flush() -> None:
 
 @pytest.mark.parametrize("full", [(1, 2, 3), (2,)], ids=["all nodes", "one follower"])
 @pytest.mark.parametrize("statement", ["DROP DATABASE root.p", "DELETE FROM root.p.**", "SET TTL TO root.p.** 1000"])
-def test_full_nodes_free_space(statement: str, full: tuple[int, ...]) -> None:
+def test_nodes_with_full_disks_free_space_after_a_drop_delete_or_ttl(statement: str, full: tuple[int, ...]) -> None:
     with Space(disk_free_min_bytes=MIB) as trial:
         trial.fill("root.p.d")
         trial.flush()

@@ -19,7 +19,7 @@ from iotdb_cluster.storage import Store
 from tests.support.simulated_cluster import Trial
 
 
-class Upkeep(Trial):
+class MaintenanceTrial(Trial):
     """Three simulated nodes with a client session on node 1."""
 
     def __init__(self, seed: int) -> None:
@@ -33,16 +33,16 @@ class Upkeep(Trial):
         return [machine.data.store for number in self.nodes for machine in self.machines(number).values()]
 
     def files(self) -> int:
-        return sum(len(store.files_of(unit)) for store in self.stores() for unit in store.shards())
+        return sum(len(store.files_of(shard)) for store in self.stores() for shard in store.shards())
 
     def memory(self, path: str) -> int:
         group = self.state().database_of(path)
         assert group is not None
         return sum(
-            store.shard_memory(unit)
+            store.shard_memory(shard)
             for store in self.stores()
-            for unit in store.shards()
-            if unit.database_id == group.id
+            for shard in store.shards()
+            if shard.database_id == group.id
         )
 
     def insert(self, device: str, times: list[int]) -> None:
@@ -50,8 +50,8 @@ class Upkeep(Trial):
             self.run(self.session.insert(device, "s1", time, float(time)))
 
 
-def test_points_beyond_their_ttl_give_their_space_back() -> None:
-    with Upkeep(1) as trial:
+def test_expired_points_are_deleted_and_free_their_files() -> None:
+    with MaintenanceTrial(1) as trial:
         now = trial.world.clock.wall_ms()
         trial.insert("root.old.d", [now + step * 400 for step in range(10)])
         trial.insert("root.kept.d", [now + step * 400 for step in range(10)])
@@ -78,7 +78,7 @@ def test_points_beyond_their_ttl_give_their_space_back() -> None:
 
 
 @pytest.mark.parametrize("late", ["entry", "look"])
-def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is(
+def test_points_written_after_unset_ttl_survive_however_late_expiry_runs(
     monkeypatch: pytest.MonkeyPatch, late: str
 ) -> None:
     """Either the expiry entry is delayed, or it is based on a TTL that was read before the change."""
@@ -103,15 +103,15 @@ def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is
 
     def as_before(self: Expiry, group: Any) -> Any:
         """Repeat the previous result, as on a node that has not yet applied the TTL change."""
-        found = seen.pop((self, group.id), None) or due(self, group)
-        if found and late == "look" and not held:
-            seen[self, group.id] = found
-        return found
+        result = seen.pop((self, group.id), None) or due(self, group)
+        if result and late == "look" and not held:
+            seen[self, group.id] = result
+        return result
 
     monkeypatch.setattr(Proposals, "propose_once", late_entry)
     monkeypatch.setattr(MetaAccess, "barrier", late_look)
     monkeypatch.setattr(Expiry, "_due_entries", as_before)
-    with Upkeep(3) as trial:
+    with MaintenanceTrial(3) as trial:
         trial.execute("SET STORAGE GROUP TO root.old")
         trial.insert("root.old.d", [1, 2, 3])
         trial.execute("FLUSH")
@@ -119,27 +119,27 @@ def test_what_is_written_after_its_ttl_was_unset_stays_however_late_an_expiry_is
         trial.run(asyncio.sleep(10))
         trial.execute("UNSET TTL TO root.old")
         trial.insert("root.old.d", [4, 5])
-        for one in held:
-            one.set()
+        for event in held:
+            event.set()
         trial.run(asyncio.sleep(10))
-        found = {time for time, _ in trial.query("SELECT s1 FROM root.old.d")}
-        assert {4, 5} <= found
+        result = {time for time, _ in trial.query("SELECT s1 FROM root.old.d")}
+        assert {4, 5} <= result
 
 
 def test_a_clock_that_runs_ahead_expires_nothing() -> None:
     """Expiry uses the median of the members' clocks, so one clock that is an hour ahead has no effect."""
-    with Upkeep(2) as trial:
+    with MaintenanceTrial(2) as trial:
         now = trial.world.clock.wall_ms()
         trial.insert("root.old.d", [now])
         trial.execute("FLUSH")
         trial.execute("SET TTL TO root.old 600000")
         trial.simulation.nodes["node2"].clock.jump(3_600_000)
         trial.simulation.run_until(30_000)
-        assert all(not store.tombstones_of(unit) for store in trial.stores() for unit in store.shards())
+        assert all(not store.tombstones_of(shard) for store in trial.stores() for shard in store.shards())
 
 
-def test_flush_of_one_storage_group_leaves_the_others_in_memory() -> None:
-    with Upkeep(3) as trial:
+def test_flush_of_named_databases_leaves_the_others_in_memory() -> None:
+    with MaintenanceTrial(3) as trial:
         for path in ("root.a", "root.b", "root.c"):
             trial.insert(f"{path}.d", [1, 2, 3])
         trial.execute("FLUSH root.a,root.c TRUE")
@@ -158,9 +158,9 @@ def test_flush_of_one_storage_group_leaves_the_others_in_memory() -> None:
 
 
 @pytest.mark.slow(seconds=5)
-def test_what_rests_in_memory_goes_to_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_memtable_is_flushed_unless_it_is_tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoints, "IDLE_FLUSH_BYTES_MIN", 2_000)
-    with Upkeep(5) as trial:
+    with MaintenanceTrial(5) as trial:
         trial.insert("root.a.d", list(range(100)))
         trial.simulation.run_until(50_000)
         assert trial.memory("root.a") > 0
@@ -175,8 +175,8 @@ def test_what_rests_in_memory_goes_to_files(monkeypatch: pytest.MonkeyPatch) -> 
         assert trial.memory("root.a") > 0
 
 
-def test_full_merge_makes_one_file_of_each_unit_and_merge_joins_what_overlaps() -> None:
-    with Upkeep(4) as trial:
+def test_merge_compacts_overlapping_files_and_full_merge_leaves_one_file_per_shard() -> None:
+    with MaintenanceTrial(4) as trial:
         for times in ([1, 5, 9], [20, 25], [3, 4]):  # the third overlaps the first
             trial.insert("root.m.d", times)
             trial.execute("FLUSH")
@@ -193,7 +193,7 @@ def test_full_merge_makes_one_file_of_each_unit_and_merge_joins_what_overlaps() 
         trial.execute("FULL MERGE")
         trial.simulation.run_until(5_000)
         assert trial.files() == 3
-        assert all(not store.tombstones_of(unit) for store in trial.stores() for unit in store.shards())
+        assert all(not store.tombstones_of(shard) for store in trial.stores() for shard in store.shards())
         assert trial.query("SHOW MERGE") == []
         assert [time for time, _ in trial.query("SELECT s1 FROM root.m.d")] == [5, 9, 20, 25, 30]
         trial.verify()

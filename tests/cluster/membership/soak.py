@@ -33,7 +33,7 @@ from typing import Any
 from tests.cluster import durability
 from tests.support import processes
 from tests.support.processes import Processes
-from tests.support.replay import Peer, first_bad
+from tests.support.replay import TranscriptSession, first_failed_status
 
 STALL_S_MAX = 2.0
 WRITERS, READERS = 6, 3
@@ -66,7 +66,7 @@ class Client(threading.Thread):
         self.trial = trial
         self.random = random.Random(f"{trial.seed} {type(self).__name__} {number}")
         self.node = 0
-        self.peer: Peer | None = None
+        self.peer: TranscriptSession | None = None
         self.calls: list[Call] = []
 
     def run(self) -> None:
@@ -111,7 +111,7 @@ class Writer(Client):
         self._kind = ""
 
     @property
-    def _peer(self) -> Peer:
+    def _peer(self) -> TranscriptSession:
         return self.peer
 
     def one_call(self) -> None:
@@ -122,7 +122,7 @@ class Writer(Client):
         points = dict(zip(times, map(float, itertools.islice(self._values, rows)), strict=True))
         call = Call(self.node, time.monotonic(), 0.0, points=points)
         try:
-            bad = first_bad(self._send(self, points))
+            bad = first_failed_status(self._send(self, points))
             call.error = "" if bad is None else f"{bad.code}: {bad.message}"
         except Exception as failed:  # whatever the client's libraries raise when the node goes away
             self.drop()
@@ -143,23 +143,23 @@ class Reader(Client):
 
     def one_call(self) -> None:
         writer = self.random.choice(self.trial.writers)
-        known = dict(itertools.islice(reversed(dict(writer.acknowledged).items()), READ_POINTS))
-        if not known:
+        expected = dict(itertools.islice(reversed(dict(writer.acknowledged).items()), READ_POINTS))
+        if not expected:
             time.sleep(0.05)
             return
         # Read a few rows of one week, so that they fit into the first response. Further fetches may fail.
-        week = self.random.choice(list(known)) // durability.WEEK_MS
-        known = {when: value for when, value in known.items() if when // durability.WEEK_MS == week}
+        week = self.random.choice(list(expected)) // durability.WEEK_MS
+        expected = {when: value for when, value in expected.items() if when // durability.WEEK_MS == week}
         call = Call(self.node, time.monotonic(), 0.0)
         try:
-            answer = self.peer.answer(
-                f"SELECT v FROM {writer.device} WHERE time >= {min(known)} AND time <= {max(known)}"
+            lines = self.peer.answer(
+                f"SELECT v FROM {writer.device} WHERE time >= {min(expected)} AND time <= {max(expected)}"
             )
-            if answer[0].startswith("error"):
-                call.error = " ".join(answer[:2])
+            if lines[0].startswith("error"):
+                call.error = " ".join(lines[:2])
             else:
-                found = {int(when): float(value) for when, value in (line.split(" | ") for line in answer[1:])}
-                missing = [when for when, value in known.items() if found.get(when) != value]
+                stored = {int(when): float(value) for when, value in (line.split(" | ") for line in lines[1:])}
+                missing = [when for when, value in expected.items() if stored.get(when) != value]
                 if missing:
                     self.stale.append(f"{writer.device} through node {self.node}: {len(missing)} such as {missing[:3]}")
         except Exception as failed:  # whatever the client's libraries raise when the node goes away
@@ -170,7 +170,7 @@ class Reader(Client):
         time.sleep(0.02)
 
 
-class Pulse(threading.Thread):
+class PauseMonitor(threading.Thread):
     """Records pauses of the test process itself, which make calls look slow on a busy machine."""
 
     def __init__(self, stopped: threading.Event) -> None:
@@ -206,17 +206,17 @@ class Soak:
         self.problems: list[str] = []
         self.writers = [Writer(self, number) for number in range(WRITERS)]
         self.readers = [Reader(self, number) for number in range(READERS)]
-        self.pulse = Pulse(self.stopped)
+        self.pulse = PauseMonitor(self.stopped)
 
-    def connect(self, node: int) -> Peer:
-        return Peer("127.0.0.1", self.cluster.member(node).client_port, {})
+    def connect(self, node: int) -> TranscriptSession:
+        return TranscriptSession("127.0.0.1", self.cluster.member(node).client_port, {})
 
     def begin(self) -> None:
         peer = self.connect(min(self.serving))
         for writer in self.writers:
-            made = peer.answer(f"CREATE TIMESERIES {writer.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
-            if made != ["ok"]:
-                raise RuntimeError(f"{writer.device}: {made}")
+            result = peer.answer(f"CREATE TIMESERIES {writer.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
+            if result != ["ok"]:
+                raise RuntimeError(f"{writer.device}: {result}")
         peer.close()
         self.pulse.start()
         for client in (*self.writers, *self.readers):
@@ -281,9 +281,11 @@ class Soak:
         ends = time.monotonic() + 60 * minutes
         while time.monotonic() < ends:
             time.sleep(self.random.uniform(0, SETTLE_S))
-            room = len(self.serving) < NODES_MAX
-            spare = len(self.serving) > NODES_MIN
-            what = self.random.choice([*(["add"] if room else []), *(["remove", "dead"] if spare else []), "restart"])
+            can_add = len(self.serving) < NODES_MAX
+            can_remove = len(self.serving) > NODES_MIN
+            what = self.random.choice(
+                [*(["add"] if can_add else []), *(["remove", "dead"] if can_remove else []), "restart"]
+            )
             node = self.random.choice(sorted(self.serving))
             if what == "add":
                 self.add()
@@ -306,9 +308,9 @@ class Soak:
         for reader in self.readers:
             problems += [f"stale: {text}" for text in reader.stale]
         problems += self._failures(stall_s_max)
-        problems += self._halves(contents)
-        problems += self._uneven()
-        problems += self._unequal()
+        problems += self._partial_writes(contents)
+        problems += self._slot_imbalance()
+        problems += self._digest_mismatches()
         problems += self.cluster.complaints()
         calls = [call for client in (*self.writers, *self.readers) for call in client.calls]
         fair = [call for call in calls if not self._was_gone(call)]
@@ -327,38 +329,38 @@ class Soak:
     def _slowest(self, calls: list[Call]) -> list[str]:
         """Describe the slowest calls above one second, each with the nodes' log lines of that time."""
         slow = sorted((call for call in calls if call.ended - call.began >= SLOW_S), key=lambda c: c.began - c.ended)
-        said = sorted(
+        log_lines = sorted(
             (line[11:23], f"{member.number}: {line[11:23]} {line.partition(' - ')[2]}"[:LINE_CHARS])
             for member in (self.cluster.members if slow else ())
             for line in self.cluster.log(member.number).splitlines()
             if line[:2] == "20"
         )
-        found = []
+        report = []
         for call in slow[:SLOW_SHOWN]:
             low, high = (_clock(when) for when in (call.began - 0.5, call.ended + 0.1))
             what = f"{_kind(call)} through node {call.node}, this process paused {self.pulse.during(call):.2f} s"
-            found.append(f"{_clock(call.began)}: {call.ended - call.began:.2f} s, {what}")
-            found += [text for when, text in said if low <= when <= high][:LINES_SHOWN]
-        return found
+            report.append(f"{_clock(call.began)}: {call.ended - call.began:.2f} s, {what}")
+            report += [text for when, text in log_lines if low <= when <= high][:LINES_SHOWN]
+        return report
 
     def _was_gone(self, call: Call) -> bool:
         return any(low <= call.ended and call.began <= high for low, high in self.gone[call.node])
 
     def _contents(self, problems: list[str]) -> dict[str, dict[int, float]]:
         """Return each device's points, and add lost points and differences between nodes to `problems`."""
-        found: dict[str, dict[int, float]] = {}
+        stored: dict[str, dict[int, float]] = {}
         for node in sorted(self.serving):
             peer = self.connect(node)
             for writer in self.writers:
-                answer = peer.answer(f"SELECT v FROM {writer.device}")
-                rows = {int(when): float(value) for when, value in (line.split(" | ") for line in answer[1:])}
+                lines = peer.answer(f"SELECT v FROM {writer.device}")
+                rows = {int(when): float(value) for when, value in (line.split(" | ") for line in lines[1:])}
                 lost = [when for when, value in writer.acknowledged.items() if rows.get(when) != value]
                 if lost:
                     problems.append(f"node {node}: {writer.device} lost {len(lost)} acknowledged points, as {lost[:3]}")
-                if found.setdefault(writer.device, rows) != rows:
+                if stored.setdefault(writer.device, rows) != rows:
                     problems.append(f"node {node}: {writer.device} differs from what another node shows")
             peer.close()
-        return found
+        return stored
 
     def _failures(self, stall_s_max: float) -> Iterator[str]:
         for client in (*self.writers, *self.readers):
@@ -371,21 +373,21 @@ class Soak:
                     took = f"took {call.ended - call.began:.2f} s"
                     yield f"{_kind(call)} through node {call.node}, begun at {_clock(call.began)}, {took}"
 
-    def _halves(self, contents: dict[str, dict[int, float]]) -> Iterator[str]:
+    def _partial_writes(self, contents: dict[str, dict[int, float]]) -> Iterator[str]:
         """Yield a problem for each partly stored atomic write and for points that no client wrote."""
         for writer in self.writers:
             rows = contents.get(writer.device, {})
             attempted: dict[int, float] = {}
             for call in writer.calls:
                 attempted.update(call.points)
-                units: dict[int, list[bool]] = defaultdict(list)
+                partitions: dict[int, list[bool]] = defaultdict(list)
                 for when, value in call.points.items():
-                    units[when // durability.WEEK_MS].append(rows.get(when) == value)
-                if any(any(there) and not all(there) for there in units.values()):
+                    partitions[when // durability.WEEK_MS].append(rows.get(when) == value)
+                if any(any(present) and not all(present) for present in partitions.values()):
                     yield f"{writer.device}: a part of an atomic unit is there, of a call that ended with {call.error}"
-            alien = [when for when, value in rows.items() if attempted.get(when) != value]
-            if alien:
-                yield f"{writer.device} has {len(alien)} points that no client wrote, such as {alien[:3]}"
+            unwritten = [when for when, value in rows.items() if attempted.get(when) != value]
+            if unwritten:
+                yield f"{writer.device} has {len(unwritten)} points that no client wrote, such as {unwritten[:3]}"
 
     def _tool(self, *words: str) -> Any:
         run = self.cluster.nodetool("--json", *words, node=min(self.serving), timeout_s=120)
@@ -393,7 +395,7 @@ class Soak:
             raise RuntimeError(f"nodetool {words}: {run.stdout} {run.stderr}")
         return json.loads(run.stdout)
 
-    def _uneven(self) -> Iterator[str]:
+    def _slot_imbalance(self) -> Iterator[str]:
         groups = self._tool("host", "-a")["groups"]
         counts = [int(count) for _, count in groups]
         if sum(counts) != 10_000 or len(counts) != len(self.serving):
@@ -402,7 +404,7 @@ class Soak:
         if any(abs(count - average) >= 1 for count in counts):
             yield f"slots are not even: {counts}"
 
-    def _unequal(self) -> Iterator[str]:
+    def _digest_mismatches(self) -> Iterator[str]:
         wanted = min(self.cluster.loopback.replication, len(self.serving))
         for row in self._tool("digest")["groups"]:
             if not row["equal"] or len(row["digests"]) != wanted:

@@ -33,8 +33,8 @@ class Clock:
         return int(self.now)
 
 
-def settings(place: int, **changes: object) -> Settings:
-    values: dict = {"address": SEEDS[place], "seeds": SEEDS, "directory": "/d", "start_timeout_ms": 2_000, **changes}
+def settings(position: int, **changes: object) -> Settings:
+    values: dict = {"address": SEEDS[position], "seeds": SEEDS, "directory": "/d", "start_timeout_ms": 2_000, **changes}
     return Settings(**values)
 
 
@@ -55,13 +55,13 @@ def world() -> World:
     return World(Clock(), random.Random(1), None, None, None)  # type: ignore[arg-type]
 
 
-def answering(answers: dict[str, NodeInfo]) -> Callable:
-    async def ask(address: NodeAddress) -> NodeInfo:
-        if address.name not in answers:
+def fake_seeds(responses: dict[str, NodeInfo]) -> Callable:
+    async def send(address: NodeAddress) -> NodeInfo:
+        if address.name not in responses:
             raise CallerError(Status.NO_CONNECTION, f"{address.name} is down")
-        return answers[address.name]
+        return responses[address.name]
 
-    return ask
+    return send
 
 
 @pytest.fixture(autouse=True)
@@ -69,20 +69,20 @@ def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.membership.bootstrap.ROUND_MS", 0)
 
 
-def test_identifiers_are_places_in_the_sorted_list() -> None:
+def test_node_ids_follow_the_sorted_seed_list() -> None:
     assert seed_ids(SEEDS) == {"127.0.0.1:9003": 1, "127.0.0.1:9005": 2, "127.0.0.1:9007": 3}
 
 
-async def test_a_quorum_forms_and_the_rest_arrive_later() -> None:
-    founders = await agree_with_seeds(world(), settings(0), 5, answering({"127.0.0.1:9007": info(settings(2))}))
-    assert founders.own_id == 1
-    assert founders.incarnations == {1: 5, 3: 7}
-    assert founders.addresses[2] == SEEDS[1]
+async def test_majority_of_seeds_can_bootstrap_the_cluster() -> None:
+    initial_members = await agree_with_seeds(world(), settings(0), 5, fake_seeds({"127.0.0.1:9007": info(settings(2))}))
+    assert initial_members.own_id == 1
+    assert initial_members.incarnations == {1: 5, 3: 7}
+    assert initial_members.addresses[2] == SEEDS[1]
 
 
-async def test_nobody_there_is_a_system_fault_that_names_the_missing() -> None:
+async def test_bootstrap_timeout_names_the_unreachable_seeds() -> None:
     with pytest.raises(SystemFault, match=r"127\.0\.0\.1:9005, 127\.0\.0\.1:9007") as failed:
-        await agree_with_seeds(world(), settings(0), 5, answering({}))
+        await agree_with_seeds(world(), settings(0), 5, fake_seeds({}))
     assert not isinstance(failed.value, NodeRejected)
 
 
@@ -95,43 +95,43 @@ async def test_nobody_there_is_a_system_fault_that_names_the_missing() -> None:
         ({"seeds": SEEDS[:2]}, "seed_nodes is"),
     ],
 )
-async def test_each_mismatch_is_named_with_both_values(changes: dict, named: str) -> None:
+async def test_bootstrap_settings_mismatch_names_the_key_and_both_values(changes: dict, named: str) -> None:
     other = info(settings(1, **changes))
     with pytest.raises(NodeRejected) as refused:
-        await agree_with_seeds(world(), settings(0), 5, answering({other.name: other}))
+        await agree_with_seeds(world(), settings(0), 5, fake_seeds({other.name: other}))
     assert named in str(refused.value)
 
 
 async def test_an_empty_disk_does_not_start_as_a_member_that_had_data() -> None:
     formed = info(settings(1), formed=True, incarnations={"127.0.0.1:9003": 99})
     with pytest.raises(NodeRejected, match="replace"):
-        await agree_with_seeds(world(), settings(0), 5, answering({formed.name: formed}))
+        await agree_with_seeds(world(), settings(0), 5, fake_seeds({formed.name: formed}))
 
 
-async def test_a_founder_that_comes_late_joins_the_formed_cluster() -> None:
+async def test_late_initial_member_joins_the_bootstrapped_cluster() -> None:
     formed = info(settings(1), formed=True, incarnations={"127.0.0.1:9005": 7})
-    founders = await agree_with_seeds(world(), settings(0), 5, answering({formed.name: formed}))
-    assert founders.own_id == 1
+    initial_members = await agree_with_seeds(world(), settings(0), 5, fake_seeds({formed.name: formed}))
+    assert initial_members.own_id == 1
 
 
-async def test_not_a_seed() -> None:
+async def test_node_outside_the_seed_list_cannot_bootstrap() -> None:
     stranger = settings(0, address=NodeAddress("10.0.0.9", 9003, 40010, 55560))
     with pytest.raises(NodeRejected, match="not among the seed nodes"):
-        await agree_with_seeds(world(), stranger, 5, answering({}))
+        await agree_with_seeds(world(), stranger, 5, fake_seeds({}))
 
 
-async def test_too_few_seeds_for_the_replicas() -> None:
+async def test_bootstrap_fails_with_too_few_seeds_for_the_replication_factor() -> None:
     few = settings(0, seeds=SEEDS[:1], replication=3)
     with pytest.raises(NodeRejected, match="majority"):
-        await agree_with_seeds(world(), few, 5, answering({}))
+        await agree_with_seeds(world(), few, 5, fake_seeds({}))
 
 
-def test_what_a_node_tells_of_itself_survives_the_wire() -> None:
-    told = info(settings(1), incarnations={"a:1": 3})
-    assert NODE_INFO.decode_response(memoryview(encode_body(told))) == told
+def test_node_info_round_trips_through_its_encoding() -> None:
+    node_info = info(settings(1), incarnations={"a:1": 3})
+    assert NODE_INFO.decode_response(memoryview(encode_body(node_info))) == node_info
 
 
-def test_settings_that_cannot_change_are_compared_with_the_clusters() -> None:
+def test_start_fails_if_fixed_settings_differ_from_the_stored_ones() -> None:
     stored = {
         "cluster_name": "default",
         "replication": 3,
@@ -150,7 +150,7 @@ def test_settings_that_cannot_change_are_compared_with_the_clusters() -> None:
             check_stored_settings(settings(0, **changes), stored)
 
 
-def test_a_cluster_that_a_release_founded_with_shorter_partitions_keeps_them() -> None:
+def test_partition_interval_stored_by_an_older_release_is_accepted() -> None:
     """Release 0.1 sized partitions as if all timestamps were in milliseconds."""
     ours = settings(0, timestamp_precision="us")
     stored = ours.fixed_values()
@@ -166,11 +166,11 @@ def test_a_cluster_that_a_release_founded_with_shorter_partitions_keeps_them() -
     assert "partition_interval" not in str(refused.value)
 
 
-async def test_founders_of_two_releases_do_not_mix_partitions() -> None:
+async def test_releases_with_different_partition_units_cannot_bootstrap_together() -> None:
     ours = settings(0, timestamp_precision="ns")
     former = {**settings(1, timestamp_precision="ns").bootstrap_values(), "partition_interval": 604_800}
     formed = info(settings(1), agreement=former, formed=True)
-    assert (await agree_with_seeds(world(), ours, 5, answering({formed.name: formed}))).own_id == 1
+    assert (await agree_with_seeds(world(), ours, 5, fake_seeds({formed.name: formed}))).own_id == 1
     single = info(settings(1), agreement=former)
     with pytest.raises(NodeRejected, match="upgrade it before bootstrapping the cluster"):
-        await agree_with_seeds(world(), ours, 5, answering({single.name: single}))
+        await agree_with_seeds(world(), ours, 5, fake_seeds({single.name: single}))

@@ -42,11 +42,11 @@ class Trial(LoadedTrial):
     def finished(self) -> bool:
         """Return whether no change is running and all groups have the members that the meta state lists."""
         state = self.state()
-        if state.change is not None or not all(self.shaped(group.id) for group in state.groups):
+        if state.change is not None or not all(self.is_reconfigured(group.id) for group in state.groups):
             return False
         record = state.meta_group
         assert record is not None
-        voters = tuple(sorted(one.id for one in record.replicas if one.role is ReplicaRole.VOTER))
+        voters = tuple(sorted(replica.id for replica in record.replicas if replica.role is ReplicaRole.VOTER))
         return all(group.raw.conf_state == ConfState(voters) for group in self.groups(0).values())
 
     def check(self) -> None:
@@ -58,7 +58,7 @@ class Trial(LoadedTrial):
         self.verify()
 
 
-def test_nodes_join_leave_and_die() -> None:
+def test_joins_and_removals_keep_all_data_and_balance_the_slots() -> None:
     with Trial(1) as trial:
         for number in (4, 5):
             trial.join(number)
@@ -74,20 +74,20 @@ def test_nodes_join_leave_and_die() -> None:
         assert [node.id for node in trial.state().nodes] == [3, 4, 5]
 
 
-def _harmed(trial: Trial, crashes: int) -> None:
+def _finish_with_crashes(trial: Trial, crashes: int) -> None:
     """Crash and restart random nodes one at a time, then wait for the running change to finish."""
     for _ in range(crashes):
         trial.simulation.run_until(trial.random.uniform(200, 6_000))
         victims = [number for number in trial.numbers if trial.is_up(number)]
-        trial.crash_and_return(trial.random.choice(victims), trial.random.uniform(100, 4_000))
+        trial.crash_and_restart(trial.random.choice(victims), trial.random.uniform(100, 4_000))
     trial.until(trial.finished, 600_000)
 
 
 @pytest.mark.parametrize(("seed", "replication"), [(11, 3), (12, 2), (13, 1)])
-def test_changes_come_to_their_end_whoever_crashes(seed: int, replication: int) -> None:
+def test_membership_changes_finish_despite_random_crashes(seed: int, replication: int) -> None:
     with Trial(seed, replication=replication) as trial:
         trial.join(4)
-        _harmed(trial, 4)
+        _finish_with_crashes(trial, 4)
         trial.leave(trial.random.choice([1, 2, 3]))
-        _harmed(trial, 4)
+        _finish_with_crashes(trial, 4)
         trial.check()

@@ -11,23 +11,23 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
-def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:
+def test_database_drop_reaches_a_group_created_during_the_drop() -> None:
     """Shards may move into the new group from one that had not yet applied the drop."""
 
     async def main() -> None:
-        groups, told, done = [SimpleNamespace(id=number) for number in (1, 2, 3)], [], []
-        going = [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=True)]
+        groups, notified, done = [SimpleNamespace(id=number) for number in (1, 2, 3)], [], []
+        dropping = [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=True)]
 
         async def propose_when_ready(group: Any, payload: bytes, deadline: Any) -> None:
             del payload, deadline
-            told.append(group())
+            notified.append(group())
             if group() == 3:
                 groups.append(SimpleNamespace(id=4))
 
         async def propose(command: Any, deadline: Any) -> None:
             del command, deadline
-            done.append(list(told))
-            going.clear()
+            done.append(list(notified))
+            dropping.clear()
 
         async def register() -> None:
             """Do nothing, because the node is already registered."""
@@ -35,7 +35,7 @@ def test_a_group_that_is_made_meanwhile_hears_of_the_drop_too() -> None:
         state = SimpleNamespace(
             bootstrapped=True,
             groups=groups,
-            databases=lambda **_: list(going),
+            databases=lambda **_: list(dropping),
             owner_of_slot=lambda slot: (groups[1], slot),
             slot_map=SimpleNamespace(schema_slot_of=len),
         )

@@ -73,7 +73,7 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
         assert "older release" in trial.ask(1, "remove-node", target="1,2")["error"]
         trial.topology.zones = dict.fromkeys(trial.topology.hosts, "new")
         for number in trial.numbers:
-            trial.crash_and_return(number, 100)
+            trial.crash_and_restart(number, 100)
             trial.until_serving()
         trial.until(lambda: all(node.labels.zone == "new" for node in trial.state().nodes))
         trial.simulation.run_until(3_000)
@@ -101,7 +101,7 @@ def test_an_initial_member_that_starts_late_is_placed_by_its_labels() -> None:
         trial.settle()
 
 
-def test_a_machine_joins_in_one_change_and_another_leaves_in_one() -> None:
+def test_all_nodes_of_a_host_join_or_leave_in_one_membership_change() -> None:
     with Machines("aabcdd", 4) as trial:
         trial.write()
         trial.add(5)
@@ -114,8 +114,8 @@ def test_a_machine_joins_in_one_change_and_another_leaves_in_one() -> None:
 
         assert "whose hosts are: a, b, c, d" in trial.ask(3, "remove-node", target="host=e")["error"]
         held = {replica.id for group in trial.state().groups for replica in group.replicas}
-        answer = trial.ask(3, "remove-node", target="host=a")
-        assert [(row["node"], row["dead"]) for row in answer["removed"]] == [(1, False), (2, False)]
+        response = trial.ask(3, "remove-node", target="host=a")
+        assert [(row["node"], row["dead"]) for row in response["removed"]] == [(1, False), (2, False)]
 
         def nothing_moves_to_them() -> bool:
             state = trial.nodes[3].context.meta.state
@@ -144,7 +144,7 @@ def test_a_node_catches_up_from_a_leader_that_joined_while_it_was_down() -> None
         trial.settle()
 
 
-def test_a_live_voter_leaves_a_full_meta_group() -> None:
+def test_learner_replaces_a_voter_that_leaves_the_meta_group() -> None:
     with Machines("abcdefgh", 8) as trial:
         trial.until(lambda: len(trial.groups(META_GROUP)[1].raw.configuration.incoming) == META_VOTERS_MAX)
         leaving = trial.record(META_GROUP).voters[0].node
@@ -176,4 +176,4 @@ def test_a_partition_that_begins_during_a_join_has_shards_for_the_new_nodes() ->
         trial.settle()
         held = trial.nodes[1].membership.controller.slot_usage
         slots = [trial.run(held(group)) for group in range(1, 7)]
-        assert [sum(units for _, units, *_ in rows) for rows in slots] == [1] * 6
+        assert [sum(shards for _, shards, *_ in rows) for rows in slots] == [1] * 6

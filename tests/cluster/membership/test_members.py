@@ -30,14 +30,14 @@ from iotdb_cluster.partition.plan import CreateGroup, Finish, MoveSlots, RemoveN
 from iotdb_cluster.runtime.world import RealFileSystem, World
 from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 SEEDS = tuple(NodeAddress("127.0.0.1", 9003 + 2 * i, 40010 + 2 * i, 55560 + i) for i in range(3))
-MINE = NodeAddress("127.0.0.1", 9009, 40016, 55563)
-ANSWER = {
+OWN_ADDRESS = NodeAddress("127.0.0.1", 9009, 40016, 55563)
+JOIN_RESPONSE = {
     "node": 4,
     "founders": [1, 2, 3],
-    "nodes": [[number, *address] for number, address in enumerate((*SEEDS, MINE), 1)],
+    "nodes": [[number, *address] for number, address in enumerate((*SEEDS, OWN_ADDRESS), 1)],
 }
 
 
@@ -58,25 +58,31 @@ def world() -> World:
 
 
 def settings(**changes: Any) -> Settings:
-    values: dict[str, Any] = {"address": MINE, "seeds": SEEDS, "directory": "/d", "start_timeout_ms": 2_000, **changes}
+    values: dict[str, Any] = {
+        "address": OWN_ADDRESS,
+        "seeds": SEEDS,
+        "directory": "/d",
+        "start_timeout_ms": 2_000,
+        **changes,
+    }
     return Settings(**values)
 
 
-def asking(*answers: Any) -> tuple[Callable[[NodeAddress, JoinRequest], Awaitable[Mapping[str, Any]]], list[str]]:
+def fake_seeds(*responses: Any) -> tuple[Callable[[NodeAddress, JoinRequest], Awaitable[Mapping[str, Any]]], list[str]]:
     """Return a fake join call that gives these responses in turn, repeating the last, and the list of its targets."""
-    asked: list[str] = []
-    left = list(answers)
+    contacted: list[str] = []
+    left = list(responses)
 
-    async def ask(address: NodeAddress, request: JoinRequest) -> Mapping[str, Any]:
-        assert (request.address, request.incarnation, request.replaces) == (MINE, 77, 0)
+    async def send(address: NodeAddress, request: JoinRequest) -> Mapping[str, Any]:
+        assert (request.address, request.incarnation, request.replaces) == (OWN_ADDRESS, 77, 0)
         assert request.accept_loss is False
-        asked.append(address.name)
-        answer = left.pop(0) if len(left) > 1 else left[0]
-        if isinstance(answer, CallerError):
-            raise answer
-        return dict(answer)
+        contacted.append(address.name)
+        response = left.pop(0) if len(left) > 1 else left[0]
+        if isinstance(response, CallerError):
+            raise response
+        return dict(response)
 
-    return ask, asked
+    return send, contacted
 
 
 @pytest.fixture(autouse=True)
@@ -88,47 +94,47 @@ DOWN = CallerError(Status.NO_CONNECTION, "connection refused")
 FORMING = CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping: try again")
 
 
-async def test_seeds_are_asked_in_turn_until_one_has_admitted() -> None:
-    ask, asked = asking(DOWN, FORMING, {"busy": "another change"}, DOWN, ANSWER)
-    joined = await request_join(world(), settings(), Identity(0, 77, 1), ask)
-    assert asked == ["127.0.0.1:9003", "127.0.0.1:9005", "127.0.0.1:9007", "127.0.0.1:9003", "127.0.0.1:9005"]
-    assert (joined.node, joined.initial_members, joined.addresses[4]) == (4, (1, 2, 3), MINE)
+async def test_join_tries_the_seeds_in_turn_until_one_admits_the_node() -> None:
+    send, contacted = fake_seeds(DOWN, FORMING, {"busy": "another change"}, DOWN, JOIN_RESPONSE)
+    joined = await request_join(world(), settings(), Identity(0, 77, 1), send)
+    assert contacted == ["127.0.0.1:9003", "127.0.0.1:9005", "127.0.0.1:9007", "127.0.0.1:9003", "127.0.0.1:9005"]
+    assert (joined.node, joined.initial_members, joined.addresses[4]) == (4, (1, 2, 3), OWN_ADDRESS)
 
 
-async def test_a_loss_that_was_accepted_is_told(caplog: pytest.LogCaptureFixture) -> None:
-    async def ask(address: NodeAddress, request: JoinRequest) -> Mapping[str, Any]:
+async def test_join_logs_the_data_loss_that_was_accepted(caplog: pytest.LogCaptureFixture) -> None:
+    async def send(address: NodeAddress, request: JoinRequest) -> Mapping[str, Any]:
         del address
         assert (request.replaces, request.accept_loss) == (2, True)
-        return {**ANSWER, "lost": 7, "dropped": ["root.a"]}
+        return {**JOIN_RESPONSE, "lost": 7, "dropped": ["root.a"]}
 
     with caplog.at_level("WARNING"):
-        await request_join(world(), settings(replaces=2, accept_loss=True), Identity(0, 77, 1), ask)
+        await request_join(world(), settings(replaces=2, accept_loss=True), Identity(0, 77, 1), send)
     assert "7 slots whose only copy was on the dead node 2 are reset to empty (the loss was accepted)" in caplog.text
     assert "databases dropped with them: root.a" in caplog.text
 
 
-async def test_a_seed_that_is_busy_ends_the_round() -> None:
-    ask, asked = asking({"busy": "another change"}, ANSWER)
-    await request_join(world(), settings(), Identity(0, 77, 1), ask)
-    assert asked == ["127.0.0.1:9003"] * 2
+async def test_join_retries_from_the_first_seed_after_a_busy_response() -> None:
+    send, contacted = fake_seeds({"busy": "another change"}, JOIN_RESPONSE)
+    await request_join(world(), settings(), Identity(0, 77, 1), send)
+    assert contacted == ["127.0.0.1:9003"] * 2
 
 
-async def test_joins_that_come_to_nothing() -> None:
-    for answer, kind, text in (
+async def test_failed_join_reports_unreachable_busy_or_rejecting_seeds() -> None:
+    for response, kind, text in (
         (DOWN, SystemFault, "no seed node admitted this node within 2 s: 127.0.0.1:9003: connection refused"),
         ({"busy": "node 9 joins"}, NodeRejected, "not admitted within 2 s: 127.0.0.1:9003: node 9 joins"),
         (CallerError(Status.START_UP_ERROR, "why"), NodeRejected, "127.0.0.1:9003 refused to admit this node: why"),
     ):
-        ask, _ = asking(answer)
+        send, _ = fake_seeds(response)
         with pytest.raises(kind, match=re.escape(text)) as failed:
-            await request_join(world(), settings(), Identity(0, 77, 1), ask)
+            await request_join(world(), settings(), Identity(0, 77, 1), send)
         assert isinstance(failed.value, NodeRejected) == (kind is NodeRejected)
 
 
-def test_what_was_told_is_kept(tmp_path: Any) -> None:
+def test_join_record_round_trips_and_detects_corruption(tmp_path: Any) -> None:
     files = RealFileSystem()
     assert read_join_record(files, str(tmp_path)) is None
-    joined = JoinRecord.load(ANSWER)
+    joined = JoinRecord.load(JOIN_RESPONSE)
     write_join_record(files, str(tmp_path), joined)
     assert read_join_record(files, str(tmp_path)) == joined
     data = bytearray((tmp_path / "joined").read_bytes())
@@ -142,19 +148,19 @@ def info(incarnation: int = 77) -> NodeInfo:
     return NodeInfo("127.0.0.1:9003", SEEDS[0], incarnation, {}, True, {"127.0.0.1:9009": 77})
 
 
-async def test_a_member_that_is_told_to_join_starts_only_where_it_is_known() -> None:
+async def test_restarted_member_is_rejected_if_the_cluster_lists_another_incarnation() -> None:
     def cluster_of(incarnation: int, current: bool = True) -> Callable[[NodeAddress], Awaitable[MemberList]]:
-        async def ask(_: NodeAddress) -> MemberList:
-            return MemberList(False, [(4, incarnation, 1, *MINE)], current)
+        async def send(_: NodeAddress) -> MemberList:
+            return MemberList(False, [(4, incarnation, 1, *OWN_ADDRESS)], current)
 
-        return ask
+        return send
 
-    async def nobody(_: NodeAddress) -> MemberList:
+    async def unreachable(_: NodeAddress) -> MemberList:
         raise DOWN
 
     another = cluster_of(78)
     await check_still_member(settings(), Identity(4, 77, 2), cluster_of(77))
-    await check_still_member(settings(), Identity(4, 77, 2), nobody)
+    await check_still_member(settings(), Identity(4, 77, 2), unreachable)
     await check_still_member(settings(), Identity(4, 77, 2), cluster_of(78, current=False))  # it may be behind
     with pytest.raises(SettingsMismatch, match="node 4 of another cluster, or to a removed node"):
         await check_still_member(settings(), Identity(4, 77, 2), another)
@@ -162,13 +168,13 @@ async def test_a_member_that_is_told_to_join_starts_only_where_it_is_known() -> 
 
 async def test_a_copy_of_a_node_that_runs_does_not_start() -> None:
     async def twin(address: NodeAddress) -> NodeInfo:
-        assert address == MINE
+        assert address == OWN_ADDRESS
         return info()
 
     async def successor(_: NodeAddress) -> NodeInfo:
         return info(incarnation=78)
 
-    joined, moved = JoinRecord.load(ANSWER), settings(address=NodeAddress("127.0.0.1", 9011, 1, 2))
+    joined, moved = JoinRecord.load(JOIN_RESPONSE), settings(address=NodeAddress("127.0.0.1", 9011, 1, 2))
     await check_no_copy(settings(), Identity(4, 77, 2), joined, twin)  # an unchanged address needs no check
     await check_no_copy(moved, Identity(4, 77, 2), joined, successor)
     with pytest.raises(NodeRejected, match=r"a copy of those of node 4, which runs at 127\.0\.0\.1:9009"):
@@ -178,7 +184,7 @@ async def test_a_copy_of_a_node_that_runs_does_not_start() -> None:
 # --- the conductor ----------------------------------------------------------------------------------------------------
 
 
-def test_empty_slots_go_together_and_full_ones_a_few_at_a_time() -> None:
+def test_slot_move_batches_are_limited_by_shards_and_bytes() -> None:
     slots = list(range(5_000))
     assert next_slot_batch(slots, {}) == tuple(range(MOVE_EMPTY_SLOTS_MAX))
     held = dict.fromkeys(range(4990), (1, 10))
@@ -190,7 +196,7 @@ def test_empty_slots_go_together_and_full_ones_a_few_at_a_time() -> None:
     assert next_slot_batch([7], {7: (0, 0)}) == (7,)  # a slot with only a schema
 
 
-def test_steps_in_words() -> None:
+def test_membership_steps_have_readable_descriptions() -> None:
     assert describe_step(MoveSlots(1, 4, (3, 5))) == "move 2 slots from group 1 to group 4"
     assert describe_step(CreateGroup(4, (4, 1))) == "create the group of node 4"
     assert describe_step(RemoveNode(4)) == "remove node 4"
@@ -200,7 +206,7 @@ def test_steps_in_words() -> None:
 # --- nodetool ---------------------------------------------------------------------------------------------------------
 
 
-class Answers:
+class FakeNodetool:
     """A fake nodetool connection to a node that is moving slots."""
 
     as_json = False
@@ -210,18 +216,18 @@ class Answers:
         if command == "rebalance":
             return {"moves": [self.move], "change": 5}
         moves = [{**self.move, "count": 3, "slots": [[0, 2]]}]
-        told = {"moves": moves, "slots_left": 3, "steps": [], "waiting": [], "losses": []}
+        status = {"moves": moves, "slots_left": 3, "steps": [], "waiting": [], "losses": []}
         change = {"id": 5, "kind": "join", "node": 4, "paused": False}
-        return {"change": change, "replication": 3, **told}
+        return {"change": change, "replication": 3, **status}
 
     def show(self, _: dict[str, Any], lines: list[str]) -> None:
         print("\n".join(lines))
 
 
 def test_nodetool_shows_moves() -> None:
-    shown = CliRunner().invoke(members.migration, obj=Answers(), catch_exceptions=False).output
+    shown = CliRunner().invoke(members.migration, obj=FakeNodetool(), catch_exceptions=False).output
     assert f"{3:<20}->{1:>14} to {4:<12}\nmove 7: slots 0-2; copying, 1.0 of 2.0 MiB\n" in shown
-    shown = CliRunner().invoke(members.rebalance, obj=Answers(), catch_exceptions=False).output
+    shown = CliRunner().invoke(members.rebalance, obj=FakeNodetool(), catch_exceptions=False).output
     assert shown.startswith("3 slots from group 1 to group 4\n")
 
 
@@ -231,29 +237,29 @@ def lines(run: Any) -> list[str]:
 
 
 @pytest.mark.slow(seconds=10)
-def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Processes) -> None:
-    peer = Peer("127.0.0.1", cluster.ports[0], {})
+def test_nodetool_membership_commands_report_an_idle_balanced_cluster(cluster: Processes) -> None:
+    peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     assert peer.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
     peer.close()
-    texts = [member.seed for member in cluster.members]
+    addresses = [member.seed for member in cluster.members]
     head, *rows = lines(run_nodetool(cluster, "slot"))
     assert head == f"{'Raft group':<50}  {'Slot Number':>20}"
     for number, row in enumerate(rows, 1):
-        ring = texts[number - 1 :] + texts[: number - 1]
+        ring = addresses[number - 1 :] + addresses[: number - 1]
         assert row.startswith(f"({', '.join(ring)}),id={number}")
     assert sum(int(row.rpartition("->")[2]) for row in rows) == 10_000
 
     head, *rows = lines(run_nodetool(cluster, "header", node=2))
     assert head == f"{'Node Identifier':<20}  {'Node':>30}"
-    ring = [(2, texts[1]), (3, texts[2]), (1, texts[0])]
+    ring = [(2, addresses[1]), (3, addresses[2]), (1, addresses[0])]
     assert [row.rpartition(" (")[0] for row in rows] == [f"{number:<20}->{text:>30}" for number, text in ring]
     assert sorted(row.rpartition(" (")[2] for row in rows) == ["FOLLOWER)", "FOLLOWER)", "LEADER)"]
     assert lines(run_nodetool(cluster, "header", "-id", "9")) == ["There is no data group headed by node 9."]
 
     quiet = ["No slots are in the state of data migration, users can change membership."]
     assert lines(run_nodetool(cluster, "migration", node=3)) == quiet
-    told = json.loads(run_nodetool(cluster, "--json", "migration").stdout)
-    assert (told["change"], told["moves"], told["replication"], told["slots_left"]) == (None, [], 3, 0)
+    status = json.loads(run_nodetool(cluster, "--json", "migration").stdout)
+    assert (status["change"], status["moves"], status["replication"], status["slots_left"]) == (None, [], 3, 0)
     for by in ("slots", "bytes", "points"):
         assert lines(run_nodetool(cluster, "rebalance", "--dry-run", "--by", by))[-1].startswith(
             ("pending: ", "nothing")
@@ -269,7 +275,7 @@ def test_nodetool_shows_slots_headers_and_that_nothing_moves(cluster: Processes)
 
 
 @pytest.mark.slow(seconds=1)
-def test_slots_are_even_and_no_member_lags(cluster: Processes) -> None:
+def test_new_cluster_has_balanced_slots_and_all_nodes_online(cluster: Processes) -> None:
     before = [int(row.rpartition("->")[2]) for row in lines(run_nodetool(cluster, "slot"))[1:]]
     assert sorted(before) == [3_333, 3_333, 3_334]
     rows = json.loads(run_nodetool(cluster, "--json", "groups").stdout)["groups"]

@@ -24,11 +24,11 @@ OTHER = (77).to_bytes(8, "big")
         pytest.param(PeerIdentity(2, OTHER, "", "default", 9), id="another cluster of the same name"),
     ],
 )
-def test_a_stranger_ends_and_removes_nobody(stranger: PeerIdentity) -> None:
+def test_non_member_cannot_send_administrative_peer_requests(stranger: PeerIdentity) -> None:
     with Trial(1) as trial:
         addresses = {number: node_address(node_name(number)) for number in trial.numbers}
         peers = NodePeers(trial.world, stranger, addresses.get, 5_000)
-        questions = {
+        requests = {
             messages.DECOMMISSION: messages.RemovalNotice(3),
             messages.LEAVE: messages.LeaveRequest("node3:9003", True),
             messages.FORCE_META: messages.ForceMeta(9, [], [], 1, 99, 1 << 40),
@@ -36,10 +36,10 @@ def test_a_stranger_ends_and_removes_nobody(stranger: PeerIdentity) -> None:
             messages.FLUSH: messages.FlushRequest(None),
             messages.STATE: None,
         }
-        for method, question in questions.items():
+        for method, request in requests.items():
             for channel in (Channel.META, Channel.DATA):
                 with pytest.raises(CallerError) as refused:
-                    trial.run(peers.call(3, channel, method.name, encode_body(question), 5_000))
+                    trial.run(peers.call(3, channel, method.name, encode_body(request), 5_000))
                 assert refused.value.code in (Status.START_UP_ERROR, Status.NO_CONNECTION)
                 assert "cluster_name" in refused.value.message
         trial.simulation.run_until(3_000)
@@ -47,7 +47,7 @@ def test_a_stranger_ends_and_removes_nobody(stranger: PeerIdentity) -> None:
         assert [str(node.state) for node in trial.state().nodes] == ["normal"] * 3
 
 
-def test_a_stranger_hears_who_is_there_and_may_join() -> None:
+def test_non_member_can_list_members_and_request_a_join() -> None:
     with Trial(2) as trial:
         peers = NodePeers(trial.world, PeerIdentity(0, b"", ""), lambda _: None, 5_000)
         first = node_address("node1")
@@ -59,8 +59,8 @@ def test_a_stranger_hears_who_is_there_and_may_join() -> None:
             (node_address("node4"), 3, "node 3 is alive"),
             (node_address("node4")._replace(data_port=0), 0, "expected a host and ports"),
         ):
-            wish = messages.JoinRequest(address, 404, 1, LEVEL, agreement, replaces)
+            request = messages.JoinRequest(address, 404, 1, LEVEL, agreement, replaces)
             with pytest.raises(CallerError, match=why):
-                trial.run(peers.call_address(first, messages.JOIN, wish, 10_000))
-        wish = messages.JoinRequest(node_address("node4"), 404, 1, LEVEL, agreement, 0)
-        assert trial.run(peers.call_address(first, messages.JOIN, wish, 10_000))["node"] == 4
+                trial.run(peers.call_address(first, messages.JOIN, request, 10_000))
+        request = messages.JoinRequest(node_address("node4"), 404, 1, LEVEL, agreement, 0)
+        assert trial.run(peers.call_address(first, messages.JOIN, request, 10_000))["node"] == 4

@@ -55,7 +55,7 @@ class Trial(LoadedTrial):
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_replica_of_each_group_moves_its_leader_too() -> None:
+def test_replicas_including_leaders_move_to_other_nodes_without_data_loss() -> None:
     with Trial(1) as trial:
         trial.begin()
         gone = []
@@ -64,11 +64,11 @@ def test_a_replica_of_each_group_moves_its_leader_too() -> None:
             assert leaving is not None
             gone.append((remove, leaving.id))
             trial.shift(number, add, remove)
-        trial.until(lambda: all(trial.shaped(number) for number in (1, 2, 3, 4)))
+        trial.until(lambda: all(trial.is_reconfigured(number) for number in (1, 2, 3, 4)))
         trial.until(lambda: all(trial.deleted(node, replica) for node, replica in gone))
         assert set(trial.record(1).nodes) == {2, 3, 4}
         trial.restart_all()  # the new configuration must be durable
-        trial.until(lambda: all(trial.shaped(number) for number in (1, 2, 3, 4)))
+        trial.until(lambda: all(trial.is_reconfigured(number) for number in (1, 2, 3, 4)))
         assert all(trial.deleted(node, replica) for node, replica in gone)
         trial.verify()
 
@@ -88,13 +88,13 @@ def _agreed(trial: Trial, number: int) -> bool:
     return leader is not None and leader.raw.conf_state == ConfState(tuple(target))
 
 
-def _told(trial: Trial, number: int) -> bool:
+def _settled(trial: Trial, number: int) -> bool:
     return trial.record(number).settled
 
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_leader_that_is_removed_without_handing_over_leads_no_longer(number: int) -> None:
+def test_leader_steps_down_when_it_applies_its_own_removal(number: int) -> None:
     """This happens to a leader elected with its own removal in its log. The others must elect a new one."""
     with Trial(78) as trial:
         node = trial.leader(number)
@@ -106,18 +106,18 @@ def test_a_leader_that_is_removed_without_handing_over_leads_no_longer(number: i
         trial.until(lambda: trial.leader(number) not in (0, node), 10_000)
 
 
-MOMENTS = {"learner": _learner, "joint": _joint, "agreed": _agreed, "told": _told}
+PHASES = {"learner": _learner, "joint": _joint, "agreed": _agreed, "told": _settled}
 
 
 @pytest.mark.slow(seconds=27)
 @pytest.mark.parametrize(
     ("victim", "replication"), [("leader", 3), ("joiner", 3), ("leaver", 3), ("all", 3), ("all", 2), ("leader", 2)]
 )
-def test_a_crash_at_any_step_loses_nothing(victim: str, replication: int) -> None:
+def test_crash_at_any_step_of_a_replica_move_loses_no_data(victim: str, replication: int) -> None:
     with Trial(len(victim) * 10 + replication, replication=replication) as trial:
         trial.begin()
         gone = []
-        for number, reached in enumerate(MOMENTS.values(), 1):
+        for number, reached in enumerate(PHASES.values(), 1):
             record = trial.record(number)
             free = [node for node in range(1, NODES + 1) if node not in record.nodes]
             leaving = record.replica_of(trial.leader(number)) or record.replicas[-1]
@@ -128,8 +128,8 @@ def test_a_crash_at_any_step_loses_nothing(victim: str, replication: int) -> Non
                 trial.restart_all()
             else:
                 hit = {"leader": trial.leader(number) or leaving.node, "joiner": free[0], "leaver": leaving.node}
-                trial.crash_and_return(hit[victim], trial.random.uniform(100, 5_000))
-            trial.until(lambda number=number: trial.shaped(number))  # type: ignore[misc]
+                trial.crash_and_restart(hit[victim], trial.random.uniform(100, 5_000))
+            trial.until(lambda number=number: trial.is_reconfigured(number))  # type: ignore[misc]
         trial.until(lambda: all(trial.deleted(node, replica) for node, replica in gone))
         trial.restart_all()
         assert all(trial.deleted(node, replica) for node, replica in gone)
@@ -137,23 +137,23 @@ def test_a_crash_at_any_step_loses_nothing(victim: str, replication: int) -> Non
 
 
 @pytest.mark.slow(seconds=8)
-def test_the_only_copy_of_a_group_moves() -> None:
+def test_sole_replica_moves_between_nodes_without_data_loss() -> None:
     with Trial(5, replication=1) as trial:
         trial.begin()
         for number, path in ((1, (2, 3, 1)), (3, (4,)), (4, (2,))):
             for add in path:
                 (replica,) = trial.record(number).replicas
                 trial.shift(number, add, replica.node)
-                trial.until(lambda number=number: trial.shaped(number))  # type: ignore[misc]
-                at = (replica.node, replica.id)
-                trial.until(lambda at=at: trial.deleted(*at))  # type: ignore[misc]
+                trial.until(lambda number=number: trial.is_reconfigured(number))  # type: ignore[misc]
+                old_replica = (replica.node, replica.id)
+                trial.until(lambda old_replica=old_replica: trial.deleted(*old_replica))  # type: ignore[misc]
         assert trial.record(1).nodes == (1,)
         trial.restart_all()
         trial.verify()
 
 
 @pytest.mark.slow(seconds=7)
-def test_the_rest_of_a_group_of_which_half_is_dead_begins_anew() -> None:
+def test_group_that_lost_half_its_replicas_recovers_when_forced() -> None:
     with Trial(7, replication=2) as trial:
         trial.simulation.run_until(2_000)
         trial.begin()
@@ -166,12 +166,12 @@ def test_the_rest_of_a_group_of_which_half_is_dead_begins_anew() -> None:
         trial.simulation.run_until(1_000)
         for number, add in ((1, 3), (4, 2)):  # a new replica never sees the previous generation
             trial.decide(lambda request, n=number, a=add: commands.shift_group(request, n, [a], []))  # type: ignore[misc]
-            trial.until(lambda number=number: trial.shaped(number))  # type: ignore[misc]
+            trial.until(lambda number=number: trial.is_reconfigured(number))  # type: ignore[misc]
         trial.verify()
 
 
 @pytest.mark.slow(seconds=8)
-def test_a_survivor_that_dies_before_the_rest_has_begun_anew_is_waited_for_by_nobody() -> None:
+def test_forced_recovery_can_be_repeated_after_a_survivor_dies() -> None:
     with Trial(9, replication=4, nodes=7) as trial:
         trial.simulation.run_until(2_000)
         first, second, third = trial.record(1).nodes[1:]
@@ -193,7 +193,7 @@ def test_a_survivor_that_dies_before_the_rest_has_begun_anew_is_waited_for_by_no
 
 @pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("seed", range(3))
-def test_the_survivors_choose_one_log_of_several(seed: int) -> None:
+def test_forced_recovery_with_several_survivors_keeps_acknowledged_writes(seed: int) -> None:
     with Trial(20 + seed, replication=4, nodes=5) as trial:
         trial.simulation.run_until(2_000)
         for node in trial.random.sample(trial.record(1).nodes, 2):
@@ -203,12 +203,12 @@ def test_the_survivors_choose_one_log_of_several(seed: int) -> None:
         for number in groups:
             trial.force(number)
         trial.restart_all()
-        trial.until(lambda: all(trial.shaped(number) for number in groups))
+        trial.until(lambda: all(trial.is_reconfigured(number) for number in groups))
         trial.verify()
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_survivor_that_has_said_where_its_log_ends_never_takes_part_in_the_old_generation_again() -> None:
+def test_survivor_never_rejoins_the_old_generation_after_reporting_its_log_end() -> None:
     """This holds even if the node restarts at once and is cut off from the meta group."""
     with Trial(77, replication=2) as trial:
         trial.simulation.run_until(1_000)
@@ -222,7 +222,7 @@ def test_a_survivor_that_has_said_where_its_log_ends_never_takes_part_in_the_old
         trial.force(1)
         trial.until(lambda: replica.id in recovery._stopped)
         trial.simulation.network.partition({node_name(1)}, {node_name(3), node_name(4)})
-        trial.crash_and_return(1, 100)
+        trial.crash_and_restart(1, 100)
         trial.until(lambda: 1 in trial.groups(1))
         assert trial.groups(1)[1].generation == 2
         trial.simulation.network.heal()

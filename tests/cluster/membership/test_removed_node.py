@@ -14,12 +14,12 @@ from iotdb_cluster.cluster.transport import Calls, NodePeers, PeerMethod, messag
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import NodeRecord, commands
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
-from tests.cluster.membership.test_forced_meta_recovery import Forced
+from tests.cluster.membership.test_forced_meta_recovery import RecoveryTrial
 from tests.support.raft_drivers import context_of
 from tests.support.simulated_cluster import Trial
 
 
-class Removing(Trial):
+class RemovalTrial(Trial):
     """An idle simulated cluster from which nodes can be removed."""
 
     removes = True
@@ -29,25 +29,25 @@ class Removing(Trial):
         self.until(lambda: self.state().node(number) is None)
 
 
-def test_who_was_removed_and_not_told_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removed_node_exits_even_if_the_removal_notice_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """A non-voter never campaigns, so it would otherwise keep its last known leader forever."""
     call = NodePeers.call_address
 
     async def silent(self: NodePeers, address: NodeAddress, method: PeerMethod[Any, Any], *args: Any) -> Any:
         if method is messages.DECOMMISSION:
-            raise NOBODY
+            raise UNREACHABLE
         return await call(self, address, method, *args)
 
     monkeypatch.setattr(NodePeers, "call_address", silent)
-    with Removing(5, replication=2) as trial:
+    with RemovalTrial(5, replication=2) as trial:
         trial.remove(3, 0)
         trial.until(lambda: 3 in trial.removed(), 20_000)
         assert "node 3 was removed" in trial.removed()[3]
 
 
-def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_was_committed() -> None:
+def test_node_removed_while_down_exits_after_restart() -> None:
     """In a new cluster, the restarted node has no applied meta state and no leader contacts it."""
-    with Removing(5, replication=2) as trial:
+    with RemovalTrial(5, replication=2) as trial:
         trial.crash(3)
         trial.remove(3, 1)
         trial.restart(3)
@@ -56,19 +56,19 @@ def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_was
 
 
 SEEDS = tuple(NodeAddress("there", 9003 + 2 * place, 40010 + 2 * place, 55560 + place) for place in range(3))
-NOBODY = CallerError(Status.NO_CONNECTION, "connection refused")
+UNREACHABLE = CallerError(Status.NO_CONNECTION, "connection refused")
 
 
-def member(answers: dict[NodeAddress, messages.MemberList], known: dict[int, NodeAddress]) -> MembershipApi:
+def member(responses: dict[NodeAddress, messages.MemberList], addresses: dict[int, NodeAddress]) -> MembershipApi:
     """Build the membership API of node 3, with the given seed responses and cached peer addresses."""
 
     async def call(*_: Any) -> Any:
-        raise NOBODY
+        raise UNREACHABLE
 
     async def call_address(address: NodeAddress, *_: Any) -> messages.MemberList:
-        if address not in answers:
-            raise NOBODY
-        return answers[address]
+        if address not in responses:
+            raise UNREACHABLE
+        return responses[address]
 
     nodes = [
         NodeRecord(number, NodeAddress("old", 9003, 40010, 55560), incarnation=100 + number) for number in (1, 2, 3)
@@ -79,30 +79,32 @@ def member(answers: dict[NodeAddress, messages.MemberList], known: dict[int, Nod
     settings = Settings(address=SEEDS[2], seeds=SEEDS, directory="/d")
     world: Any = SimpleNamespace(clock=SimpleNamespace(monotonic_ms=lambda: 0.0))
     nothing: Any = None
-    node = context_of(world, settings=settings, meta=meta, calls=Calls(3, peers), addresses=known)
+    node = context_of(world, settings=settings, meta=meta, calls=Calls(3, peers), addresses=addresses)
     return MembershipApi(node, peers, nothing, nothing)
 
 
-async def test_seeds_are_asked_where_no_member_is_where_it_was(caplog: pytest.LogCaptureFixture) -> None:
-    nodes, known = [(2, 102, 5, *SEEDS[1])], dict[int, NodeAddress]()
+async def test_removal_check_falls_back_to_the_seeds_if_all_members_are_unreachable(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    nodes, addresses = [(2, 102, 5, *SEEDS[1])], dict[int, NodeAddress]()
     removed = messages.MemberList(True, nodes)
     assert await member({SEEDS[1]: removed}, {})._was_removed()
     assert not await member({SEEDS[2]: removed}, {})._was_removed()  # its own address
-    assert not await member({SEEDS[1]: messages.MemberList(False, nodes)}, known)._was_removed()
-    assert known == {2: SEEDS[1]}  # the new address is cached
+    assert not await member({SEEDS[1]: messages.MemberList(False, nodes)}, addresses)._was_removed()
+    assert addresses == {2: SEEDS[1]}  # the new address is cached
     assert len(caplog.messages) == 1  # from the case with no reachable seed
     caplog.clear()
-    known.clear()
+    addresses.clear()
     strange = messages.MemberList(True, [(2, 7, 9, *SEEDS[1])])  # of another cluster that has the same name
-    other = member({SEEDS[0]: strange}, known)
+    other = member({SEEDS[0]: strange}, addresses)
     for _ in range(2):
         assert not await other._was_removed()
     (text,) = caplog.messages
     assert "list one of them in seed_nodes" in text
-    assert known == {}
+    assert addresses == {}
 
 
-class Elsewhere(Forced):
+class RelocationTrial(RecoveryTrial):
     """A simulated cluster whose nodes can restart on other ports, with updated seed lists."""
 
     def __init__(self, seed: int, nodes: int, replication: int) -> None:
@@ -112,24 +114,24 @@ class Elsewhere(Forced):
     def settings(self, number: int) -> Settings:
         settings = super().settings(number)
 
-        def there(place: int, address: NodeAddress) -> NodeAddress:
+        def current_address(position: int, address: NodeAddress) -> NodeAddress:
             moved = address._replace(meta_port=address.meta_port + 50, data_port=address.data_port + 50)
-            return moved if place in self.elsewhere else address
+            return moved if position in self.elsewhere else address
 
-        seeds = tuple(there(place, seed) for place, seed in enumerate(settings.seeds, 1))
-        return dataclasses.replace(settings, address=there(number, settings.address), seeds=seeds)
+        seeds = tuple(current_address(position, seed) for position, seed in enumerate(settings.seeds, 1))
+        return dataclasses.replace(settings, address=current_address(number, settings.address), seeds=seeds)
 
     def move(self, number: int) -> None:
         """Restart one node on other ports and wait until it serves."""
         self.elsewhere.add(number)
-        self.crash_and_return(number, 100)
+        self.crash_and_restart(number, 100)
         self.until(lambda: number in self.nodes and self.nodes[number].serving)
 
 
 @pytest.mark.slow(seconds=3)
-def test_all_members_move_at_once() -> None:
+def test_cluster_restarts_after_all_nodes_change_their_ports() -> None:
     """This includes a node that joined later and is not a seed."""
-    with Elsewhere(8, nodes=3, replication=3) as trial:
+    with RelocationTrial(8, nodes=3, replication=3) as trial:
         trial.add(4)
         trial.numbers.append(4)
         trial.until_serving()
@@ -138,12 +140,12 @@ def test_all_members_move_at_once() -> None:
         trial.restart_all()
         ports = {node.id: node.address.meta_port for node in trial.state().nodes}
         assert ports == dict.fromkeys(trial.numbers, META_PORT + 50)
-        trial.writes_go_on()
+        trial.wait_for_writes()
         trial.verify()
 
 
-def test_who_was_removed_asks_the_seeds_where_all_members_have_moved() -> None:
-    with Elsewhere(6, replication=3, nodes=4) as trial:
+def test_removed_node_detects_its_removal_through_the_seeds_after_all_members_moved() -> None:
+    with RelocationTrial(6, replication=3, nodes=4) as trial:
         trial.stop = True  # no load
         trial.execute("CREATE SNAPSHOT FOR SCHEMA")
         trial.lose(4)
@@ -154,8 +156,8 @@ def test_who_was_removed_asks_the_seeds_where_all_members_have_moved() -> None:
         trial.until(lambda: 4 in trial.removed())
 
 
-def test_who_was_removed_while_it_was_down_asks_though_it_does_not_know_what_is_committed() -> None:
-    with Forced(7, replication=3, nodes=4) as trial:
+def test_node_removed_while_down_exits_even_if_most_seeds_are_unreachable() -> None:
+    with RecoveryTrial(7, replication=3, nodes=4) as trial:
         trial.stop = True  # no load
         trial.lose(4)
         trial.remove(1, 4)

@@ -26,7 +26,7 @@ class Trial:
         self.table = PartitionTable.initial((A, B, C))
         self.moves: dict[int, Any] = {}
         self.index = 0
-        self.slot, self.mine = self.table.slots_of(A)[0], self.table.slots_of(B)[0]
+        self.slot, self.own_slot = self.table.slots_of(A)[0], self.table.slots_of(B)[0]
         self.log(OwnSlots(runs_of((slot, 1) for slot in self.table.slots_of(B)), 1))
 
     def log(self, body: Any) -> None:
@@ -53,7 +53,7 @@ class Trial:
         assert self.due() == []
 
 
-def test_a_slot_that_came_and_was_to_move_on_comes_with_its_import() -> None:
+def test_slot_import_is_applied_before_a_later_epoch_change() -> None:
     """A second move of the slot started and was aborted before the group logged the first."""
     trial = Trial()
     trial.arrives(50, [(trial.slot, 2), (trial.slot + 1, 2)])
@@ -68,7 +68,7 @@ def test_a_slot_that_came_and_was_to_move_on_comes_with_its_import() -> None:
     assert not trial.data.imports()
 
 
-def test_of_two_moves_the_one_that_was_decided_counts() -> None:
+def test_aborted_import_is_discarded_and_the_committed_one_is_applied() -> None:
     trial = Trial()
     trial.arrives(50, [(trial.slot, 2)])
     trial.table.decide(trial.slot, A, 3)  # the move is aborted
@@ -82,31 +82,34 @@ def test_of_two_moves_the_one_that_was_decided_counts() -> None:
     assert trial.data.slot_epoch(trial.slot) == 4
 
 
-def test_a_slot_that_went_and_came_back_is_dropped_in_between() -> None:
+def test_returning_slot_is_dropped_before_it_is_owned_again() -> None:
     trial = Trial()
-    trial.log(Fence(40, runs_of([(trial.mine, 2)]), 40))
-    trial.table.decide(trial.mine, A, 2)
-    trial.arrives(50, [(trial.mine, 3)])
+    trial.log(Fence(40, runs_of([(trial.own_slot, 2)]), 40))
+    trial.table.decide(trial.own_slot, A, 2)
+    trial.arrives(50, [(trial.own_slot, 3)])
     refused = trial.data.apply(
-        trial.index + 1, 1, encode(EntryHeader(NO_REQUEST), OwnSlots(runs_of([(trial.mine, 3)]), 90, 50))
+        trial.index + 1, 1, encode(EntryHeader(NO_REQUEST), OwnSlots(runs_of([(trial.own_slot, 3)]), 90, 50))
     )
     trial.index += 1
     assert refused.error is not None
-    trial.table.decide(trial.mine, B, 3)
-    assert trial.due() == [DropSlots(runs_of([(trial.mine, 2)]), 90), OwnSlots(runs_of([(trial.mine, 3)]), 90, 50)]
+    trial.table.decide(trial.own_slot, B, 3)
+    assert trial.due() == [
+        DropSlots(runs_of([(trial.own_slot, 2)]), 90),
+        OwnSlots(runs_of([(trial.own_slot, 3)]), 90, 50),
+    ]
     trial.settle()
-    assert trial.data.slot_epoch(trial.mine) == 3
+    assert trial.data.slot_epoch(trial.own_slot) == 3
 
 
-def test_a_slot_that_went_is_fenced_and_dropped_though_the_log_has_lost_the_fence() -> None:
+def test_moved_slot_is_fenced_and_dropped_if_the_log_lost_the_fence() -> None:
     """A forced recovery continued from a log that ends before the fence."""
     trial = Trial()
-    trial.table.decide(trial.mine, A, 2)
-    runs = runs_of([(trial.mine, 2)])
+    trial.table.decide(trial.own_slot, A, 2)
+    runs = runs_of([(trial.own_slot, 2)])
     trial.moves[90] = object()
     assert trial.due() == [Fence(89, runs, 90)]
     trial.log(Fence(89, runs, 90))
     assert trial.due() == [DropSlots(runs, 90)]
     trial.settle()
-    assert trial.data.slot_epoch(trial.mine) == 0
+    assert trial.data.slot_epoch(trial.own_slot) == 0
     assert trial.data.outgoing_moves() == []

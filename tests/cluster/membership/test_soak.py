@@ -11,7 +11,7 @@ STALL_S_MAX = 15.0  # generous for a busy test machine; `make soak-membership` c
 
 
 @pytest.mark.parametrize("cluster", [pytest.param({"nodes": 3, "replication": 3}, id="3-replicas")], indirect=True)
-def test_the_script_of_joins_and_leaves(cluster: Processes) -> None:
+def test_joins_and_removals_under_load_cause_no_lost_writes_or_stale_reads(cluster: Processes) -> None:
     soak = membership.Soak(cluster, seed=1)
     soak.begin()
     soak.script()

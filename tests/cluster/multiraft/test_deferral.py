@@ -10,15 +10,15 @@ import pytest
 from iotdb_cluster.cluster.multiraft.deferral import DEFERRED_ENTRIES_MAX, PERIOD_MS
 from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices
 from iotdb_cluster.common.limits import KIB
-from tests.support.raft_drivers import Cluster, run_virtual
+from tests.support.raft_drivers import RaftCluster, run_virtual
 
 ROUND_TRIP_MS = 2  # on the simulated network
 DISK_MS_MAX = 10
 
 
-def run(scenario: Callable[[Cluster, int], Awaitable[None]], seed: int = 1, groups: int = 1) -> None:
+def run(scenario: Callable[[RaftCluster, int], Awaitable[None]], seed: int = 1, groups: int = 1) -> None:
     async def main() -> None:
-        cluster = Cluster(seed, group_count=groups)
+        cluster = RaftCluster(seed, group_count=groups)
         await cluster.start()
         await asyncio.sleep(3)
         cluster.delivered.clear()
@@ -28,7 +28,7 @@ def run(scenario: Callable[[Cluster, int], Awaitable[None]], seed: int = 1, grou
     run_virtual(main, debug=False)
 
 
-async def stream(cluster: Cluster, leader: int, count: int) -> list[bytes]:
+async def stream(cluster: RaftCluster, leader: int, count: int) -> list[bytes]:
     """Commit entries one after another."""
     payloads = [b"%d" % number for number in range(count)]
     for payload in payloads:
@@ -37,7 +37,7 @@ async def stream(cluster: Cluster, leader: int, count: int) -> list[bytes]:
 
 
 def test_a_stream_needs_no_commit_notices_and_followers_apply_it_in_bulk() -> None:
-    async def scenario(cluster: Cluster, leader: int) -> None:
+    async def scenario(cluster: RaftCluster, leader: int) -> None:
         payloads = await stream(cluster, leader, 200)
         assert cluster.delivered[CommitNotices.__name__] <= 2  # for the first entry
         for node, machine in cluster.machines.items():
@@ -49,7 +49,7 @@ def test_a_stream_needs_no_commit_notices_and_followers_apply_it_in_bulk() -> No
 
 @pytest.mark.parametrize("count", range(2, 12))
 def test_followers_apply_the_end_of_a_stream_within_two_periods(count: int) -> None:
-    async def scenario(cluster: Cluster, leader: int) -> None:
+    async def scenario(cluster: RaftCluster, leader: int) -> None:
         payloads = await stream(cluster, leader, count)
         await asyncio.sleep((2 * PERIOD_MS + DISK_MS_MAX) / 1000)
         assert [machine.applied for machine in cluster.machines.values()] == [payloads] * 3
@@ -57,8 +57,8 @@ def test_followers_apply_the_end_of_a_stream_within_two_periods(count: int) -> N
     run(scenario)
 
 
-def test_nothing_is_deferred_for_an_isolated_entry() -> None:
-    async def scenario(cluster: Cluster, leader: int) -> None:
+def test_followers_apply_a_single_entry_without_deferral() -> None:
+    async def scenario(cluster: RaftCluster, leader: int) -> None:
         payloads = await stream(cluster, leader, 1)
         await asyncio.sleep(DISK_MS_MAX / 1000)
         assert [machine.applied for machine in cluster.machines.values()] == [payloads] * 3
@@ -68,7 +68,7 @@ def test_nothing_is_deferred_for_an_isolated_entry() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_read_at_a_follower_does_not_wait_for_deferred_work(seed: int) -> None:
-    async def scenario(cluster: Cluster, leader: int) -> None:
+    async def scenario(cluster: RaftCluster, leader: int) -> None:
         loop, follower = asyncio.get_running_loop(), leader % 3 + 1
         written: list[bytes] = []
         for pause_s in (0, 0, 0, 2, 0, 0):  # after a pause, the leader defers again
@@ -83,7 +83,7 @@ def test_a_read_at_a_follower_does_not_wait_for_deferred_work(seed: int) -> None
 
 
 def test_the_next_leader_commits_what_a_dead_one_has_not_announced() -> None:
-    async def scenario(cluster: Cluster, leader: int) -> None:
+    async def scenario(cluster: RaftCluster, leader: int) -> None:
         payloads = await stream(cluster, leader, 10)
         await cluster.crash(leader)
         assert all(len(machine.applied) < len(payloads) for machine in cluster.machines.values())
@@ -94,7 +94,7 @@ def test_the_next_leader_commits_what_a_dead_one_has_not_announced() -> None:
 
 
 def test_large_entries_of_many_groups_in_one_turn_fit_into_the_log_segments() -> None:
-    async def scenario(cluster: Cluster, _: int) -> None:
+    async def scenario(cluster: RaftCluster, _: int) -> None:
         payload = bytes(400 * KIB)  # three of them exceed a segment
         led = [(node, group) for node, groups in cluster.every.items() for group in groups.values() if group.leads]
         outcomes = await asyncio.gather(*(cluster.drivers[node].propose(group, [payload])[0] for node, group in led))

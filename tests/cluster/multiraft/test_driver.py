@@ -16,14 +16,14 @@ from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
 from iotdb_cluster.simulation.loop import VirtualLoop
-from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual, watch_reads
+from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual, watch_reads
 
 
 @pytest.mark.slow(seconds=13)
 @pytest.mark.parametrize("seed", range(5))
-def test_every_proposal_is_answered_once_and_reads_never_go_back(seed: int) -> None:
+def test_proposals_resolve_once_and_reads_are_never_stale_under_network_faults(seed: int) -> None:
     async def main() -> None:
-        cluster = Cluster(seed)
+        cluster = RaftCluster(seed)
         await cluster.start()
         rng = cluster.random
         acked: set[bytes] = set()
@@ -88,9 +88,9 @@ def test_every_proposal_is_answered_once_and_reads_never_go_back(seed: int) -> N
     run_virtual(main, debug=False)
 
 
-def test_a_leader_that_is_cut_off_tells_its_proposers_that_the_outcome_is_unknown() -> None:
+def test_a_leader_that_is_cut_off_fails_proposals_with_outcome_unknown() -> None:
     async def main() -> None:
-        cluster = Cluster(1)
+        cluster = RaftCluster(1)
         await cluster.start()
         node = await cluster.leader()
         cluster.isolate(node)
@@ -107,11 +107,11 @@ def test_a_leader_that_is_cut_off_tells_its_proposers_that_the_outcome_is_unknow
     run_virtual(main)
 
 
-def test_a_read_of_an_earlier_life_answers_none_of_this_one() -> None:
+def test_read_index_contexts_differ_between_driver_instances() -> None:
     async def main() -> None:
         contexts = set()
         for seed in (1, 2):
-            cluster = Cluster(seed)
+            cluster = RaftCluster(seed)
             await cluster.start()
             node = await cluster.leader()
             group = cluster.groups[node]
@@ -126,11 +126,11 @@ def test_a_read_of_an_earlier_life_answers_none_of_this_one() -> None:
     run_virtual(main)
 
 
-def test_a_replica_that_was_let_go_leads_no_more() -> None:
+def test_removed_replica_no_longer_acts_as_leader() -> None:
     """A caller that still holds the replica must not treat or report it as the leader."""
 
     async def main() -> None:
-        cluster = Cluster(1)
+        cluster = RaftCluster(1)
         await cluster.start()
         node = await cluster.leader()
         group = cluster.groups[node]
@@ -145,14 +145,14 @@ def test_a_replica_that_was_let_go_leads_no_more() -> None:
     run_virtual(main)
 
 
-def test_old_entries_are_read_by_workers_alone() -> None:
+def test_old_log_entries_are_read_only_by_workers() -> None:
     """A lagging member receives and replays old entries without a disk read on any event loop.
 
     The caches hold less than one entry.
     """
 
     async def main() -> None:
-        cluster = Cluster(4, log_cache_bytes=1)
+        cluster = RaftCluster(4, log_cache_bytes=1)
         await cluster.start()
         on_the_loop: list[int] = []
 
@@ -178,9 +178,9 @@ def test_old_entries_are_read_by_workers_alone() -> None:
     run_virtual(main)
 
 
-def test_a_long_log_is_applied_in_pieces() -> None:
+def test_long_log_is_applied_over_several_event_loop_turns() -> None:
     async def main() -> None:
-        cluster = Cluster(3, count=1, apply_bytes_max=64 * KIB)
+        cluster = RaftCluster(3, count=1, apply_bytes_max=64 * KIB)
         await cluster.start()
         node = await cluster.leader()
         loop = asyncio.get_running_loop()
@@ -194,11 +194,11 @@ def test_a_long_log_is_applied_in_pieces() -> None:
             nonlocal turn
             turn += 1
 
-        def noted(entries: Entries) -> list[ApplyOutcome]:
+        def recording_apply(entries: Entries) -> list[ApplyOutcome]:
             turns_of_runs.append(turn)
             return apply(entries)
 
-        machine.apply = noted  # type: ignore[method-assign]
+        machine.apply = recording_apply  # type: ignore[method-assign]
         loop.set_turn(count)
         await asyncio.gather(*cluster.drivers[node].propose(cluster.groups[node], [bytes(8 * KIB)] * 100))
         assert max(machine.runs) <= 64 * KIB
@@ -211,12 +211,12 @@ def test_a_long_log_is_applied_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("fast_path", [False, True], ids=["runs", "lone entries"])
-def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
+def test_groups_share_one_apply_budget_per_event_loop_turn(fast_path: bool) -> None:
     """This happens after a restart, when all groups together must still yield to other work."""
 
     async def main() -> None:
         groups, run_bytes = 12, 8 * KIB
-        cluster = Cluster(3, count=1, apply_bytes_max=run_bytes, group_count=groups)
+        cluster = RaftCluster(3, count=1, apply_bytes_max=run_bytes, group_count=groups)
         await cluster.start()
         await asyncio.sleep(3)
         driver, every = cluster.drivers[1], cluster.every[1]
@@ -227,11 +227,11 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
         def watch(
             number: int, apply: Callable[[Entries], list[ApplyOutcome]]
         ) -> Callable[[Entries], list[ApplyOutcome]]:
-            def noted(entries: Entries) -> list[ApplyOutcome]:
+            def recording_apply(entries: Entries) -> list[ApplyOutcome]:
                 applied[-1][number] = applied[-1].get(number, 0) + entries.byte_size
                 return apply(entries)
 
-            return noted
+            return recording_apply
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(apply_budget, "APPLY_BYTES_MAX", 2 * run_bytes)
@@ -244,7 +244,7 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
         busy = [turn for turn in applied if turn]
         # Allow for one run that crosses the budget and one that was already waiting.
         assert max(sum(turn.values()) for turn in busy) <= (2 + 2) * run_bytes
-        firsts = [next(at for at, turn in enumerate(busy) if number in turn) for number in every]
+        firsts = [next(index for index, turn in enumerate(busy) if number in turn) for number in every]
         assert max(firsts) <= groups  # no group waits for the others to finish
         loop.set_turn(None)
         await cluster.close()
@@ -252,11 +252,11 @@ def test_the_logs_of_many_groups_are_applied_in_pieces(fast_path: bool) -> None:
     run_virtual(main)
 
 
-def test_a_leader_is_whole_when_it_has_applied_what_was_committed_before() -> None:
+def test_leader_is_ready_only_after_applying_earlier_commits() -> None:
     """After a restart, a replica can become leader long before it has applied the committed entries."""
 
     async def main() -> None:
-        cluster = Cluster(3, count=1, apply_bytes_max=64 * KIB)
+        cluster = RaftCluster(3, count=1, apply_bytes_max=64 * KIB)
         await cluster.start()
         node = await cluster.leader()
         await asyncio.gather(*cluster.drivers[node].propose(cluster.groups[node], [bytes(8 * KIB)] * 100))
@@ -286,11 +286,11 @@ def test_a_leader_is_whole_when_it_has_applied_what_was_committed_before() -> No
 
 def test_a_lost_snapshot_is_sent_again() -> None:
     async def main() -> None:
-        cluster = Cluster(5)
+        cluster = RaftCluster(5)
         await cluster.start()
         node = await cluster.leader()
-        far = next(other for other in cluster.groups if other != node)
-        cluster.isolate(far)
+        lagging = next(other for other in cluster.groups if other != node)
+        cluster.isolate(lagging)
         for number in range(20):
             await asyncio.gather(*cluster.drivers[node].propose(cluster.groups[node], [b"%d" % number]))
         group = cluster.groups[node]
@@ -306,18 +306,18 @@ def test_a_lost_snapshot_is_sent_again() -> None:
 
         cluster.heal()
         cluster.drop = first_snapshot
-        await cluster.drivers[far].wait_applied(cluster.groups[far], 20)
+        await cluster.drivers[lagging].wait_applied(cluster.groups[lagging], 20)
         assert lost
         await cluster.settle()
-        assert cluster.machines[far].applied == cluster.machines[node].applied
+        assert cluster.machines[lagging].applied == cluster.machines[node].applied
         await cluster.close()
 
     run_virtual(main, limit_s=60)
 
 
-def test_who_waits_for_an_index_and_gives_up_leaves_nothing_behind() -> None:
+def test_cancelled_wait_for_an_index_removes_its_waiter() -> None:
     async def main() -> None:
-        cluster = Cluster(6)
+        cluster = RaftCluster(6)
         await cluster.start()
         node = await cluster.leader()
         with pytest.raises(TimeoutError):
@@ -330,12 +330,12 @@ def test_who_waits_for_an_index_and_gives_up_leaves_nothing_behind() -> None:
     run_virtual(main)
 
 
-def test_the_news_of_a_commit_goes_with_the_next_entry_or_soon_by_itself() -> None:
+def test_commit_index_is_piggybacked_on_appends_or_sent_shortly_after() -> None:
     """The last commits of busy groups are announced without waiting for a tick."""
 
     async def main() -> None:
         groups, entries = 40, 10
-        cluster = Cluster(5, group_count=groups)
+        cluster = RaftCluster(5, group_count=groups)
         await cluster.start()
         await asyncio.sleep(3)
 

@@ -22,17 +22,17 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
 )
 from iotdb_cluster.common.errors import CorruptData, NotLeader, OutcomeUnknown
 from iotdb_cluster.raft import MessageType, Role
-from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual
+from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual
 
 TICK_S = TICK_MS / 1000
 ELECTION_TICKS = 5  # as in the test cluster; Raft randomizes it up to twice this
 HEARTBEATS = ("HEARTBEAT", "HEARTBEAT_RESP")
 
 
-class Watch:
+class LeaderWatch:
     """Counts leader changes and asserts that no term of a group has two leaders."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RaftCluster) -> None:
         self.cluster = cluster
         self.leaders: dict[tuple[int, int], int] = {}
         self.changes = 0
@@ -49,38 +49,38 @@ class Watch:
         return max(leading)[1] if leading else 0
 
 
-async def all_led(cluster: Cluster, nodes: Iterable[int] = (1, 2, 3), limit_s: float = 30) -> None:
+async def wait_for_leaders(cluster: RaftCluster, nodes: Iterable[int] = (1, 2, 3), limit_s: float = 30) -> None:
     """Wait until these nodes agree on one leader among them for every group."""
     async with asyncio.timeout(limit_s):
         while True:
             await asyncio.sleep(TICK_S / 4)
             for number in cluster.every[min(nodes)]:
                 leads = [node for node in nodes if cluster.every[node][number].leads]
-                known = {cluster.every[node][number].leader_node for node in nodes}
-                if len(leads) != 1 or known != {leads[0]}:
+                followed = {cluster.every[node][number].leader_node for node in nodes}
+                if len(leads) != 1 or followed != {leads[0]}:
                     break
             else:
                 return
 
 
-async def quiet_cluster(seed: int, group_count: int, *, plain: bool = False) -> tuple[Cluster, Watch]:
+async def quiet_cluster(seed: int, group_count: int, *, plain: bool = False) -> tuple[RaftCluster, LeaderWatch]:
     """Start a cluster, and wait until its groups have leaders and are idle."""
-    cluster = Cluster(seed, group_count=group_count, plain=plain)
-    watch = Watch(cluster)
+    cluster = RaftCluster(seed, group_count=group_count, plain=plain)
+    watch = LeaderWatch(cluster)
     await cluster.start()
-    await all_led(cluster)
+    await wait_for_leaders(cluster)
     await asyncio.sleep(3)
     return cluster, watch
 
 
-def ticked(cluster: Cluster) -> int:
+def active_timers(cluster: RaftCluster) -> int:
     """Return the number of replicas with a running timer."""
     return sum(bool(group.deadline) for groups in cluster.every.values() for group in groups.values())
 
 
 @pytest.mark.slow(seconds=7)
 @pytest.mark.parametrize("plain", [False, True])
-def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
+def test_idle_groups_keep_their_leaders_with_plain_or_coalesced_heartbeats(plain: bool) -> None:
     async def main() -> None:
         cluster, watch = await quiet_cluster(1, group_count=20, plain=plain)
         cluster.delivered.clear()
@@ -90,7 +90,7 @@ def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
         if plain:
             assert sum(cluster.delivered[kind] for kind in HEARTBEATS) >= 20 * 2 * 2 * 590
         else:
-            assert ticked(cluster) == 0
+            assert active_timers(cluster) == 0
             assert set(cluster.delivered) == {HeartbeatResponse.__name__, CoalescedHeartbeat.__name__}
             assert cluster.delivered[CoalescedHeartbeat.__name__] <= 6 * 601
         # Quiesced groups still commit, and all members soon apply the entry.
@@ -105,7 +105,7 @@ def test_quiet_groups_cost_nothing_and_keep_their_leaders(plain: bool) -> None:
             for number, group in groups.items():
                 assert group.machine.applied == [b"%d" % number]  # type: ignore[attr-defined]
         await asyncio.sleep(3)
-        assert plain or ticked(cluster) == 0
+        assert plain or active_timers(cluster) == 0
         await cluster.close()
 
     run_virtual(main, debug=False)
@@ -121,7 +121,7 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
             await cluster.crash(node)
             await asyncio.sleep(TICK_S / 3)
             await cluster.start_node(node)
-        await all_led(cluster)
+        await wait_for_leaders(cluster)
         await asyncio.sleep(3)
         followers = [(d, group) for d in cluster.drivers.values() for group in d.groups.values() if not group.leads]
         cluster.delivered.clear()
@@ -140,7 +140,7 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
 @pytest.mark.slow(seconds=11)
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("seed", range(4))
-def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain: bool) -> None:
+def test_isolated_node_loses_leadership_of_idle_groups_after_the_election_timeout(seed: int, plain: bool) -> None:
     """Raft's usual bounds apply: followers elect a leader after their timeout, and the old leader steps down."""
 
     async def main() -> None:
@@ -155,13 +155,13 @@ def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain:
         assert all(cluster.every[victim][n].leads for n in cluster.every[victim] if n not in elsewhere)
         await asyncio.sleep(7 * TICK_S)
         assert not any(group.leads for group in cluster.every[victim].values())
-        await all_led(cluster, others, limit_s=3)
+        await wait_for_leaders(cluster, others, limit_s=3)
         for number in elsewhere:  # their leaders still reach a majority
             assert all(cluster.every[node][number].raw.term == before[node][number] for node in others)
         cluster.heal()
-        await all_led(cluster, limit_s=3)
+        await wait_for_leaders(cluster, limit_s=3)
         await asyncio.sleep(3)
-        assert plain or ticked(cluster) == 0
+        assert plain or active_timers(cluster) == 0
         await cluster.close()
 
     run_virtual(main, debug=False)
@@ -169,7 +169,7 @@ def test_a_node_that_is_cut_off_loses_its_quiet_groups_in_time(seed: int, plain:
 
 @pytest.mark.slow(seconds=9)
 @pytest.mark.parametrize("seed", range(4))
-def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
+def test_restarted_follower_resumes_coalesced_heartbeats_without_an_election(seed: int) -> None:
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=8)
         node = random.Random(seed).choice([1, 2, 3])
@@ -177,11 +177,11 @@ def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
         terms = {number: group.raw.term for number, group in cluster.every[node].items()}
         await cluster.crash(node)
         await cluster.start_node(node)  # before anybody's timer has run out
-        await all_led(cluster)
+        await wait_for_leaders(cluster)
         for number, term in terms.items():
             assert (cluster.every[node][number].raw.term == term) == (number not in led)
         await asyncio.sleep(3)
-        assert ticked(cluster) == 0
+        assert active_timers(cluster) == 0
         await cluster.close()
 
     run_virtual(main, debug=False)
@@ -189,12 +189,12 @@ def test_a_node_that_starts_again_is_told_everything(seed: int) -> None:
 
 @pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("seed", range(6))
-def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed: int) -> None:
+def test_matching_heartbeat_hash_implies_same_term_and_leader_under_faults(seed: int) -> None:
     """Under message loss, reordering, partitions and restarts, every matching hash is checked against both nodes."""
 
     async def main() -> None:
-        cluster = Cluster(seed, group_count=5)
-        watch = Watch(cluster)
+        cluster = RaftCluster(seed, group_count=5)
+        watch = LeaderWatch(cluster)
         await cluster.start()
         rng = cluster.random
         equal = 0
@@ -205,8 +205,8 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
 
             def look(source: int, heartbeat: CoalescedHeartbeat) -> HeartbeatResponse | None:
                 nonlocal equal
-                answer = heard_heartbeat(source, heartbeat)
-                if answer is not None and answer.equal:
+                response = heard_heartbeat(source, heartbeat)
+                if response is not None and response.equal:
                     equal += 1
                     receiver = driver.timers._peers[source].receiver
                     for number in receiver.accepted_groups():
@@ -216,7 +216,7 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
                         assert group.raw.commit >= pair.commit
                         assert group.quiesced_by == source
                         assert watch.leaders[number, pair.term] == source
-                return answer
+                return response
 
             driver.timers.on_heartbeat = look  # type: ignore[method-assign]
 
@@ -249,9 +249,9 @@ def test_under_faults_an_equal_hash_speaks_for_followers_of_that_term_alone(seed
             elif fault == 7:
                 cluster.drop = lambda _: False
         await cluster.settle()
-        await all_led(cluster)
+        await wait_for_leaders(cluster)
         await asyncio.sleep(3)
-        assert ticked(cluster) == 0
+        assert active_timers(cluster) == 0
         assert equal > 100
         for number in cluster.every[1]:
             applied = [groups[number].machine.applied for groups in cluster.every.values()]  # type: ignore[attr-defined]
@@ -273,22 +273,22 @@ def pair_of(group: int, term: int = 1, commit: int = 1) -> GroupHeartbeat:
 
 @settings(max_examples=200, deadline=None)
 @given(st.integers(0, 1 << 32))
-def test_both_ends_under_any_order_of_messages(seed: int) -> None:
+def test_heartbeat_sender_and_receiver_converge_after_loss_and_reordering(seed: int) -> None:
     """The receiver never accepts a stale term, and both sides agree once messages arrive in order."""
     rng = random.Random(seed)
     sender, receiver = HeartbeatSender(1), HeartbeatReceiver(10)
-    true: dict[int, int] = {}  # the term in which each replica at the receiver follows
-    flying: list[CoalescedHeartbeat | HeartbeatResponse] = []
+    terms: dict[int, int] = {}  # the term in which each replica at the receiver follows
+    in_flight: list[CoalescedHeartbeat | HeartbeatResponse] = []
 
     def follows(pair: GroupHeartbeat) -> bool:
-        true.setdefault(pair.group, pair.term)
-        return true[pair.group] == pair.term
+        terms.setdefault(pair.group, pair.term)
+        return terms[pair.group] == pair.term
 
     def deliver(message: CoalescedHeartbeat | HeartbeatResponse) -> None:
         if isinstance(message, CoalescedHeartbeat):
-            answer = receiver.receive(message, follows, lambda _: None)
-            if answer is not None:
-                flying.append(answer)
+            response = receiver.receive(message, follows, lambda _: None)
+            if response is not None:
+                in_flight.append(response)
         else:
             counts, rejected = sender.on_response(message)
             assert counts or not rejected
@@ -298,66 +298,66 @@ def test_both_ends_under_any_order_of_messages(seed: int) -> None:
         action = rng.randrange(9)
         group = rng.randrange(6)
         if action <= 1:
-            sender.quiesce(pair_of(group, term=true.get(group, 1), commit=rng.randrange(5)))
+            sender.quiesce(pair_of(group, term=terms.get(group, 1), commit=rng.randrange(5)))
         elif action == 2:
             sender.drop(group)
         elif action == 3 and rng.random() < 0.3:
-            true[group] = true.get(group, 1) + 1
+            terms[group] = terms.get(group, 1) + 1
             receiver.reject(group)
         elif action == 4 and rng.random() < 0.1:
             lives += 1
             receiver = HeartbeatReceiver(lives)
-            true = {number: term + rng.randrange(2) for number, term in true.items()}
+            terms = {number: term + rng.randrange(2) for number, term in terms.items()}
         elif action == 5 and rng.random() < 0.1:
             sender.reset()
-        elif action == 6 and flying and rng.random() < 0.2:
-            flying.pop(rng.randrange(len(flying)))
-        elif action >= 6 and flying:
-            at = rng.randrange(min(3, len(flying)))
-            deliver(flying[at] if rng.random() < 0.1 else flying.pop(at))
+        elif action == 6 and in_flight and rng.random() < 0.2:
+            in_flight.pop(rng.randrange(len(in_flight)))
+        elif action >= 6 and in_flight:
+            index = rng.randrange(min(3, len(in_flight)))
+            deliver(in_flight[index] if rng.random() < 0.1 else in_flight.pop(index))
         else:
             heartbeat = sender.heartbeat()
             if heartbeat is not None:
-                flying.append(heartbeat)
+                in_flight.append(heartbeat)
         for number in receiver.accepted_groups():
-            assert true[number] == receiver.quiesced[number].term
-    flying.clear()
+            assert terms[number] == receiver.quiesced[number].term
+    in_flight.clear()
     sender.quiesce(pair_of(9))  # a sender that was reset is silent until a group quiesces
     for _ in range(6):
         heartbeat = sender.heartbeat()
-        while heartbeat is not None or flying:
-            deliver(heartbeat if heartbeat is not None else flying.pop(0))
+        while heartbeat is not None or in_flight:
+            deliver(heartbeat if heartbeat is not None else in_flight.pop(0))
             heartbeat = None
     assert receiver.quiesced == sender.quiesced
     assert receiver.accepted_groups() == list(receiver.quiesced)
     assert all(sender.is_confirmed(number) for number in sender.quiesced)
 
 
-def test_a_pair_is_settled_only_by_an_answer_to_a_beat_that_named_it() -> None:
+def test_response_to_an_older_heartbeat_does_not_confirm_a_newer_term() -> None:
     sender, receiver = HeartbeatSender(1), HeartbeatReceiver(2)
     sender.quiesce(pair_of(1))
     first = sender.heartbeat()
     assert first is not None
     sender.quiesce(pair_of(1, term=2))
-    answer = receiver.receive(first, lambda _: True, lambda _: None)
-    assert answer is not None
-    assert answer.equal
-    assert sender.on_response(answer) == (True, ())
+    response = receiver.receive(first, lambda _: True, lambda _: None)
+    assert response is not None
+    assert response.equal
+    assert sender.on_response(response) == (True, ())
     assert not sender.is_confirmed(1)
 
 
-def test_beats_and_answers_as_bytes() -> None:
+def test_heartbeat_messages_round_trip_and_reject_truncation() -> None:
     heartbeat = CoalescedHeartbeat(1 << 63, 7, True, (1 << 64) - 1, (pair_of(1), pair_of(2, 1 << 60, 5)), (3, 4))
     assert CoalescedHeartbeat.decode(memoryview(heartbeat.encode())) == heartbeat
-    answer = HeartbeatResponse(5, 6, 7, False, (1, 9))
-    assert HeartbeatResponse.decode(memoryview(answer.encode())) == answer
-    for data, kind in ((heartbeat.encode(), CoalescedHeartbeat), (answer.encode(), HeartbeatResponse)):
+    response = HeartbeatResponse(5, 6, 7, False, (1, 9))
+    assert HeartbeatResponse.decode(memoryview(response.encode())) == response
+    for data, kind in ((heartbeat.encode(), CoalescedHeartbeat), (response.encode(), HeartbeatResponse)):
         for cut in range(len(data)):
             with pytest.raises(CorruptData):
                 kind.decode(memoryview(data[:cut]))  # type: ignore[attr-defined]
 
 
-def test_a_deposed_leader_hears_from_a_follower_that_its_beats_do_not_hold() -> None:
+def test_deposed_leader_steps_down_when_a_follower_rejects_its_heartbeat() -> None:
     """The old leader is cut off from the new one, so only the third node can reject its heartbeats."""
 
     async def main() -> None:
@@ -392,49 +392,49 @@ def test_a_deposed_leader_hears_from_a_follower_that_its_beats_do_not_hold() -> 
 
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("quiet", [False, True], ids=["at work", "covered by beats"])
-def test_a_leader_whose_process_has_ended_is_waited_for_no_longer(quiet: bool) -> None:
+def test_node_down_notification_speeds_up_the_election(quiet: bool) -> None:
     """Notifying both followers shortens the outage. Notifying only one does not lengthen it much."""
 
-    async def outage_s(seed: int, told: tuple[int, ...]) -> float:
-        cluster = Cluster(seed)
+    async def outage_s(seed: int, notified: tuple[int, ...]) -> float:
+        cluster = RaftCluster(seed)
         await cluster.start()
         loop = asyncio.get_running_loop()
         node = await cluster.leader()
-        await all_led(cluster)
+        await wait_for_leaders(cluster)
         if quiet:
             await asyncio.sleep(3)
         began = loop.time()
         await cluster.crash(node)
         await asyncio.sleep(0.005)  # what it had sent has arrived
         left = list(cluster.drivers)
-        for place in told:
-            cluster.drivers[left[place]].on_node_down(node)
-            cluster.drivers[left[place]].on_node_down(node)  # by another connection
-        await all_led(cluster, left)
+        for position in notified:
+            cluster.drivers[left[position]].on_node_down(node)
+            cluster.drivers[left[position]].on_node_down(node)  # by another connection
+        await wait_for_leaders(cluster, left)
         await cluster.close()
         return loop.time() - began
 
-    def outages(*told: int) -> list[float]:
-        found = []
+    def outages(*notified: int) -> list[float]:
+        durations = []
         for seed in range(12):
-            run_virtual(lambda seed=seed: _append(found, outage_s(seed, told)))  # type: ignore[misc]
-        return found
+            run_virtual(lambda seed=seed: _append(durations, outage_s(seed, notified)))  # type: ignore[misc]
+        return durations
 
-    patient, told = outages(), outages(0, 1)
+    patient, notified = outages(), outages(0, 1)
     assert min(patient) > 3 * TICK_S
-    assert max(told) < 3 * TICK_S
+    assert max(notified) < 3 * TICK_S
     assert max(outages(0)) <= max(4 * ELECTION_TICKS * TICK_S, max(patient))
 
 
-def test_who_has_much_to_apply_does_not_hurry_to_lead() -> None:
+def test_replica_with_an_apply_backlog_does_not_campaign_early() -> None:
     """Such a replica, typically just restarted, could not serve until it has applied its backlog."""
 
     async def main() -> None:
         for seed in range(12):
-            cluster = Cluster(seed)
+            cluster = RaftCluster(seed)
             await cluster.start()
             node = await cluster.leader()
-            await all_led(cluster)
+            await wait_for_leaders(cluster)
             led = [number for number, group in cluster.every[node].items() if group.leads]
             await cluster.crash(node)
             late, other = list(cluster.drivers)
@@ -442,20 +442,20 @@ def test_who_has_much_to_apply_does_not_hurry_to_lead() -> None:
                 patch.setattr(group_module, "APPLY_LAG_MAX", -1)
                 cluster.drivers[late].on_node_down(node)
             cluster.drivers[other].on_node_down(node)
-            await all_led(cluster, [late, other])
+            await wait_for_leaders(cluster, [late, other])
             assert all(cluster.every[late][number].leader_node == other for number in led)
             await cluster.close()
 
     run_virtual(main)
 
 
-async def _append(found: list[float], outage: Awaitable[float]) -> None:
-    found.append(await outage)
+async def _append(durations: list[float], outage: Awaitable[float]) -> None:
+    durations.append(await outage)
 
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(3))
-def test_a_leader_that_was_said_to_be_gone_and_is_not_is_followed_again(seed: int) -> None:
+def test_follower_finds_its_leader_again_after_a_false_node_down_notification(seed: int) -> None:
     """The leader's coalesced heartbeats continue, and must not count as accepted by a node that has campaigned."""
 
     async def main() -> None:
@@ -466,7 +466,7 @@ def test_a_leader_that_was_said_to_be_gone_and_is_not_is_followed_again(seed: in
         await asyncio.sleep(3)
         for every in cluster.every.values():
             assert all(group.raw.leader for group in every.values())
-        assert ticked(cluster) == 0
+        assert active_timers(cluster) == 0
         await cluster.close()
 
     run_virtual(main, debug=False)

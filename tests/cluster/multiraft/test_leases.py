@@ -19,15 +19,15 @@ from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import MessageType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import node_settings
-from tests.support.raft_drivers import TICK_MS, Cluster, run_virtual
+from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual
 
 PROMISE_MS = 3 * TICK_MS  # the test cluster's election timeout is 5 ticks
 ABOUT_READS = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP, MessageType.READ_INDEX, MessageType.READ_INDEX_RESP)
 SEEDS = range(6)
 
 
-async def led(seed: int, count: int = 3) -> tuple[Cluster, int]:
-    cluster = Cluster(seed, count, promise_ms=PROMISE_MS)
+async def start_cluster(seed: int, count: int = 3) -> tuple[RaftCluster, int]:
+    cluster = RaftCluster(seed, count, promise_ms=PROMISE_MS)
     await cluster.start()
     leader = await cluster.leader()
     await cluster.settle()
@@ -35,9 +35,9 @@ async def led(seed: int, count: int = 3) -> tuple[Cluster, int]:
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_after_one_round_reads_ask_nobody_for_a_while(count: int) -> None:
+def test_lease_allows_local_reads_until_it_expires(count: int) -> None:
     async def main() -> None:
-        cluster, leader = await led(21, count)
+        cluster, leader = await start_cluster(21, count)
         driver, group = cluster.drivers[leader], cluster.groups[leader]
         assert not driver.try_local_read(group)
         await driver.read_barrier(group)
@@ -55,7 +55,7 @@ def test_after_one_round_reads_ask_nobody_for_a_while(count: int) -> None:
 
 def test_a_transfer_ends_the_lease_for_the_rest_of_the_term() -> None:
     async def main() -> None:
-        cluster, leader = await led(22)
+        cluster, leader = await start_cluster(22)
         driver, group = cluster.drivers[leader], cluster.groups[leader]
         await driver.read_barrier(group)
         cluster.isolate(leader)
@@ -73,9 +73,9 @@ def test_a_transfer_ends_the_lease_for_the_rest_of_the_term() -> None:
     run_virtual(main)
 
 
-def test_a_voter_that_has_restarted_keeps_what_it_promised() -> None:
+def test_restarted_voter_honours_its_lease_promise() -> None:
     async def main() -> None:
-        cluster, leader = await led(24)
+        cluster, leader = await start_cluster(24)
         voter, candidate = (node for node in cluster.groups if node != leader)
         cluster.cut = {frozenset((leader, candidate))}
         await cluster.drivers[leader].read_barrier(cluster.groups[leader])
@@ -95,11 +95,11 @@ def test_a_voter_that_has_restarted_keeps_what_it_promised() -> None:
     run_virtual(main)
 
 
-def test_who_promises_nothing_gives_no_lease() -> None:
+def test_leader_gets_no_lease_from_followers_with_leases_disabled() -> None:
     """Nodes of an earlier release, or with other settings, make no such promise."""
 
     async def main() -> None:
-        cluster, leader = await led(23)
+        cluster, leader = await start_cluster(23)
         driver, group = cluster.drivers[leader], cluster.groups[leader]
         for member in group.nodes.values():
             if member != leader:
@@ -113,13 +113,13 @@ def test_who_promises_nothing_gives_no_lease() -> None:
     run_virtual(main)
 
 
-def test_a_restart_with_other_settings_keeps_the_promises_of_before() -> None:
+def test_lease_promise_survives_a_restart_with_other_settings() -> None:
     disk = SimulatedDisk(random.Random(1))
-    at = "/node/log", ("/node/data",), disk.random
+    arguments = "/node/log", ("/node/data",), disk.random
     first = node_settings("node1", leader_lease=True, election_timeout_ms=1_000)
-    assert open_identity(disk, *at, promise_ms(first)).promise_ms == 800
+    assert open_identity(disk, *arguments, promise_ms(first)).promise_ms == 800
     for later in (node_settings("node1"), replace(first, election_timeout_ms=300)):
-        identity = open_identity(disk, *at, promise_ms(later))
+        identity = open_identity(disk, *arguments, promise_ms(later))
         assert identity.promise_ms == 800
         unused = cast(Any, None)
         world = cast(Any, SimpleNamespace(random=random.Random(2)))
@@ -134,7 +134,7 @@ class Trial:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(f"lease:{seed}")
-        self.cluster = Cluster(seed, promise_ms=PROMISE_MS, drift=CLOCK_DRIFT_MAX / 2)
+        self.cluster = RaftCluster(seed, promise_ms=PROMISE_MS, drift=CLOCK_DRIFT_MAX / 2)
         self.acknowledged: set[bytes] = set()
         self.by_lease = 0
         self.held: list[Callable[[], None]] = []
@@ -166,7 +166,7 @@ class Trial:
                     self.by_lease += 1
                     assert self.acknowledged <= set(self.cluster.machines[node].applied), f"node {node} reads old data"
 
-    async def ask(self) -> None:
+    async def start_leases(self) -> None:
         """Issue read barriers repeatedly, because they start leases."""
         while True:
             await asyncio.sleep(self.random.uniform(0.0, 0.05))
@@ -175,7 +175,7 @@ class Trial:
                     barrier = asyncio.ensure_future(self.cluster.drivers[node].read_barrier(group))
                     barrier.add_done_callback(lambda done: done.cancelled() or done.exception())
 
-    async def harm(self, rounds: int) -> None:
+    async def inject_faults(self, rounds: int) -> None:
         cluster, rng = self.cluster, self.random
         carry = cluster.carry
 
@@ -198,11 +198,11 @@ class Trial:
                 cluster.drivers[leader].transfer_leader(group, 100 + rng.choice(others))
                 await asyncio.sleep(rng.uniform(0.0, 0.004))
             if what == "restart":  # while another node, cut off from the leader, campaigns
-                one = others.pop(rng.randrange(len(others)))
+                voter = others.pop(rng.randrange(len(others)))
                 cluster.cut = {frozenset((leader, other)) for other in others}
                 await asyncio.sleep(rng.uniform(0.8, 1.6))
-                await cluster.crash(one)
-                await cluster.start_node(one)
+                await cluster.crash(voter)
+                await cluster.start_node(voter)
             self.slow = what == "late"
             if what != "late":
                 cluster.isolate(leader)
@@ -213,8 +213,8 @@ class Trial:
     async def run(self, rounds: int) -> None:
         await self.cluster.start()
         await self.cluster.leader()
-        work: list[Awaitable[None]] = [self.write(), self.read(), self.ask(), self.harm(rounds)]
-        tasks = [asyncio.ensure_future(one) for one in work]
+        work: list[Awaitable[None]] = [self.write(), self.read(), self.start_leases(), self.inject_faults(rounds)]
+        tasks = [asyncio.ensure_future(job) for job in work]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in tasks:
             task.cancel()
@@ -228,5 +228,5 @@ class Trial:
 
 @pytest.mark.slow(seconds=17)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_lease_gives_an_old_answer(seed: int) -> None:
+def test_lease_reads_are_never_stale_under_faults(seed: int) -> None:
     run_virtual(lambda: Trial(seed).run(20), debug=False)

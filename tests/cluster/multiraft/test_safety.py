@@ -22,12 +22,12 @@ from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import Entries, Message, MessageType
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
-from tests.support.raft_drivers import Cluster, run_virtual, world_of
+from tests.support.raft_drivers import RaftCluster, run_virtual, world_of
 
 SOON_S = 0.3  # shorter than an election timeout, longer than any message delay
 
 
-def hold_the_disk(cluster: Cluster, node: int) -> Callable[[], None]:
+def hold_the_disk(cluster: RaftCluster, node: int) -> Callable[[], None]:
     """Hold back a node's log writes until the returned function is called."""
     log = cluster.logs[node]
     submit = log.submit
@@ -52,12 +52,12 @@ def hold_the_disk(cluster: Cluster, node: int) -> Callable[[], None]:
 class HeldBack:
     """Holds the messages to a node that `picks` selects. `release` delivers them even through a partition."""
 
-    def __init__(self, cluster: Cluster, to: int, picks: Callable[[object, MessageType], bool]) -> None:
+    def __init__(self, cluster: RaftCluster, to: int, picks: Callable[[object, MessageType], bool]) -> None:
         self._cluster = cluster
         self._carry = cluster.carry
         self._to = to
         self._picks = picks
-        self.words: list[tuple[int, int, int, bytes | CoalescedHeartbeat | HeartbeatResponse]] = []
+        self.messages: list[tuple[int, int, int, bytes | CoalescedHeartbeat | HeartbeatResponse]] = []
         cluster.carry = self._hold  # type: ignore[method-assign]
 
     def _hold(
@@ -69,17 +69,17 @@ class HeldBack:
         kind: MessageType,
     ) -> None:
         if target == self._to and self._picks(data, kind):
-            self.words.append((source, target, group, data))
+            self.messages.append((source, target, group, data))
         else:
             self._carry(source, target, group, data, kind)
 
     def release(self) -> None:
         self._cluster.carry = self._carry  # type: ignore[method-assign]
-        for word in self.words:
-            self._cluster.deliver(*word)
+        for message in self.messages:
+            self._cluster.deliver(*message)
 
 
-async def overtake(cluster: Cluster, old: int) -> None:
+async def overtake(cluster: RaftCluster, old: int) -> None:
     """Isolate the leader, and have the others elect a new one and commit an entry before it steps down."""
     cluster.isolate(old)
     others = [node for node in cluster.groups if node != old]
@@ -95,16 +95,16 @@ async def overtake(cluster: Cluster, old: int) -> None:
     assert cluster.groups[old].leads, "this took so long that the old leader gave up by itself"
 
 
-async def led(seed: int, *, plain: bool = False) -> tuple[Cluster, int]:
+async def start_cluster(seed: int, *, plain: bool = False) -> tuple[RaftCluster, int]:
     """Start three nodes, wait until they are in sync, and return the cluster and its leader."""
-    cluster = Cluster(seed, plain=plain)
+    cluster = RaftCluster(seed, plain=plain)
     await cluster.start()
     leader = await cluster.leader()
     await cluster.settle()
     return cluster, leader
 
 
-async def answered_with_the_newer(cluster: Cluster, old: int, read: asyncio.Future[int]) -> None:
+async def assert_read_sees_new_entry(cluster: RaftCluster, old: int, read: asyncio.Future[int]) -> None:
     """Heal the network, assert that the pending read sees the new leader's entry, and close the cluster."""
     await cluster.settle()
     await read
@@ -117,7 +117,7 @@ def test_nothing_is_acknowledged_before_it_is_on_a_majoritys_disks(count: int) -
     """A single entry takes the fast path, and two are sent as a regular message."""
 
     async def main() -> None:
-        cluster, leader = await led(11)
+        cluster, leader = await start_cluster(11)
         followers = [node for node in cluster.groups if node != leader]
         releases = [hold_the_disk(cluster, node) for node in followers]
         (future, *_) = cluster.drivers[leader].propose(cluster.groups[leader], [b"written"] * count)
@@ -144,7 +144,7 @@ def test_nothing_is_acknowledged_before_it_is_on_a_majoritys_disks(count: int) -
 
 def test_no_vote_is_given_before_it_is_on_disk() -> None:
     async def main() -> None:
-        cluster, leader = await led(12)
+        cluster, leader = await start_cluster(12)
         candidate, voter = (node for node in cluster.groups if node != leader)
         release = hold_the_disk(cluster, voter)
         cluster.isolate(leader)
@@ -168,7 +168,7 @@ def test_a_vote_outlives_the_process() -> None:
     """This holds even if the commit index stored with the vote is behind."""
 
     async def main() -> None:
-        cluster = Cluster(19)
+        cluster = RaftCluster(19)
         await cluster.start()
         leader = await cluster.leader()
         for number in range(5):
@@ -195,14 +195,14 @@ def test_a_vote_outlives_the_process() -> None:
 
 
 @pytest.mark.parametrize("plain", [False, True], ids=["beats", "plain"])
-def test_a_leader_that_was_overtaken_confirms_no_read(plain: bool) -> None:
+def test_deposed_leader_does_not_confirm_reads(plain: bool) -> None:
     async def main() -> None:
-        cluster, old = await led(13, plain=plain)
+        cluster, old = await start_cluster(13, plain=plain)
         await overtake(cluster, old)
         read = asyncio.ensure_future(cluster.drivers[old].read_barrier(cluster.groups[old], leader_only=True))
         await asyncio.sleep(SOON_S)
         assert not read.done()
-        await answered_with_the_newer(cluster, old, read)
+        await assert_read_sees_new_entry(cluster, old, read)
 
     run_virtual(main)
 
@@ -211,12 +211,12 @@ def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
     """Responses to an earlier read's heartbeats predate the new leader, so they cannot confirm a later read."""
 
     async def main() -> None:
-        cluster, old = await led(14)
+        cluster, old = await start_cluster(14)
         group, driver = cluster.groups[old], cluster.drivers[old]
         held = HeldBack(cluster, old, lambda _, kind: kind is MessageType.HEARTBEAT_RESP)
         first = asyncio.ensure_future(driver.read_barrier(group))
         await asyncio.sleep(0.05)
-        assert held.words
+        assert held.messages
         await overtake(cluster, old)
         second = asyncio.ensure_future(driver.read_barrier(group))
         await asyncio.sleep(0.01)
@@ -224,22 +224,22 @@ def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
         await asyncio.sleep(SOON_S / 3)
         assert first.done(), "a read may be answered as of before the other leader"
         assert not second.done()
-        await answered_with_the_newer(cluster, old, second)
+        await assert_read_sees_new_entry(cluster, old, second)
 
     run_virtual(main)
 
 
-def test_the_hash_of_quiet_groups_confirms_no_read() -> None:
+def test_coalesced_heartbeat_response_does_not_confirm_a_read() -> None:
     """The response may have been in flight while the others elected a leader and committed a write."""
 
     async def main() -> None:
-        cluster, old = await led(15)
+        cluster, old = await start_cluster(15)
         group, driver = cluster.groups[old], cluster.drivers[old]
         while len(group.quiesced_on) < 2:  # noqa: ASYNC110 - the group has to become quiet first
             await asyncio.sleep(0.05)
         await asyncio.sleep(0.5)
         held = HeldBack(cluster, old, lambda data, _: isinstance(data, HeartbeatResponse))
-        while len(held.words) < 2:  # noqa: ASYNC110
+        while len(held.messages) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         await overtake(cluster, old)
         read = asyncio.ensure_future(driver.read_barrier(group))
@@ -247,40 +247,40 @@ def test_the_hash_of_quiet_groups_confirms_no_read() -> None:
         held.release()
         await asyncio.sleep(SOON_S / 3)
         assert not read.done()
-        await answered_with_the_newer(cluster, old, read)
+        await assert_read_sees_new_entry(cluster, old, read)
 
     run_virtual(main)
 
 
-def test_a_snapshot_counts_when_its_mark_is_durable() -> None:
+def test_snapshot_is_installed_only_after_its_log_record_is_durable() -> None:
     async def main() -> None:
-        cluster, leader = await led(16)
-        far = next(node for node in cluster.groups if node != leader)
-        cluster.isolate(far)
+        cluster, leader = await start_cluster(16)
+        lagging = next(node for node in cluster.groups if node != leader)
+        cluster.isolate(lagging)
         for number in range(20):
             await asyncio.gather(*cluster.drivers[leader].propose(cluster.groups[leader], [b"%d" % number]))
         group = cluster.groups[leader]
         cluster.logs[leader].submit([CompactRecord(group.replica, 15, group.log.term(15))], lambda: None)
         await asyncio.sleep(SOON_S)
-        before = list(cluster.machines[far].applied)
-        release = hold_the_disk(cluster, far)
+        before = list(cluster.machines[lagging].applied)
+        release = hold_the_disk(cluster, lagging)
         cluster.heal()
-        while not cluster.groups[far].raw.restoring:  # noqa: ASYNC110
+        while not cluster.groups[lagging].raw.restoring:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         await asyncio.sleep(SOON_S)
-        assert cluster.machines[far].applied == before
-        assert cluster.groups[far].raw.status().applied < 15
+        assert cluster.machines[lagging].applied == before
+        assert cluster.groups[lagging].raw.status().applied < 15
         release()
         await cluster.settle()
-        assert cluster.machines[far].applied == cluster.machines[leader].applied
+        assert cluster.machines[lagging].applied == cluster.machines[leader].applied
         await cluster.close()
 
     run_virtual(main)
 
 
-def test_nothing_is_applied_that_the_log_does_not_hold() -> None:
+def test_applying_undurable_or_repeated_entries_violates_an_invariant() -> None:
     async def main() -> None:
-        cluster = Cluster(17, count=1)
+        cluster = RaftCluster(17, count=1)
         await cluster.start()
         node = await cluster.leader()
         group = cluster.groups[node]
@@ -309,7 +309,7 @@ def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
     """A node that lost its disks has lost its votes, so messages under its old id must be ignored."""
 
     async def main() -> None:
-        cluster = Cluster(18)
+        cluster = RaftCluster(18)
         await cluster.start()
         group = cluster.groups[1]
         listener = Listener(group)
@@ -318,7 +318,7 @@ def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
             world_of(18), unused, unused, cast(RaftDriver, listener), {}, {2: 77}, lambda: None, unused, unused
         )
 
-        def said(node: int, incarnation: int, message: Message, generation: int = group.generation) -> int:
+        def delivered(node: int, incarnation: int, message: Message, generation: int = group.generation) -> int:
             batches: list[bytes] = []
             outbox = PeerOutbox(node, incarnation, lambda *parts: bool(batches.append(parts[2])))
             outbox.post(1, replace(group, generation=generation), message, False)
@@ -328,13 +328,13 @@ def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
             return len(listener.taken) - before
 
         vote = Message(MessageType.VOTE_RESP, 101, 102, 3)
-        assert said(2, 77, vote) == 1
-        assert said(2, 78, vote) == 0  # wiped
-        assert said(2, 77, vote, generation=2) == 0
-        assert said(2, 77, Message(MessageType.VOTE_RESP, 109, 102, 3)) == 0
-        assert said(2, 77, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0  # wrong sender
-        assert said(3, 5, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 1  # the first incarnation is recorded
-        assert said(3, 6, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0
+        assert delivered(2, 77, vote) == 1
+        assert delivered(2, 78, vote) == 0  # wiped
+        assert delivered(2, 77, vote, generation=2) == 0
+        assert delivered(2, 77, Message(MessageType.VOTE_RESP, 109, 102, 3)) == 0
+        assert delivered(2, 77, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0  # wrong sender
+        assert delivered(3, 5, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 1  # the first incarnation is recorded
+        assert delivered(3, 6, Message(MessageType.VOTE_RESP, 101, 103, 3)) == 0
         await cluster.close()
 
     run_virtual(main)

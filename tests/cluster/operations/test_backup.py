@@ -13,12 +13,12 @@ import pytest
 
 from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=48)
 
 WEEK_MS = 604_800_000
-QUESTIONS = (
+QUERIES = (
     "SELECT * FROM root.plant.line1",
     "SELECT * FROM root.plant.line2.press",
     "SELECT count(*), max_value(*) FROM root.plant GROUP BY LEVEL = 1",
@@ -34,7 +34,7 @@ QUESTIONS = (
 )
 
 
-def fill(peer: Peer) -> None:
+def fill(peer: TranscriptSession) -> None:
     for sql in (
         "SET STORAGE GROUP TO root.plant",
         "SET STORAGE GROUP TO root.fleet",
@@ -67,11 +67,11 @@ def fill(peer: Peer) -> None:
     assert peer.answer("SET TTL TO root.fleet 3000000000000") == ["ok"]
 
 
-def told(cluster: Processes) -> list[list[str]]:
-    peer = Peer("127.0.0.1", cluster.ports[-1], {})
-    answers = [peer.answer(sql) for sql in QUESTIONS]
+def query_results(cluster: Processes) -> list[list[str]]:
+    peer = TranscriptSession("127.0.0.1", cluster.ports[-1], {})
+    results = [peer.answer(sql) for sql in QUERIES]
     peer.close()
-    return answers
+    return results
 
 
 def tool(cluster: Processes, *words: str, node: int = 1) -> dict[str, Any]:
@@ -91,14 +91,14 @@ def test_a_backup_is_restored_into_clusters_of_other_sizes(
 ) -> None:
     directory = tmp_path / "backup"
     with new_cluster(nodes=3, replication=2) as cluster:
-        peer = Peer("127.0.0.1", cluster.ports[0], {})
+        peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
         fill(peer)
         peer.close()
-        before, content = told(cluster), tool(cluster, "content", node=2)
+        before, content = query_results(cluster), tool(cluster, "content", node=2)
         assert set(content["storage_groups"]) == {"root.empty", "root.fleet", "root.plant"}
-        made = tool(cluster, "backup", str(directory), node=3)
-        assert made["groups"] == 3
-        assert made["bytes"] > 0
+        backup = tool(cluster, "backup", str(directory), node=3)
+        assert backup["groups"] == 3
+        assert backup["bytes"] > 0
         assert "is not empty" in refusal(cluster, "backup", str(directory))
         assert "absolute path" in refusal(cluster, "backup", "backup")
         assert "restore into a new cluster" in refusal(cluster, "restore", str(directory))
@@ -108,28 +108,30 @@ def test_a_backup_is_restored_into_clusters_of_other_sizes(
             assert (done["storage_groups"], done["equal"], done["left_out"]) == (3, True, [])
             assert done["points"] > 200
             if nodes == 1:  # once more, as after an attempt that failed: users and roles are there already
-                again = Peer("127.0.0.1", other.ports[0], {})
+                again = TranscriptSession("127.0.0.1", other.ports[0], {})
                 assert again.answer("DELETE STORAGE GROUP root.*") == ["ok"]
                 again.close()
                 assert tool(other, "restore", str(directory))["equal"]
             assert tool(other, "content") == content
-            assert told(other) == before
+            assert query_results(other) == before
 
 
-def test_what_is_no_whole_backup_is_refused(new_cluster: Callable[..., Processes], tmp_path: Path) -> None:
+def test_restore_rejects_missing_incomplete_and_corrupt_backups(
+    new_cluster: Callable[..., Processes], tmp_path: Path
+) -> None:
     directory = tmp_path / "backup"
     with new_cluster(nodes=1) as cluster:
-        peer = Peer("127.0.0.1", cluster.ports[0], {})
+        peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
         fill(peer)
         peer.close()
         tool(cluster, "backup", str(directory))
     with new_cluster(nodes=1) as other:
         assert "is not a backup" in refusal(other, "restore", str(tmp_path / "nothing"))
-        damaged = next(path for path in sorted(directory.rglob("*.chunk")))
-        data = bytearray(damaged.read_bytes())
+        corrupt = next(path for path in sorted(directory.rglob("*.chunk")))
+        data = bytearray(corrupt.read_bytes())
         data[len(data) // 2] ^= 4
-        damaged.write_bytes(bytes(data))
-        assert f"{damaged.name} does not match its checksum" in refusal(other, "restore", str(directory))
+        corrupt.write_bytes(bytes(data))
+        assert f"{corrupt.name} does not match its checksum" in refusal(other, "restore", str(directory))
         whole = (directory / "backup.json").read_bytes()
         for text in (whole[: len(whole) // 2], b"[]", b'{"version": 1}', b'{"version": 7}'):
             (directory / "backup.json").write_bytes(text)
@@ -149,7 +151,7 @@ def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
     stop = threading.Event()
 
     def write(port: int) -> None:
-        peer = Peer("127.0.0.1", port, {})
+        peer = TranscriptSession("127.0.0.1", port, {})
         while not stop.is_set():
             number = len(acknowledged)
             if peer.answer(f"INSERT INTO root.load{number % 5}.d(timestamp, s) VALUES ({number}, {number})") == ["ok"]:
@@ -170,7 +172,7 @@ def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
             writer.join()
     with new_cluster(nodes=1) as other:
         tool(other, "restore", str(directory))
-        peer = Peer("127.0.0.1", other.ports[0], {})
+        peer = TranscriptSession("127.0.0.1", other.ports[0], {})
         rows = [int(peer.answer(f"SELECT count(s) FROM root.load{group}.d")[1]) for group in range(5)]
         peer.close()
         assert sure <= sum(rows) <= len(acknowledged)

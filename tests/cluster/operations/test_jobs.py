@@ -35,7 +35,7 @@ HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
         (InvariantViolation("1 is not 2"), "internal error: InvariantViolation('1 is not 2')", True),
     ],
 )
-def test_how_a_job_ended_is_told(error: Exception | None, failure: str, ends_node: bool) -> None:
+def test_job_progress_reports_the_result_or_failure(error: Exception | None, failure: str, ends_node: bool) -> None:
     async def main() -> None:
         faults: list[BaseException] = []
         jobs = JobRunner(context_of(world_of(1), fault=faults.append))
@@ -58,10 +58,10 @@ def test_how_a_job_ended_is_told(error: Exception | None, failure: str, ends_nod
     run_virtual(main)
 
 
-class Giver(Backup):
+class BackupSource(Backup):
     """A backup source that leads group 7 and awaits a callback before it creates each copy."""
 
-    def __init__(self, made: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, wait: Callable[[], Awaitable[None]]) -> None:
         async def barrier(*_: Any, **__: Any) -> int:
             return 1
 
@@ -88,12 +88,12 @@ class Giver(Backup):
         )
         bandwidth = Bandwidth(self.context, lambda: 0)
         self.copies = CopyServer(self.context, bandwidth)
-        super().__init__(self.context, self._made, self.copies, FileFetcher(self.context, bandwidth))
+        super().__init__(self.context, self._create_copy, self.copies, FileFetcher(self.context, bandwidth))
         self.files: tuple[CopiedFile, ...] = ()
-        self._wait = made
+        self._wait = wait
         self.released = 0
 
-    async def _made(self, group: int) -> Any:
+    async def _create_copy(self, group: int) -> Any:
         assert group == 7
         await self._wait()
 
@@ -107,11 +107,11 @@ class Giver(Backup):
         return (await self.context.calls.call(1, BACKUP_OPEN, GroupRequest(7), deadline)).copy
 
 
-def test_a_copy_that_nobody_fetches_any_more_is_let_go() -> None:
+def test_idle_backup_copy_is_released_after_a_timeout() -> None:
     """Otherwise the files pinned for a vanished receiver would occupy the disk until the next backup."""
 
     async def main() -> None:
-        backup = Giver(lambda: asyncio.sleep(0))
+        backup = BackupSource(lambda: asyncio.sleep(0))
         sweep = asyncio.ensure_future(backup.copies.run())
         await backup.open()
         await asyncio.sleep(COPY_IDLE_MS_MAX / 2000)
@@ -124,9 +124,9 @@ def test_a_copy_that_nobody_fetches_any_more_is_let_go() -> None:
     run_virtual(main, limit_s=3_600)
 
 
-def test_a_copy_that_took_long_to_make_is_not_let_go_at_once() -> None:
+def test_idle_timeout_of_a_backup_copy_starts_when_it_is_ready() -> None:
     async def main() -> None:
-        backup = Giver(lambda: asyncio.sleep(COPY_IDLE_MS_MAX / 1000 - 10))
+        backup = BackupSource(lambda: asyncio.sleep(COPY_IDLE_MS_MAX / 1000 - 10))
         sweep = asyncio.ensure_future(backup.copies.run())
         await backup.open()
         await asyncio.sleep(60)
@@ -137,13 +137,13 @@ def test_a_copy_that_took_long_to_make_is_not_let_go_at_once() -> None:
     run_virtual(main, limit_s=3_600)
 
 
-def test_so_many_copies_are_given_at_once_also_while_they_are_made() -> None:
+def test_backup_copy_limit_includes_copies_still_being_created() -> None:
     async def main() -> None:
-        backup = Giver(lambda: asyncio.sleep(1))
+        backup = BackupSource(lambda: asyncio.sleep(1))
         outcomes = await asyncio.gather(*(backup.open() for _ in range(COPIES_MAX + 3)), return_exceptions=True)
-        refused = [one for one in outcomes if isinstance(one, CallerError)]
+        refused = [outcome for outcome in outcomes if isinstance(outcome, CallerError)]
         assert len(refused) == 3
-        assert all(one.code == Status.WRITE_PROCESS_REJECT for one in refused)
+        assert all(outcome.code == Status.WRITE_PROCESS_REJECT for outcome in refused)
         backup.copies.close()
         assert backup.released == COPIES_MAX
 
@@ -151,9 +151,9 @@ def test_so_many_copies_are_given_at_once_also_while_they_are_made() -> None:
 
 
 @pytest.mark.parametrize("broken", [False, True], ids=["whole", "broken"])
-def test_a_group_is_copied_or_its_broken_file_is_named(broken: bool) -> None:
+def test_backup_copies_a_group_or_names_its_corrupt_file(broken: bool) -> None:
     async def main() -> None:
-        backup = Giver(lambda: asyncio.sleep(0))
+        backup = BackupSource(lambda: asyncio.sleep(0))
         data = b"some points"
         listed = crc32c.crc32c(b"other points" if broken else data)
         backup.files = (
@@ -167,8 +167,8 @@ def test_a_group_is_copied_or_its_broken_file_is_named(broken: bool) -> None:
         else:
             assert await backup.run("/backup", job) == {"directory": "/backup", "groups": 1, "bytes": 19}
             files = backup.context.world.files
-            (told,) = json.loads(files.open("/backup/backup.json").read(0, 1_000))["groups"]
-            assert (told["group"], told["index"], len(told["files"])) == (7, 1, 2)
+            (entry,) = json.loads(files.open("/backup/backup.json").read(0, 1_000))["groups"]
+            assert (entry["group"], entry["index"], len(entry["files"])) == (7, 1, 2)
             assert files.open("/backup/group-7/units/1.0.7/1.chunk").read(0, 100) == data
             assert (job.done, job.total) == (15, 15)
         assert backup.released == 1

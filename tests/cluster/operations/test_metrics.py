@@ -16,7 +16,7 @@ from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
 
-def test_growth_by_what_is_there() -> None:
+def test_daily_disk_growth_is_estimated_from_file_sizes_and_ttl() -> None:
     """One database receives a megabyte a day for 40 days, with no TTL, a longer TTL and a shorter one."""
     day, week, now = 86_400_000, 604_800_000, 40 * 86_400_000
     sizes = {}
@@ -24,8 +24,8 @@ def test_growth_by_what_is_there() -> None:
         sizes[number * day // week] = sizes.get(number * day // week, 0) + 1_000_000
     files = [(ShardId(1, week_of), file_of(size, max(0, week_of * week))) for week_of, size in sizes.items()]
     for ttl, wanted in ((None, 1_000_000), (60 * day, 1_000_000), (39 * day, 0)):
-        found = bytes_per_day(files, now, week, day, {1: ttl})
-        assert found == pytest.approx(wanted, rel=0.01)
+        growth = bytes_per_day(files, now, week, day, {1: ttl})
+        assert growth == pytest.approx(wanted, rel=0.01)
     young = [(ShardId(1, 5), file_of(500_000, now - day // 2))]  # began half a day ago
     assert bytes_per_day(young, now, week, day, {}) == pytest.approx(1_000_000)
 
@@ -39,31 +39,31 @@ def load(trial: Trial) -> dict[int, dict[str, Any]]:
     return {row["id"]: row for row in trial.ask(1, "load")["nodes"]}
 
 
-def test_the_load_of_all_nodes_is_what_clients_did() -> None:
+def test_load_report_counts_the_client_requests_of_each_node() -> None:
     with Trial(1) as trial:
         for row in range(6):
             trial.execute(f"INSERT INTO root.a.d(timestamp, x, y) VALUES ({row}, 1, 2.5)", through=1 + row % 2)
         trial.run(trial.client(2).query("SELECT x FROM root.a.d"))
         with pytest.raises(CallerError):
             trial.execute("SELEKT", through=2)
-        found = load(trial)
-        assert [row["state"] for row in found.values()] == ["on"] * 3
+        current = load(trial)
+        assert [row["state"] for row in current.values()] == ["on"] * 3
         written = [[row["figures"][f"{what}_total"] for what in ("rows_written", "points_written", "writes")]
-                   for row in found.values()]  # fmt: skip
+                   for row in current.values()]  # fmt: skip
         assert written == [[3, 6, 3], [3, 6, 3], [0, 0, 0]]
-        assert [row["figures"]["queries_total"] for row in found.values()] == [0, 1, 0]
-        assert [row["figures"]["requests_failed_total"] for row in found.values()] == [0, 1, 0]
-        assert found[1]["figures"]["disk_free_bytes"] > 0
+        assert [row["figures"]["queries_total"] for row in current.values()] == [0, 1, 0]
+        assert [row["figures"]["requests_failed_total"] for row in current.values()] == [0, 1, 0]
+        assert current[1]["figures"]["disk_free_bytes"] > 0
 
         del trial.nodes[2].context.calls.handlers[messages.LOAD.name]  # as in releases that do not have it
         trial.crash(3)
-        found = load(trial)
-        assert [(row["state"], bool(row["figures"])) for row in found.values()] == [
+        current = load(trial)
+        assert [(row["state"], bool(row["figures"])) for row in current.values()] == [
             ("on", True), ("on", False), ("off", False),
         ]  # fmt: skip
 
 
-EARLIER = {  # names from the first release, which dashboards use
+FIRST_RELEASE_METRICS = {  # names from the first release, which dashboards use
     "up", "memtable_bytes", "log_pinned_bytes", "open_cursors", "requests_open", "groups", "groups_led",
     "storage_groups",
 }  # fmt: skip
@@ -71,16 +71,16 @@ EARLIER = {  # names from the first release, which dashboards use
 
 def metrics(trial: Trial, number: int) -> dict[str, dict[tuple[str, ...], Any]]:
     """Return a node's metric values by name and labels."""
-    found = trial.nodes[number].metrics()
-    assert all(len(labels) == len(one.labels) for one in found for labels, _ in one.samples)
-    return {one.name: {tuple(labels): value for labels, value in one.samples} for one in found}
+    current = trial.nodes[number].metrics()
+    assert all(len(labels) == len(metric.labels) for metric in current for labels, _ in metric.samples)
+    return {metric.name: {tuple(labels): value for labels, value in metric.samples} for metric in current}
 
 
-def test_metrics_count_what_happened() -> None:
+def test_metrics_reflect_requests_flushes_and_peer_connections() -> None:
     with Trial(2) as trial:
         leader = trial.leader(1)
         before = metrics(trial, leader)
-        assert before.keys() >= EARLIER
+        assert before.keys() >= FIRST_RELEASE_METRICS
         for row in range(5):
             trial.execute(f"INSERT INTO root.a.d(timestamp, x) VALUES ({row}, 1)", through=leader)
         for _ in range(2):
@@ -89,32 +89,32 @@ def test_metrics_count_what_happened() -> None:
         trial.execute("FLUSH", through=leader)
         for _ in range(3):
             trial.run(trial.client(leader).query("SELECT x FROM root.a.d"))
-        found = metrics(trial, leader)
-        assert found.keys() == before.keys()
-        calls = found["requests_total"]
+        current = metrics(trial, leader)
+        assert current.keys() == before.keys()
+        calls = current["requests_total"]
         assert [calls[method, status] for method, status in (
             ("executeUpdateStatement", "200"), ("executeUpdateStatement", "401"), ("executeQueryStatement", "200"),
         )] == [6, 2, 3]  # fmt: skip
-        assert found["request_duration_seconds"]["executeQueryStatement",].count == 3
-        assert found["logins_total"]["accepted",] >= 11
-        assert found["flush_seconds"][()].count >= 1
-        assert found["log_sync_seconds"][()].count == trial.nodes[leader].context.log.syncs.count
+        assert current["request_duration_seconds"]["executeQueryStatement",].count == 3
+        assert current["logins_total"]["accepted",] >= 11
+        assert current["flush_seconds"][()].count >= 1
+        assert current["log_sync_seconds"][()].count == trial.nodes[leader].context.log.syncs.count
         assert sum(metrics(trial, number)["series"][()] for number in trial.numbers) == 1
-        assert sum(found["raft_leader"].values()) == found["groups_led"][()]
+        assert sum(current["raft_leader"].values()) == current["groups_led"][()]
         others = set(trial.numbers) - {leader}
-        assert found["peer_connected"] == {(str(number),): True for number in others}
-        assert all(size > 1_000 for size in found["peer_sent_bytes_total"].values())
+        assert current["peer_connected"] == {(str(number),): True for number in others}
+        assert all(size > 1_000 for size in current["peer_sent_bytes_total"].values())
 
         gone = others.pop()
         trial.crash(gone)
         trial.simulation.run_until(5_000)
-        found = metrics(trial, leader)
-        assert not found["peer_connected"][str(gone),]
-        assert found["peer_sent_bytes_total"][str(gone),] > 1_000
-        assert all(found["raft_has_leader"].values())
+        current = metrics(trial, leader)
+        assert not current["peer_connected"][str(gone),]
+        assert current["peer_sent_bytes_total"][str(gone),] > 1_000
+        assert all(current["raft_has_leader"].values())
 
 
-def test_the_busiest_devices_are_counted_while_somebody_looks() -> None:
+def test_hottest_devices_are_tracked_only_after_a_recent_request() -> None:
     with Trial(3) as trial:
         assert trial.ask(1, "hottest") == {"devices": []}
         for row in range(12):
@@ -127,40 +127,42 @@ def test_the_busiest_devices_are_counted_while_somebody_looks() -> None:
         assert not trial.nodes[1].coordinator.writer.hot_devices.watched
 
 
-def test_a_checkup_names_what_is_wrong() -> None:
+def test_checkup_reports_default_passwords_clock_skew_and_unreachable_nodes() -> None:
     with Trial(4) as trial:
 
-        def judged() -> list[tuple[str, str]]:
-            found = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
-            wrong = [(one.node.partition(":")[0], one.what, one.do) for one in found if one.wrong]
+        def problems() -> list[tuple[str, str]]:
+            current = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
+            wrong = [(finding.node.partition(":")[0], finding.what, finding.do) for finding in current if finding.wrong]
             return [(node, what) for node, what, do in wrong if "ALTER USER root SET PASSWORD" not in do]
 
-        found = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
-        assert [one.what.partition("password of ")[2] for one in found if one.wrong] == ["root is still 'root'"] * 3
-        assert judged() == []
+        current = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
+        assert [finding.what.partition("password of ")[2] for finding in current if finding.wrong] == [
+            "root is still 'root'"
+        ] * 3
+        assert problems() == []
         trial.nodes[2].context.settings.query_timeout_ms = 1_234
         advice = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
-        (differs,) = [one.what for one in advice if "query_timeout_threshold" in one.what]
+        (differs,) = [finding.what for finding in advice if "query_timeout_threshold" in finding.what]
         assert "1234 on node2" in differs
         trial.simulation.nodes["node3"].clock.skew_ms += 90_000
-        assert [what for node, what in judged() if node == "node3"] == [
+        assert [what for node, what in problems() if node == "node3"] == [
             "its clock differs by 90.0 s from that of the queried node"
         ]
         network = trial.simulation.network
         network.block("node2", "node3")
         network.block("node3", "node2")
         trial.simulation.run_until(15_000)
-        apart = {(node, what.split()[4].partition(":")[0]) for node, what in judged() if "no connection to" in what}
+        apart = {(node, what.split()[4].partition(":")[0]) for node, what in problems() if "no connection to" in what}
         assert apart == {("node2", "node3"), ("node3", "node2")}
         network.heal()
         trial.crash(3)
         trial.simulation.run_until(3_000)
-        wrong = judged()
+        wrong = problems()
         assert any(node == "node3" and "does not respond" in what for node, what in wrong)
         assert not any("has no connection to" in what for _, what in wrong)
 
 
-def test_operators_see_tables_by_name_and_tags() -> None:
+def test_nodetool_identifies_table_devices_by_table_name_and_tags() -> None:
     with Trial(3, nodes=1, replication=1) as trial:
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")

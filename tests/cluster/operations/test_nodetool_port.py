@@ -35,8 +35,8 @@ LINES = [
 ]
 
 
-class Asked(Trial):
-    def answer(self, line: bytes) -> dict[str, Any]:
+class RawNodetoolTrial(Trial):
+    def send_line(self, line: bytes) -> dict[str, Any]:
         """Send a raw line to the nodetool port of node 1 and return the response."""
         ended: asyncio.Future[bytes] = self.run(self._future())
 
@@ -49,46 +49,46 @@ class Asked(Trial):
             def connection_lost(self, _error: Exception | None) -> None:
                 ended.set_result(self.received)
 
-        async def ask() -> bytes:
+        async def exchange() -> bytes:
             name = node_name(1)
             transport, _ = await self.world.network.connect(name, nodetool_port(name), Client, 5_000)
             transport.write(line + b"\n")  # type: ignore[attr-defined]
             return await ended
 
-        return dict(json.loads(self.run(ask(), 120_000)))
+        return dict(json.loads(self.run(exchange(), 120_000)))
 
     async def _future(self) -> asyncio.Future[bytes]:
         return asyncio.get_running_loop().create_future()
 
 
-def test_a_badly_typed_request_gets_an_error_and_the_node_lives() -> None:
-    with Asked(1, nodes=1, replication=1) as trial:
+def test_malformed_nodetool_request_returns_an_error_without_stopping_the_node() -> None:
+    with RawNodetoolTrial(1, nodes=1, replication=1) as trial:
         trial.execute("SET STORAGE GROUP TO root.x")
         for line in LINES:
-            assert "318: expected a line of JSON" in trial.answer(line)["error"], line
-        assert "`$.group`" in trial.answer(b'{"command": "header", "group": [1]}')["error"]
-        assert "start and an end" in trial.answer(b'{"command": "partition", "path": "root.x"}')["error"]
+            assert "318: expected a line of JSON" in trial.send_line(line)["error"], line
+        assert "`$.group`" in trial.send_line(b'{"command": "header", "group": [1]}')["error"]
+        assert "start and an end" in trial.send_line(b'{"command": "partition", "path": "root.x"}')["error"]
         for start, end in itertools.product((-(1 << 63), -1, 0, (1 << 63) - 1), repeat=2):
-            answer = trial.ask(1, "partition", path="root.x.d", start=start, end=end)
-            assert answer.get("known") or "318: the range has" in answer["error"], answer
+            response = trial.ask(1, "partition", path="root.x.d", start=start, end=end)
+            assert response.get("known") or "318: the range has" in response["error"], response
         for command, argument, value in itertools.product(COMMANDS, ARGUMENTS, VALUES):
-            answer = trial.answer(f'{{"command": "{command}", "{argument}": {value}}}'.encode())
-            assert "internal error" not in answer.get("error", ""), (command, argument, value, answer)
-        assert trial.answer(b'{"command": "health"}')["serving"]
+            response = trial.send_line(f'{{"command": "{command}", "{argument}": {value}}}'.encode())
+            assert "internal error" not in response.get("error", ""), (command, argument, value, response)
+        assert trial.send_line(b'{"command": "health"}')["serving"]
 
 
-def test_only_a_broken_invariant_ends_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodetool_error_stops_the_node_only_for_an_invariant_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     errors, ended = [KeyError("x"), InvariantViolation("slots 5 and 6")], []
 
     def fails(*_: object) -> None:
         raise errors[0]
 
-    with Asked(2, nodes=1, replication=1) as trial:
+    with RawNodetoolTrial(2, nodes=1, replication=1) as trial:
         trial.simulation.expected = lambda _, error: ended.append(str(error)) is None
         monkeypatch.setattr(type(trial.state()), "database_of", fails)
         while errors:
             assert not ended
-            assert "internal error" in trial.answer(b'{"command": "partition", "path": "root.x"}')["error"]
+            assert "internal error" in trial.send_line(b'{"command": "partition", "path": "root.x"}')["error"]
             trial.simulation.run_until(500)
             errors.pop(0)
         assert ended == ["slots 5 and 6"]

@@ -35,16 +35,16 @@ def change(files: FileSystem, root: str, rng: random.Random) -> object:
                 file.sync()
             elif what == 5:
                 file.truncate(offset)
-            found = (file.size(), file.read(offset // 2, 7))
+            result = (file.size(), file.read(offset // 2, 7))
             file.close()
-            return found
+            return result
     except FileNotFoundError:
         return "not there"
     return None
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_it_does_as_a_real_directory_and_changes_nothing(seed: int, tmp_path: Path) -> None:
+def test_overlay_behaves_like_a_real_directory_without_modifying_its_base(seed: int, tmp_path: Path) -> None:
     below, twin = tmp_path / "below", tmp_path / "twin"
     below.mkdir()
     for name in NAMES[: seed % 5]:
@@ -53,6 +53,6 @@ def test_it_does_as_a_real_directory_and_changes_nothing(seed: int, tmp_path: Pa
     before = {path.name: path.read_bytes() for path in below.iterdir()}
     real, overlay = RealFileSystem(), OverlayFileSystem(RealFileSystem())
     for step in range(60):
-        told = change(real, str(twin), random.Random(f"{seed} {step}"))
-        assert change(overlay, str(below), random.Random(f"{seed} {step}")) == told
+        expected = change(real, str(twin), random.Random(f"{seed} {step}"))
+        assert change(overlay, str(below), random.Random(f"{seed} {step}")) == expected
     assert {path.name: path.read_bytes() for path in below.iterdir()} == before

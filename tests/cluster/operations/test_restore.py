@@ -56,8 +56,8 @@ def stored_devices(trial: Trial) -> set[str]:
     groups: list[DataGroup] = [machine.data for node in trial.numbers for machine in trial.machines(node).values()]
     devices = set()
     for group in groups:
-        for unit in group.store.shards():
-            with group.store.reader(unit) as reader:
+        for shard in group.store.shards():
+            with group.store.reader(shard) as reader:
                 devices |= {device for device, _, _ in reader.series()}
     return devices
 
@@ -67,7 +67,7 @@ def progress(state: MetaState) -> int:
 
 
 @pytest.mark.slow(seconds=6)
-def test_an_interrupted_restore_holds_expiry_and_queries_and_resumes(
+def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
     backup: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = MetaState.load(backup["/backup/meta"])
@@ -97,7 +97,7 @@ def test_an_interrupted_restore_holds_expiry_and_queries_and_resumes(
         assert trial.run(client(trial).points("root.a.keep.v")) == {time: time + 0.5 for time in range(POINTS)}
 
 
-def test_devices_that_arrive_during_a_backup_do_not_fail_the_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_devices_created_during_a_backup_do_not_fail_restore_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     weeks = [week * 604_800_000 for week in range(8)]  # spreads each device over the groups
     tables = [f"plant.t{number}" for number in range(4)]  # some have their schema in a group that is copied early
 
@@ -145,7 +145,7 @@ def test_missing_metadata_fails_the_verification(backup: Files, monkeypatch: pyt
         assert trial.state().restoring
 
 
-def test_a_ttl_of_the_target_that_the_backup_lacks_is_refused(backup: Files) -> None:
+def test_restore_rejects_a_target_with_a_ttl_rule_missing_from_the_backup(backup: Files) -> None:
     with target_with(backup) as trial:
         execute(trial, "SET TTL TO root.** 1000")
         assert "UNSET TTL" in run_job(trial, "restore")["failure"]

@@ -52,9 +52,9 @@ class Fixture:
         self.free = {int(node[1:]): size for node, size in free.items()}
         self.raw = SimpleNamespace(last_index=10, commit=10)
         self.group = SimpleNamespace(id=7, leads=True, voter_nodes=lambda: [1, 2, 3], raw=self.raw)
-        self.guard = AdmissionControl(settings, lambda: self.used, ME, self.told)
+        self.guard = AdmissionControl(settings, lambda: self.used, ME, self.free_bytes)
 
-    def told(self, node: int) -> int | None:
+    def free_bytes(self, node: int) -> int | None:
         return self.free.get(node)
 
     def run(self, simulation: Simulation, payload: bytes) -> float:
@@ -68,7 +68,7 @@ class Fixture:
         return simulation.run(admit())
 
 
-def test_a_refusal_is_the_same_at_home_as_over_the_wire() -> None:
+def test_admission_rejection_is_a_plain_caller_error() -> None:
     """A subclass would be treated as a final result, even after an attempt that may have taken effect."""
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
@@ -106,7 +106,7 @@ def refused(simulation: Simulation, fixture: Fixture) -> CallerError:
     return caught[0]
 
 
-def test_then_it_hears_why() -> None:
+def test_insert_is_rejected_if_memory_stays_full() -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
         fixture.used = 1_000_000
@@ -125,7 +125,7 @@ def test_then_it_hears_why() -> None:
         {"n1": 0, "n2": 0, "n3": 0},
     ],
 )
-def test_without_a_majority_that_has_room_points_are_refused_at_once_and_all_else_goes_on(
+def test_only_inserts_are_rejected_when_a_majority_lacks_disk_space(
     free: dict[str, int],
 ) -> None:
     with Simulation(1) as simulation:
@@ -141,12 +141,12 @@ def test_without_a_majority_that_has_room_points_are_refused_at_once_and_all_els
 
 
 @pytest.mark.parametrize("free", [{}, {"n2": 0}, {"n1": 5 * MIB, "n3": 0}, {"n1": MIB, "n2": MIB, "n3": MIB}])
-def test_a_majority_with_room_is_enough(free: dict[str, int]) -> None:
+def test_insert_is_admitted_when_a_majority_has_disk_space(free: dict[str, int]) -> None:
     with Simulation(1) as simulation:
         assert Fixture(simulation, **free).run(simulation, INSERT) < 10
 
 
-def test_a_leader_without_room_waits_until_it_has_handed_over() -> None:
+def test_leader_with_a_full_disk_rejects_an_insert_after_transferring_leadership() -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation, n1=0, n2=5 * MIB, n3=5 * MIB)
 
@@ -159,7 +159,7 @@ def test_a_leader_without_room_waits_until_it_has_handed_over() -> None:
         assert 1_000 <= simulation.now_ms <= 1_200
 
 
-def test_room_that_comes_back_is_used_at_once() -> None:
+def test_waiting_insert_is_admitted_when_disk_space_is_freed() -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation, n1=0, n2=5 * MIB)
 
@@ -171,7 +171,7 @@ def test_room_that_comes_back_is_used_at_once() -> None:
         assert 1_000 <= fixture.run(simulation, INSERT) <= 1_200
 
 
-def test_a_writer_waits_for_the_window() -> None:
+def test_insert_waits_while_too_many_entries_are_uncommitted() -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
         fixture.raw.last_index += 5
@@ -190,7 +190,7 @@ def test_a_writer_waits_for_the_window() -> None:
         ({"n2": 0}, False),
     ],
 )
-def test_a_follower_without_room_stands_aside_where_the_others_are_enough(free: dict[str, int], aside: bool) -> None:
+def test_full_follower_declines_appends_only_if_the_others_form_a_majority(free: dict[str, int], aside: bool) -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation, **free)
         assert fixture.guard.declines_appends(fixture.group, [INSERT]) is aside  # type: ignore[arg-type]
@@ -199,17 +199,17 @@ def test_a_follower_without_room_stands_aside_where_the_others_are_enough(free: 
 def test_free_space_is_that_of_the_fullest_directory() -> None:
     with Simulation(1) as simulation:
         free = {"/data/data": 7, "/data/wal": 3}
-        asked: list[str] = []
+        queried: list[str] = []
 
         def free_bytes(path: str) -> int:
-            asked.append(path)
+            queried.append(path)
             return free[path]
 
         world = SimpleNamespace(clock=simulation.world("guard").clock, files=SimpleNamespace(free_bytes=free_bytes))
         short: list[bool] = []
         disk = DiskSpace(world, Settings(NodeAddress("h", 1, 2, 3), (), "/data"), lambda: bool(short))  # type: ignore[arg-type]
         assert [disk.free_bytes for _ in range(5)] == [3] * 5
-        assert len(asked) == 2
+        assert len(queried) == 2
         free["/data/data"] = 1
         simulation.run_until(1_000.0)
         assert disk.free_bytes == 1
@@ -218,7 +218,7 @@ def test_free_space_is_that_of_the_fullest_directory() -> None:
 
 
 @pytest.mark.parametrize("used", [0, 500_000])
-def test_room_is_room(used: int) -> None:
+def test_insert_is_admitted_immediately_below_the_memory_limit(used: int) -> None:
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
         fixture.used = used

@@ -26,41 +26,45 @@ def logs_of(rng: random.Random, size: int) -> tuple[list[list[int]], list[int]]:
     majority = size // 2 + 1
     for term in range(1, rng.randrange(3, 10)):
         voters = rng.sample(range(size), majority)
-        leader = max(voters, key=lambda one: (logs[one][-1:] or [0], len(logs[one])))
+        leader = max(voters, key=lambda member: (logs[member][-1:] or [0], len(logs[member])))
         assert logs[leader][: len(committed)] == committed
         logs[leader] = logs[leader] + [term] * rng.randrange(1, 8)
-        reached = [one for one in range(size) if one == leader or rng.randrange(2)]
+        reached = [member for member in range(size) if member == leader or rng.randrange(2)]
         cut = rng.randrange(len(committed), len(logs[leader]) + 1)
-        for one in reached:
-            has = logs[one][:cut] == logs[leader][:cut]
-            if one != leader and (not has or len(logs[one]) < cut or logs[one] != logs[leader][: len(logs[one])]):
-                logs[one] = logs[leader][:cut]
-        agreed = [one for one in range(size) if logs[one][:cut] == logs[leader][:cut] and len(logs[one]) >= cut]
+        for member in reached:
+            has = logs[member][:cut] == logs[leader][:cut]
+            if member != leader and (
+                not has or len(logs[member]) < cut or logs[member] != logs[leader][: len(logs[member])]
+            ):
+                logs[member] = logs[leader][:cut]
+        agreed = [
+            member for member in range(size) if logs[member][:cut] == logs[leader][:cut] and len(logs[member]) >= cut
+        ]
         if len(agreed) >= majority and logs[leader][:cut][-1:] == [term]:
             committed = logs[leader][:cut]
     return logs, committed
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_log_that_wins_has_all_that_was_committed(seed: int) -> None:
+def test_the_log_that_wins_forced_recovery_has_all_committed_entries(seed: int) -> None:
     rng = random.Random(seed)
     shorter = 0
     for _ in range(300):
         size = rng.choice((2, 4, 6))
         logs, committed = logs_of(rng, size)
         survivors = sorted(rng.sample(range(size), size // 2))
-        ends = {10 + one: LogEnd(1, (logs[one] or [0])[-1], len(logs[one])) for one in survivors}
+        ends = {10 + member: LogEnd(1, (logs[member] or [0])[-1], len(logs[member])) for member in survivors}
         chosen = logs[most_current_replica(ends) - 10]
         assert chosen[: len(committed)] == committed
-        shorter += len(chosen) < max(len(logs[one]) for one in survivors)
+        shorter += len(chosen) < max(len(logs[member]) for member in survivors)
     assert shorter  # the longest log is not always the right one
 
 
-def test_a_later_generation_wins_whatever_its_terms() -> None:
+def test_forced_recovery_prefers_a_later_generation_over_a_higher_term() -> None:
     assert most_current_replica({7: LogEnd(1, 9, 900), 3: LogEnd(2, 8, 10), 5: LogEnd(2, 8, 10)}) == 3
 
 
-def test_who_was_being_filled_is_behind_who_was_to_fill_it() -> None:
+def test_learner_still_being_filled_ranks_below_its_source_in_forced_recovery() -> None:
     """Replica 2 entered generation 2 with only its committed prefix. Replica 1 won that generation but never began
     it.
     """
@@ -101,7 +105,7 @@ def test_who_was_being_filled_is_behind_who_was_to_fill_it() -> None:
     run_virtual(main)
 
 
-async def test_a_log_is_applied_to_its_end_in_pieces() -> None:
+async def test_forced_recovery_applies_the_log_in_bounded_batches() -> None:
     """The node must keep serving other groups meanwhile."""
     last, runs = 3 * APPLY_ENTRIES_MAX, []
     machine: Any = SimpleNamespace(data=SimpleNamespace(applied=10))

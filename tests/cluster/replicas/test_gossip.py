@@ -19,7 +19,7 @@ from iotdb_cluster.simulation.world import Simulation
 from tests.support.raft_drivers import context_of
 
 
-class Telling:
+class GossipNetwork:
     """Gossiping nodes that call each other directly. Nodes in `cut` do not respond."""
 
     def __init__(self, simulation: Simulation, nodes: int) -> None:
@@ -48,11 +48,11 @@ class Telling:
                 lambda water, node=node: self.heard.update({node: water}),
             )
 
-    def hears(self, node: int, source: int, wall_ms: int) -> None:
+    def deliver_clock(self, node: int, source: int, wall_ms: int) -> None:
         """Deliver a gossip update with the clock of `source` to `node`."""
-        told = GossipUpdate(wall_ms, 0, source, {})
+        update = GossipUpdate(wall_ms, 0, source, {})
         deadline = Deadline(self.simulation.world("client"), GOSSIP_MS)
-        self.simulation.run(self.calls[node].call(node, GOSSIP, told, deadline), GOSSIP_MS)
+        self.simulation.run(self.calls[node].call(node, GOSSIP, update, deadline), GOSSIP_MS)
 
     async def call(self, node: int, channel: Channel, method: str, body: bytes, timeout_ms: float) -> memoryview:
         assert channel is Channel.META
@@ -63,53 +63,53 @@ class Telling:
         return memoryview(await self.calls[node].dispatch(method, memoryview(body), deadline))
 
 
-def test_every_node_hears_every_other_and_a_dead_one_holds_nobody_up() -> None:
+def test_gossip_between_live_nodes_is_not_delayed_by_an_unreachable_node() -> None:
     with Simulation(1) as simulation:
-        telling = Telling(simulation, 3)
-        telling.cut.add(3)
-        tasks = [simulation.spawn(gossip.run()) for gossip in telling.gossip.values()]
+        network = GossipNetwork(simulation, 3)
+        network.cut.add(3)
+        tasks = [simulation.spawn(gossip.run()) for gossip in network.gossip.values()]
         simulation.run_until(10 * GOSSIP_MS)
-        told = telling.gossip[2].latest_report(1)
-        assert told is not None
-        assert told.free_bytes == 1_000
-        assert simulation.now_ms - told.received_ms <= GOSSIP_MS
-        assert telling.heard[1] == {"7": (3, 1)} or telling.heard[1] == {"7": (2, 1)}
-        assert telling.gossip[1].latest_report(3) is not None
-        assert 3 not in telling.heard
-        assert not telling.faults
+        update = network.gossip[2].latest_report(1)
+        assert update is not None
+        assert update.free_bytes == 1_000
+        assert simulation.now_ms - update.received_ms <= GOSSIP_MS
+        assert network.heard[1] == {"7": (3, 1)} or network.heard[1] == {"7": (2, 1)}
+        assert network.gossip[1].latest_report(3) is not None
+        assert 3 not in network.heard
+        assert not network.faults
         for task in tasks:
             task.cancel()
         simulation.run_until(lambda: all(task.done() for task in tasks), 1_000)
 
 
-def test_who_is_behind_in_a_group_is_known_and_an_old_word_counts_for_nothing() -> None:
+def test_gossip_reports_apply_lag_and_ignores_stale_reports() -> None:
     with Simulation(1) as simulation:
-        telling = Telling(simulation, 3)
-        asked = telling.gossip[1]
-        assert not asked.has_applied(2, 7)  # no report yet
-        assert asked.has_applied(1, 7)
-        tasks = [simulation.spawn(gossip.run()) for gossip in telling.gossip.values()]
-        telling.groups[2].behind = True
+        network = GossipNetwork(simulation, 3)
+        observer = network.gossip[1]
+        assert not observer.has_applied(2, 7)  # no report yet
+        assert observer.has_applied(1, 7)
+        tasks = [simulation.spawn(gossip.run()) for gossip in network.gossip.values()]
+        network.groups[2].behind = True
         simulation.run_until(2 * GOSSIP_MS)
-        assert [asked.has_applied(node, 7) for node in (1, 2, 3)] == [True, False, True]
-        telling.groups[2].behind = False
-        telling.cut.add(1)  # node 1 receives no more updates
+        assert [observer.has_applied(node, 7) for node in (1, 2, 3)] == [True, False, True]
+        network.groups[2].behind = False
+        network.cut.add(1)  # node 1 receives no more updates
         simulation.run_until(APPLIED_STALE_MS + 2 * GOSSIP_MS)
-        assert [asked.has_applied(node, 7) for node in (1, 2, 3)] == [True, False, False]
-        telling.cut.clear()
+        assert [observer.has_applied(node, 7) for node in (1, 2, 3)] == [True, False, False]
+        network.cut.clear()
         simulation.run_until(3 * GOSSIP_MS)
-        assert [asked.has_applied(node, 7) for node in (1, 2, 3)] == [True, True, True]
+        assert [observer.has_applied(node, 7) for node in (1, 2, 3)] == [True, True, True]
         for task in tasks:
             task.cancel()
         simulation.run_until(lambda: all(task.done() for task in tasks), 1_000)
 
 
-def test_a_node_that_tells_nothing_counts_for_the_clock_no_more() -> None:
+def test_median_clock_excludes_nodes_with_stale_gossip() -> None:
     with Simulation(1) as simulation:
-        telling = Telling(simulation, 3)
-        gossip = telling.gossip[1]
+        network = GossipNetwork(simulation, 3)
+        gossip = network.gossip[1]
         assert gossip.median_clock_ms([1, 2, 3]) is None
-        telling.hears(1, 2, 5_000)
+        network.deliver_clock(1, 2, 5_000)
         here = simulation.world("node1").clock.wall_ms()
         assert gossip.median_clock_ms([1, 2, 3]) == min(here, 5_000)
         simulation.run_until(STALE_MS + 1.0)
@@ -122,15 +122,15 @@ def test_a_node_that_tells_nothing_counts_for_the_clock_no_more() -> None:
 def test_the_clock_never_runs_ahead_of_the_median(clocks: list[int], silent: set[int]) -> None:
     """This holds whatever the clocks of the silent nodes are."""
     with Simulation(1) as simulation:
-        telling = Telling(simulation, 1)
+        network = GossipNetwork(simulation, 1)
         heard = [node for node in range(len(clocks)) if node not in silent]
         for node in heard:
-            telling.hears(1, node + 10, clocks[node])
-        found = telling.gossip[1].median_clock_ms(node + 10 for node in range(len(clocks)))
+            network.deliver_clock(1, node + 10, clocks[node])
+        median = network.gossip[1].median_clock_ms(node + 10 for node in range(len(clocks)))
         if len(heard) * 2 <= len(clocks):
-            assert found is None
+            assert median is None
             return
         behind = [clock if node not in silent else -1 for node, clock in enumerate(clocks)]
-        assert found == statistics.median_low(behind)
+        assert median == statistics.median_low(behind)
         if not silent:
-            assert found == statistics.median_low(clocks)
+            assert median == statistics.median_low(clocks)

@@ -13,15 +13,15 @@ from iotdb_cluster.cluster.replicas import leadership
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.raft import Entries, Message, MessageType, ProgressState
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
-from tests.support.raft_drivers import Cluster, run_virtual, world_of
+from tests.support.raft_drivers import RaftCluster, run_virtual, world_of
 
 STEADY_S = leadership.STEADY_MS / 1000
 
 
-class Heads:
+class Balancers:
     """Runs leader balancing on a test cluster in which node k is the header of the k-th group."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RaftCluster) -> None:
         self.cluster = cluster
         self.moves: list[tuple[int, int]] = []
         self.tasks: dict[int, asyncio.Task[None]] = {}
@@ -33,11 +33,15 @@ class Heads:
             self.moves.append((group.id, node))
 
     def watch(self, node: int) -> None:
-        one = Leadership(
-            world_of(node), self.cluster.drivers[node], node, lambda _: False, lambda *at: at not in self.behind
+        balancer = Leadership(
+            world_of(node),
+            self.cluster.drivers[node],
+            node,
+            lambda _: False,
+            lambda *replica: replica not in self.behind,
         )
-        one.header_of = lambda group: group.id - 6  # type: ignore[method-assign]
-        self.tasks[node] = asyncio.create_task(one.run())
+        balancer.header_of = lambda group: group.id - 6  # type: ignore[method-assign]
+        self.tasks[node] = asyncio.create_task(balancer.run())
 
     def leaders(self) -> dict[int, int]:
         return {number: node for node, groups in self.cluster.every.items() for number, g in groups.items() if g.leads}
@@ -50,72 +54,72 @@ class Heads:
 
 @pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("seed", range(3))
-def test_each_node_comes_to_lead_its_share_and_keeps_it(seed: int) -> None:
+def test_leadership_balances_across_nodes_and_stays_stable(seed: int) -> None:
     async def main() -> None:
-        cluster = Cluster(seed, group_count=3)
-        heads = Heads(cluster)
+        cluster = RaftCluster(seed, group_count=3)
+        balancers = Balancers(cluster)
         await cluster.start()
         for node in (1, 2, 3):
-            heads.watch(node)
+            balancers.watch(node)
         await asyncio.sleep(STEADY_S - 2)
-        wrong = sum(number - 6 != node for number, node in heads.leaders().items())
-        moves = len(heads.moves)
+        wrong = sum(number - 6 != node for number, node in balancers.leaders().items())
+        moves = len(balancers.moves)
         await asyncio.sleep(10)
-        assert heads.leaders() == {7: 1, 8: 2, 9: 3}
-        assert len(heads.moves) == moves + wrong
+        assert balancers.leaders() == {7: 1, 8: 2, 9: 3}
+        assert len(balancers.moves) == moves + wrong
         # A restarted header regains its group once, after it has been up for a while.
-        heads.tasks.pop(1).cancel()
+        balancers.tasks.pop(1).cancel()
         await cluster.crash(1)
         await asyncio.sleep(3)
-        assert heads.leaders()[7] != 1
+        assert balancers.leaders()[7] != 1
         await cluster.start_node(1)
-        heads.watch(1)
+        balancers.watch(1)
         await asyncio.sleep(STEADY_S - 2)
-        assert heads.leaders()[7] != 1
+        assert balancers.leaders()[7] != 1
         await asyncio.sleep(6)
-        assert heads.leaders() == {7: 1, 8: 2, 9: 3}
-        moves = len(heads.moves)
+        assert balancers.leaders() == {7: 1, 8: 2, 9: 3}
+        moves = len(balancers.moves)
         await asyncio.sleep(60)
-        assert len(heads.moves) == moves
-        await heads.end()
+        assert len(balancers.moves) == moves
+        await balancers.end()
         await cluster.close()
 
     run_virtual(main, debug=False)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_head_that_has_much_to_apply_does_not_get_its_group_before_it_has(seed: int) -> None:
+def test_leadership_is_not_transferred_to_a_replica_with_an_apply_backlog(seed: int) -> None:
     async def main() -> None:
-        cluster = Cluster(seed, group_count=3)
-        heads = Heads(cluster)
-        heads.behind = {(1, 7)}
+        cluster = RaftCluster(seed, group_count=3)
+        balancers = Balancers(cluster)
+        balancers.behind = {(1, 7)}
         await cluster.start()
         while (leader := await cluster.leader()) == 1:
             cluster.drivers[1].transfer_leader(cluster.groups[1], 102)
             await asyncio.sleep(1)
         for node in (1, 2, 3):
-            heads.watch(node)
+            balancers.watch(node)
         await asyncio.sleep(2 * STEADY_S)
-        assert heads.leaders() == {7: leader, 8: 2, 9: 3}
-        heads.behind.clear()
+        assert balancers.leaders() == {7: leader, 8: 2, 9: 3}
+        balancers.behind.clear()
         await asyncio.sleep(2)
-        assert heads.leaders() == {7: 1, 8: 2, 9: 3}
-        await heads.end()
+        assert balancers.leaders() == {7: 1, 8: 2, 9: 3}
+        await balancers.end()
         await cluster.close()
 
     run_virtual(main)
 
 
-def test_who_must_hand_over_prefers_a_member_that_has_applied_what_it_has() -> None:
+def test_leader_with_a_full_disk_prefers_a_successor_without_apply_backlog() -> None:
     async def main() -> None:
         for behind in ({(2, 7)}, {(3, 7)}, {(2, 7), (3, 7)}):
-            cluster = Cluster(5)
+            cluster = RaftCluster(5)
             await cluster.start()
             while await cluster.leader() != 1:
                 cluster.drivers[await cluster.leader()].transfer_leader(cluster.groups[await cluster.leader()], 101)
                 await asyncio.sleep(1)
             full = Leadership(
-                world_of(1), cluster.drivers[1], 1, lambda node: node == 1, lambda *at, b=behind: at not in b
+                world_of(1), cluster.drivers[1], 1, lambda node: node == 1, lambda *replica, b=behind: replica not in b
             )
             task = asyncio.create_task(full.run())
             await asyncio.sleep(leadership.LOW_DISK_MS / 1000)
@@ -130,10 +134,10 @@ def test_who_must_hand_over_prefers_a_member_that_has_applied_what_it_has() -> N
     run_virtual(main)
 
 
-def test_a_head_that_cannot_be_elected_is_not_tried_all_the_time() -> None:
+def test_failed_leadership_transfer_is_retried_only_after_a_delay() -> None:
     async def main() -> None:
-        cluster = Cluster(2, group_count=3)
-        heads = Heads(cluster)
+        cluster = RaftCluster(2, group_count=3)
+        balancers = Balancers(cluster)
         await cluster.start()
         dropped = 0
 
@@ -144,28 +148,28 @@ def test_a_head_that_cannot_be_elected_is_not_tried_all_the_time() -> None:
 
         cluster.drop = lost
         for node in (1, 2, 3):
-            heads.watch(node)
+            balancers.watch(node)
         await asyncio.sleep(STEADY_S + 5)
-        wrong = sum(number - 6 != node for number, node in heads.leaders().items())
+        wrong = sum(number - 6 != node for number, node in balancers.leaders().items())
         assert dropped == wrong > 0
         await asyncio.sleep(leadership.RETRY_MS / 2000)
         assert dropped == wrong
         # The groups keep working under their current leaders.
-        for number, node in heads.leaders().items():
+        for number, node in balancers.leaders().items():
             (future,) = cluster.drivers[node].propose(cluster.every[node][number], [b"x"])
             assert (await future).value == "x"
-        await heads.end()
+        await balancers.end()
         await cluster.close()
 
     run_virtual(main)
 
 
-def test_entries_for_a_peer_that_takes_nothing_are_dropped_and_it_is_probed() -> None:
+def test_leader_drops_appends_to_a_stalled_peer_and_probes_it() -> None:
     async def main() -> None:
-        cluster = Cluster(1)
+        cluster = RaftCluster(1)
         await cluster.start()
         node = await cluster.leader()
-        far = next(other for other in cluster.groups if other != node)
+        follower = next(other for other in cluster.groups if other != node)
         driver, group = cluster.drivers[node], cluster.groups[node]
         outbox = cluster.outboxes[node]
         flush, stalled = outbox.flush, True
@@ -175,10 +179,10 @@ def test_entries_for_a_peer_that_takes_nothing_are_dropped_and_it_is_probed() ->
             if stalled:
                 kept = []
                 for part in outbox.parts:
-                    if part[0] != far:
+                    if part[0] != follower:
                         kept.append(part)
                     elif part[3] is MessageType.APP and isinstance(part[2], bytes | Appends):
-                        lost.append((group, 100 + far))
+                        lost.append((group, 100 + follower))
                 outbox.parts = kept
             flush()
             return lost
@@ -188,20 +192,20 @@ def test_entries_for_a_peer_that_takes_nothing_are_dropped_and_it_is_probed() ->
         for number in range(300):
             (future,) = driver.propose(group, [b"%d" % number * 20])
             await future  # the other follower and this node are the majority
-            progress = group.raw.status().progress[100 + far]
+            progress = group.raw.status().progress[100 + follower]
             sent = max(sent, progress.inflight)
         assert progress.state is ProgressState.PROBE
         assert progress.paused
         assert sent <= 2
         stalled = False
         await cluster.settle()
-        assert cluster.machines[far].applied == cluster.machines[node].applied
+        assert cluster.machines[follower].applied == cluster.machines[node].applied
         await cluster.close()
 
     run_virtual(main)
 
 
-def test_a_batch_that_is_not_taken_names_the_members_that_lack_entries() -> None:
+def test_outbox_flush_reports_members_whose_appends_were_not_sent() -> None:
     taken: list[tuple[int, Channel]] = []
 
     def send(node: int, channel: Channel, batch: bytes) -> bool:
@@ -221,13 +225,13 @@ def test_a_batch_that_is_not_taken_names_the_members_that_lack_entries() -> None
     assert outbox.flush() == []
 
 
-def test_a_process_that_stood_still_hears_what_has_arrived_before_its_timers_run_out() -> None:
+def test_paused_follower_resumes_without_starting_an_election() -> None:
     """The follower is repeatedly paused for longer than its election timeout, and must not catch up on missed ticks."""
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        cluster = Cluster(4, group_count=3)
+        cluster = RaftCluster(4, group_count=3)
         run = NodeRun("node1", 1)
 
         async def start() -> None:

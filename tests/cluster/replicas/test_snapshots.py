@@ -25,7 +25,7 @@ LOG_BYTES_MAX = 512 * KIB
 LOG_SEGMENT_BYTES = 128 * KIB
 
 
-class Behind(Trial):
+class SnapshotTrial(Trial):
     """Three simulated nodes with small logs, which receive points for two databases."""
 
     purpose = "snapshots"
@@ -45,7 +45,7 @@ class Behind(Trial):
     def write(self, count: int, nodes: tuple[int, ...] = (1, 2)) -> None:
         for _ in range(count // 50):
             batches = [self.simulation.spawn(self._write(node, 50 // len(nodes))) for node in nodes]
-            self.until(lambda batches=batches: all(one.done() for one in batches))
+            self.until(lambda batches=batches: all(batch.done() for batch in batches))
 
     def fall_behind(self, away: int, meanwhile: Callable[[], None] = lambda: None) -> None:
         """Crash a node, write until the others have compacted the entries it needs, and check that their logs stay
@@ -59,7 +59,7 @@ class Behind(Trial):
         for _ in range(60):
             self.write(50, here)
             self.simulation.run_until(500)
-            if all(self.forgotten(number, index) for number, index in before.items() if number):
+            if all(self.is_compacted_past(number, index) for number, index in before.items() if number):
                 break
         else:
             raise AssertionError("the logs keep what the node lacks")
@@ -67,9 +67,9 @@ class Behind(Trial):
         for number in here:
             assert self.nodes[number].context.log.bytes_pinned() <= LOG_BYTES_MAX + 2 * LOG_SEGMENT_BYTES
 
-    def forgotten(self, group: int, index: int) -> bool:
+    def is_compacted_past(self, group: int, index: int) -> bool:
         """Return whether every running replica of a group has compacted the entry after `index`."""
-        return all(one.log.first_index() > index + 1 for one in self.groups(group).values())
+        return all(replica.log.first_index() > index + 1 for replica in self.groups(group).values())
 
     def installed(self, number: int) -> list[int]:
         """Return the data groups of a node that run from a received snapshot."""
@@ -79,7 +79,7 @@ class Behind(Trial):
 
 @pytest.mark.slow(seconds=7)
 def test_a_node_that_fell_behind_catches_up_by_snapshots() -> None:
-    with Behind(1) as trial:
+    with SnapshotTrial(1) as trial:
         trial.write(100)
         trial.fall_behind(3)
         trial.restart(3)
@@ -105,8 +105,8 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow(seconds=13)
 @pytest.mark.usefixtures("small_pieces")
 @pytest.mark.parametrize("seed", [2, 3])
-def test_the_receiver_loses_power_again_and_again(seed: int) -> None:
-    with Behind(seed) as trial:
+def test_snapshot_transfer_survives_repeated_power_cuts_at_the_receiver(seed: int) -> None:
+    with SnapshotTrial(seed) as trial:
         trial.write(50)
         simulation = trial.simulation
         disk = trial.disk(3)
@@ -129,8 +129,8 @@ def test_the_receiver_loses_power_again_and_again(seed: int) -> None:
 
 @pytest.mark.slow(seconds=4)
 @pytest.mark.usefixtures("small_pieces")
-def test_the_sender_crashes_in_the_midst() -> None:
-    with Behind(4) as trial:
+def test_snapshot_transfer_survives_a_sender_crash() -> None:
+    with SnapshotTrial(4) as trial:
         trial.write(50)
         disk = trial.disk(3)
 
@@ -152,8 +152,8 @@ def test_the_sender_crashes_in_the_midst() -> None:
 
 
 @pytest.mark.slow(seconds=4)
-def test_a_link_that_breaks_does_not_begin_anew() -> None:
-    with Behind(5) as trial:
+def test_snapshot_transfer_completes_despite_dropped_connections() -> None:
+    with SnapshotTrial(5) as trial:
         trial.write(50)
         trial.fall_behind(3)
         trial.restart(3)
@@ -172,7 +172,7 @@ def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
         "DELETE STORAGE GROUP root.gone",
         "CREATE TIMESERIES root.snap0.d9.s2 WITH DATATYPE=INT32, ENCODING=RLE",
     )
-    with Behind(8) as trial:
+    with SnapshotTrial(8) as trial:
 
         async def change() -> None:
             client = trial.client(1, 30_000)
@@ -201,11 +201,11 @@ def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
 def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
     """Return a list that records each meta checkpoint's index and whether a worker wrote it."""
     run, stage, receive = SimulatedWorkers.run, MetaMachine.write_checkpoint, MetaMachine.receive
-    found: list[tuple[int, bool]] = []
+    writes: list[tuple[int, bool]] = []
     working = False
 
     async def run_noted(self: SimulatedWorkers, work: Callable[..., Any], *args: Any, pool: Pool = Pool.UPKEEP) -> Any:
-        def at_work() -> Any:
+        def in_worker() -> Any:
             nonlocal working
             working = True
             try:
@@ -213,11 +213,11 @@ def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
             finally:
                 working = False
 
-        return await run(self, at_work, pool=pool)
+        return await run(self, in_worker, pool=pool)
 
     def noted(write: Callable[[MetaMachine, RaftSnapshot], None]) -> Callable[[MetaMachine, RaftSnapshot], None]:
         def write_noted(self: MetaMachine, snapshot: RaftSnapshot) -> None:
-            found.append((snapshot.index, working))
+            writes.append((snapshot.index, working))
             write(self, snapshot)
 
         return write_noted
@@ -225,13 +225,13 @@ def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
     patch.setattr(SimulatedWorkers, "run", run_noted)
     patch.setattr(MetaMachine, "write_checkpoint", noted(stage))
     patch.setattr(MetaMachine, "receive", noted(receive))
-    return found
+    return writes
 
 
-def test_a_meta_member_behind_the_log_gets_the_state_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lagging_meta_replica_catches_up_by_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """The received snapshot must be written by a worker, like the node's own checkpoints."""
     written = watch_meta_writes(monkeypatch)
-    with Behind(6) as trial:
+    with SnapshotTrial(6) as trial:
         trial.write(50)
         before = trial.groups(0)[3].machine.index
         trial.crash(3)
@@ -256,7 +256,7 @@ def test_a_meta_member_behind_the_log_gets_the_state_whole(monkeypatch: pytest.M
         received = trial.groups(0)[3].log.compacted[0]
         assert received > before
         assert (received, True) in written
-        assert all(at_work for _, at_work in written)
+        assert all(in_worker for _, in_worker in written)
 
 
 # --- the disk loses power at every single call ------------------------------------------------------------------------
@@ -270,7 +270,7 @@ class Source:
     """The files of a snapshot of a group that has points, and a digest of the group at its index."""
 
     def __init__(self) -> None:
-        with Behind(7) as trial:
+        with SnapshotTrial(7) as trial:
             trial.write(300)
             trial.simulation.run_until(1_000)
             machine = trial.machines(1)[1]
@@ -282,11 +282,11 @@ class Source:
             self.digest = machine.data.digest()
             self.files = [(SnapshotFile(f.path, f.size, f.crc32c), f.read(files, 0, f.size)) for f in copy.files]
             copy.release()
-        assert any(one.path.endswith(".chunk") for one, _ in self.files)
+        assert any(file.path.endswith(".chunk") for file, _ in self.files)
 
     def pieces(self, have: list[int]) -> Iterator[tuple[int, int, bytes]]:
-        for number, ((one, data), here) in enumerate(zip(self.files, have, strict=True)):
-            for offset in range(here, one.size, PIECE_BYTES):
+        for number, ((file, data), here) in enumerate(zip(self.files, have, strict=True)):
+            for offset in range(here, file.size, PIECE_BYTES):
                 yield number, offset, data[offset : offset + PIECE_BYTES]
 
 
@@ -294,7 +294,7 @@ def receive(files: FileSystem, source: Source) -> int:
     """Stage and install a snapshot as a node would, and return the number of bytes transferred."""
     stage = SnapshotStage(files, BASE)
     sent = 0
-    for number, offset, data in source.pieces(stage.begin([one for one, _ in source.files])):
+    for number, offset, data in source.pieces(stage.begin([file for file, _ in source.files])):
         stage.write(number, offset, data)
         sent += len(data)
     directory = stage.finish(source.index)
@@ -322,8 +322,8 @@ def source() -> Source:
     return Source()
 
 
-def test_the_mark_alone_decides_at_every_power_cut(source: Source) -> None:
-    whole = sum(one.size for one, _ in source.files)
+def test_snapshot_installation_is_atomic_at_every_power_cut(source: Source) -> None:
+    whole = sum(file.size for file, _ in source.files)
     saved, old = 0, ""
     for cut in itertools.count(1):
         disk = SimulatedDisk(random.Random(cut))
@@ -354,34 +354,36 @@ def test_the_mark_alone_decides_at_every_power_cut(source: Source) -> None:
     assert saved > 0, "what was verified and synced is not sent again"
 
 
-def write_damaged(stage: SnapshotStage, pieces: list[tuple[int, int, bytes]]) -> None:
+def write_corrupted(stage: SnapshotStage, pieces: list[tuple[int, int, bytes]]) -> None:
     for number, offset, data in pieces:
         stage.write(number, offset, bytes([data[0] ^ 1]) + data[1:])
 
 
-def test_what_is_damaged_on_the_way_is_not_taken(source: Source) -> None:
+def test_snapshot_stage_rejects_corrupt_pieces_and_unsafe_paths(source: Source) -> None:
     disk = SimulatedDisk(random.Random(1))
     make_durable_directories(disk, "/data")
     stage = SnapshotStage(disk, BASE)
-    wanted = [one for one, _ in source.files]
+    wanted = [file for file, _ in source.files]
     pieces = list(source.pieces(stage.begin(wanted)))
     number, offset, data = pieces[0]
     with pytest.raises(CorruptData, match="bytes are stored"):
         stage.write(number, offset + PIECE_BYTES, data)
     with pytest.raises(CorruptData, match="missing"):
         stage.finish(source.index)
-    for at, (one, _) in enumerate(source.files):
-        mine = [piece for piece in pieces if piece[0] == at]
+    for file_index, (file, _) in enumerate(source.files):
+        file_pieces = [piece for piece in pieces if piece[0] == file_index]
         with pytest.raises(CorruptData, match="checksum"):
-            write_damaged(stage, mine)
-        assert stage.begin(wanted)[at] == 0
-        for number, offset, data in mine[: len(mine) // 2]:
+            write_corrupted(stage, file_pieces)
+        assert stage.begin(wanted)[file_index] == 0
+        for number, offset, data in file_pieces[: len(file_pieces) // 2]:
             stage.write(number, offset, data)
         have = stage.begin(wanted)
-        assert have[at] == sum(len(piece[2]) for piece in mine[: len(mine) // 2]), "the same process goes on in a file"
-        for number, offset, data in mine[len(mine) // 2 :]:
+        assert have[file_index] == sum(len(piece[2]) for piece in file_pieces[: len(file_pieces) // 2]), (
+            "the same process goes on in a file"
+        )
+        for number, offset, data in file_pieces[len(file_pieces) // 2 :]:
             stage.write(number, offset, data)
-        assert stage.begin(wanted)[at] == one.size
+        assert stage.begin(wanted)[file_index] == file.size
     for bad in ("../x", "/etc/x", "units/../x", "units/1.1.1/a/b", ""):
         with pytest.raises(CorruptData, match="names the file"):
             stage.begin([SnapshotFile(bad, 1, 1)])
@@ -399,7 +401,9 @@ def test_what_is_damaged_on_the_way_is_not_taken(source: Source) -> None:
         (60, {".30": 35, ".60": 60}, ".60", False),
     ],
 )
-def test_which_directory_counts(mark: int, checkpoints: dict[str, int], live: str, staged: bool) -> None:
+def test_recovery_picks_the_replica_directory_that_matches_the_log(
+    mark: int, checkpoints: dict[str, int], live: str, staged: bool
+) -> None:
     def path(suffix: str) -> str:
         return staging.snapshot_directory(BASE, int(suffix[1:])) if suffix else BASE
 

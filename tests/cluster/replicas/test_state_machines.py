@@ -97,7 +97,7 @@ def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
     assert sorted(disk.list("/meta")) == [f"meta-{index:020}.ckpt" for index in (8, 20)]
 
 
-def test_a_leader_brings_up_a_member_that_it_takes_for_empty_however_young_the_group_is() -> None:
+def test_leader_catches_up_a_seemingly_empty_member_before_the_first_checkpoint() -> None:
     """A late response from the previous term makes the member look empty, before any checkpoint exists."""
     with LoadedTrial(1) as trial:
         trial.simulation.run_until(1_000)
@@ -119,7 +119,7 @@ def test_a_leader_brings_up_a_member_that_it_takes_for_empty_however_young_the_g
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 1 << 30))
-def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
+def test_meta_state_recovers_after_random_power_cuts(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed + 1))
     log = MetaLog()
@@ -132,7 +132,7 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
         if action < 0.4:
             first, last = machine.index + 1, machine.index + rng.randint(1, 900)
             term += (last, term) in received_at  # must differ from a snapshot received at this index
-            log.entries = {index: one for index, one in log.entries.items() if index < first}
+            log.entries = {index: logged for index, logged in log.entries.items() if index < first}
             log.entries.update(dict.fromkeys(range(first, last + 1), (term, b"")))
             applied(machine, last, last, term)
         elif action < 0.6 and machine.index > 1:
@@ -143,7 +143,7 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
                 keep = machine.compactable_index
                 if keep >= log.first_index():
                     log.mark = (keep, log.term(keep))
-                    log.entries = {index: one for index, one in log.entries.items() if index > keep}
+                    log.entries = {index: logged for index, logged in log.entries.items() if index > keep}
         elif action < 0.8:
             other = MetaMachine(disk.mount(), "/elsewhere", lambda: None)
             other.index = machine.index
@@ -157,7 +157,7 @@ def test_meta_comes_back_from_every_power_cut(seed: int) -> None:
                 machine.install(received)
             elif rng.random() < 0.5:  # entries of an older leader reach beyond it: they were never committed
                 old = machine.index + 1
-                log.entries.update({at: (max(term - 1, 0), b"") for at in range(old, index + 5)})
+                log.entries.update({position: (max(term - 1, 0), b"") for position in range(old, index + 5)})
         if rng.random() < 0.5:
             before, state = machine.index, machine.state.dump()
             disk.power_cut()
@@ -194,7 +194,7 @@ class FakeData:
         return [ApplyOutcome() for _ in payloads]
 
 
-def test_a_delete_that_the_replica_has_not_heard_of_is_not_retired() -> None:
+def test_delete_waiter_blocks_until_the_delete_is_retired_or_its_database_dropped() -> None:
     async def main() -> None:
         data = FakeData()
         machine = DataMachine(data, lambda: None)  # type: ignore[arg-type]
@@ -225,7 +225,7 @@ def test_a_delete_that_the_replica_has_not_heard_of_is_not_retired() -> None:
 @pytest.mark.parametrize(
     ("refusal", "confirmed"), [(CallerError(Status.TIMESERIES_NOT_EXIST, "no series"), True), (Moved("m"), False)]
 )
-def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerError, confirmed: bool) -> None:
+def test_leader_confirms_a_schema_rejection_with_a_read_barrier(refusal: CallerError, confirmed: bool) -> None:
     async def main() -> None:
         barriers = []
         world = world_of(1)
@@ -265,7 +265,7 @@ def test_a_refusal_that_may_change_is_confirmed_by_a_majority(refusal: CallerErr
     run_virtual(main)
 
 
-def test_who_waited_for_room_and_lost_the_lead_names_who_leads_now() -> None:
+def test_proposal_redirects_to_the_new_leader_after_waiting_for_admission() -> None:
     async def main() -> None:
         group = SimpleNamespace(id=7, leads=True, not_leader=lambda: NotLeader(2, "node 2 leads"))
 
@@ -300,7 +300,7 @@ class FakeJob:
     abort = finish
 
 
-class Kept:
+class CheckpointHarness:
     """A `Checkpointer` over fake groups. `pins` holds the log bytes that each replica pins."""
 
     def __init__(self, machines: dict[int, Any], groups: dict[int, Any], settings: Settings = SETTINGS) -> None:
@@ -324,7 +324,7 @@ class Kept:
 
     def pin(self, replica: int, share: float) -> None:
         """Make a replica pin this fraction of the log's size limit."""
-        self.pins = [one for one in self.pins if one.replica != replica]
+        self.pins = [pin for pin in self.pins if pin.replica != replica]
         self.pins.append(SimpleNamespace(replica=replica, bytes_behind=share * SETTINGS.log_bytes_max))
 
 
@@ -346,52 +346,52 @@ def checkpointed(numbers: list[int]) -> Callable[[int], Awaitable[bool]]:
 
 
 @pytest.mark.parametrize(("used", "pinned", "ended"), [(0.95, 0.5, 1), (0.95, 0.05, 0), (0.5, 0.5, 0)])
-def test_over_the_budget_the_oldest_cursor_ends_where_cursors_keep_the_memory(
+def test_oldest_cursor_is_closed_when_cursors_pin_too_much_memtable_memory(
     used: float, pinned: float, ended: int
 ) -> None:
     async def main() -> None:
         budget = SETTINGS.memtable_bytes_max
         machine = machine_of(SimpleNamespace(applied=0, published=0), int(used * budget), int(pinned * budget))
-        kept = Kept({7: machine}, {})
-        kept.keeper.checkpoint = checkpointed([])  # type: ignore[method-assign]
-        await kept.keeper.run_once()
-        assert len(kept.ended) == ended
+        harness = CheckpointHarness({7: machine}, {})
+        harness.keeper.checkpoint = checkpointed([])  # type: ignore[method-assign]
+        await harness.keeper.run_once()
+        assert len(harness.ended) == ended
 
     run_virtual(main)
 
 
 def test_a_flush_is_closed_if_the_check_of_free_space_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        kept = Kept({7: SimpleNamespace()}, {})
+        harness = CheckpointHarness({7: SimpleNamespace()}, {})
         flush = asyncio.sleep(0)
-        monkeypatch.setattr(kept.keeper, "_checkpoint", lambda _: flush)
-        monkeypatch.setattr(kept.node.world.files, "free_bytes", Mock(side_effect=OSError("unreadable")))
+        monkeypatch.setattr(harness.keeper, "_checkpoint", lambda _: flush)
+        monkeypatch.setattr(harness.node.world.files, "free_bytes", Mock(side_effect=OSError("unreadable")))
         with pytest.raises(OSError, match="unreadable"):
-            await kept.keeper.checkpoint(7)
+            await harness.keeper.checkpoint(7)
         assert inspect.getcoroutinestate(flush) == inspect.CORO_CLOSED
 
     run_virtual(main)
 
 
 @pytest.mark.parametrize("crowded", [False, True])
-def test_the_largest_is_flushed_first_and_in_a_log_that_is_full_the_oldest(crowded: bool) -> None:
+def test_flush_order_is_by_size_or_by_age_when_the_log_is_full(crowded: bool) -> None:
     async def main() -> None:
         machines, groups, flushed = {}, {}, []
-        kept = Kept(machines, groups, replace(SETTINGS, memtable_flush_bytes=0))
+        harness = CheckpointHarness(machines, groups, replace(SETTINGS, memtable_flush_bytes=0))
         log = SimpleNamespace(first_index=lambda: 1, last_index=lambda: 0, evict_through=lambda _: None)
         for number, (size, behind) in {7: (9, 0.2), 8: (5, 1.4), 9: (1, 0.9)}.items():
             machines[number] = machine_of(SimpleNamespace(applied=5, published=1), size)
             groups[number] = SimpleNamespace(id=number, replica=10 * number, leads=False, log=log, applied=5)
-            kept.pin(10 * number, behind if crowded else 0.0)
-        kept.keeper.checkpoint = checkpointed(flushed)  # type: ignore[method-assign]
-        await kept.keeper.run_once()
+            harness.pin(10 * number, behind if crowded else 0.0)
+        harness.keeper.checkpoint = checkpointed(flushed)  # type: ignore[method-assign]
+        await harness.keeper.run_once()
         assert flushed == ([8, 9, 7] if crowded else [7, 8, 9])
 
     run_virtual(main)
 
 
 @pytest.mark.parametrize(("lag", "consistency", "taken"), [(11, "mid", False), (10, "mid", True), (11, "weak", True)])
-def test_mid_does_not_read_a_replica_that_lags_too_far(lag: int, consistency: str, taken: bool) -> None:
+def test_mid_consistency_read_rejects_a_replica_that_lags_too_far(lag: int, consistency: str, taken: bool) -> None:
     async def main() -> None:
         group = SimpleNamespace(id=7, raw=SimpleNamespace(commit=100), applied=100 - lag)
         reading = barrier_at_leader(
@@ -412,35 +412,35 @@ def test_mid_does_not_read_a_replica_that_lags_too_far(lag: int, consistency: st
 
 @settings(max_examples=50, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 500), st.integers(0, 500), st.booleans()), max_size=30))
-def test_the_log_forgets_nothing_that_is_needed(steps: list[tuple[int, int, bool]]) -> None:
+def test_log_compaction_keeps_unflushed_and_unreplicated_entries(steps: list[tuple[int, int, bool]]) -> None:
     async def main() -> None:
-        published, match, forgotten = 0, 0, 0
+        published, match, compacted = 0, 0, 0
         settled: list[int] = []
         data = SimpleNamespace(applied=0, published=0)
         here, away = SimpleNamespace(match=10_000, active=True), SimpleNamespace(match=0, active=False)
         status = SimpleNamespace(progress={3: here, 2: away})
-        log = SimpleNamespace(first_index=lambda: forgotten + 1, last_index=lambda: forgotten, term=lambda _: 1)
+        log = SimpleNamespace(first_index=lambda: compacted + 1, last_index=lambda: compacted, term=lambda _: 1)
         log.evict_through = settled.append
         raw = SimpleNamespace(status=lambda: status, term=1)
         group = SimpleNamespace(id=7, replica=3, leads=True, log=log, raw=raw, applied=2_000)
-        kept = Kept({7: machine_of(data)}, {7: group})
+        harness = CheckpointHarness({7: machine_of(data)}, {7: group})
         for more, matched, leads in steps:
             published, match = published + more, match + matched
             data.published, status.progress[2].match, group.leads = published, match, leads
             data.applied = published
             if not leads:
-                kept.keeper.apply_low_water({"7": (match, 10_000)})
-            await kept.keeper.run_once()
+                harness.keeper.apply_low_water({"7": (match, 10_000)})
+            await harness.keeper.run_once()
             assert settled.pop() <= min(match, 2_000)  # the cache keeps them too
-            for record in kept.submitted:
-                assert forgotten < record.index <= min(published, match)
-                forgotten = record.index
-            kept.submitted.clear()
+            for record in harness.submitted:
+                assert compacted < record.index <= min(published, match)
+                compacted = record.index
+            harness.submitted.clear()
 
     run_virtual(main)
 
 
-def test_a_crowded_log_forgets_what_a_member_that_is_away_lacks() -> None:
+def test_full_log_is_compacted_past_an_absent_member() -> None:
     async def main() -> None:
         here, away = SimpleNamespace(match=900, active=True), SimpleNamespace(match=5, active=True)
         status = SimpleNamespace(progress={3: here, 2: away})
@@ -450,17 +450,17 @@ def test_a_crowded_log_forgets_what_a_member_that_is_away_lacks() -> None:
         raw = SimpleNamespace(status=lambda: status, term=1)
         group = SimpleNamespace(id=7, replica=3, leads=True, log=log, raw=raw, applied=2_000)
         data = SimpleNamespace(applied=800, published=800)
-        kept = Kept({7: machine_of(data)}, {7: group})
+        harness = CheckpointHarness({7: machine_of(data)}, {7: group})
 
         async def compacted() -> list[int]:
-            await kept.keeper.run_once()
-            return [record.index for record in kept.submitted]
+            await harness.keeper.run_once()
+            return [record.index for record in harness.submitted]
 
         assert await compacted() == []
         away.active = False
         await asyncio.sleep(10)
         assert await compacted() == [], "there is room for what it lacks"
-        kept.pin(3, 1.5)
+        harness.pin(3, 1.5)
         away.active = True
         assert await compacted() == [5], "it is slow, not away"
         away.active = False
@@ -468,13 +468,13 @@ def test_a_crowded_log_forgets_what_a_member_that_is_away_lacks() -> None:
         assert await compacted() == [5, 800]
         away.active, data.applied, data.published = True, 850, 850
         assert await compacted() == [5, 800], "it is waited for again"
-        kept.pin(3, 2.5)
+        harness.pin(3, 2.5)
         assert await compacted() == [5, 800, 850], "not for ever"
 
     run_virtual(main)
 
 
-def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
+def test_flush_completes_after_its_caller_is_cancelled() -> None:
     async def main() -> None:
         jobs = [FakeJob() for _ in range(5)]
         published: list[int] = []
@@ -489,23 +489,23 @@ def test_a_flush_whose_caller_goes_is_carried_out_whole() -> None:
             published=1,
             last_drop=0,
         )
-        kept = Kept({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
-        running = asyncio.create_task(kept.keeper.run())
-        flush = asyncio.create_task(kept.node.send(1, FLUSH, FlushRequest(None), 10_000))
+        harness = CheckpointHarness({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
+        running = asyncio.create_task(harness.keeper.run())
+        flush = asyncio.create_task(harness.node.send(1, FLUSH, FlushRequest(None), 10_000))
         await asyncio.sleep(0.001)
         flush.cancel()
         await asyncio.gather(flush, return_exceptions=True)
         await asyncio.sleep(1)
         assert all(job.ran and job.finished for job in jobs)
         assert published == [1]
-        await kept.node.send(1, FLUSH, FlushRequest(None), 10_000)
+        await harness.node.send(1, FLUSH, FlushRequest(None), 10_000)
         assert published == [1, 1]
         running.cancel()
 
     run_virtual(main)
 
 
-def test_a_checkpoint_that_is_cancelled_leaves_no_memtable_without_a_job() -> None:
+def test_cancelled_checkpoint_finishes_all_its_flush_jobs() -> None:
     async def main() -> None:
         jobs = [FakeJob() for _ in range(3)]
         store = SimpleNamespace(corrupt={}, is_repairing=False)
@@ -516,8 +516,8 @@ def test_a_checkpoint_that_is_cancelled_leaves_no_memtable_without_a_job() -> No
 
         checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
         data = SimpleNamespace(store=store, freeze=lambda: checkpoint, publisher=publisher)
-        kept = Kept({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
-        running = asyncio.create_task(kept.keeper.checkpoint(7))
+        harness = CheckpointHarness({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
+        running = asyncio.create_task(harness.keeper.checkpoint(7))
         (outcome,) = await asyncio.gather(running, return_exceptions=True)
         assert isinstance(outcome, asyncio.CancelledError)
         assert all(job.finished for job in jobs)
@@ -552,7 +552,7 @@ def reconcilers(
     return Reconcilers(node, SimpleNamespace(register=register))  # type: ignore[arg-type]
 
 
-def test_a_step_that_waits_does_not_hold_up_the_others() -> None:
+def test_slow_reconciler_does_not_block_the_others() -> None:
     async def main() -> None:
         done: list[str] = []
         waiting = 0
@@ -570,10 +570,10 @@ def test_a_step_that_waits_does_not_hold_up_the_others() -> None:
         async def quick() -> None:
             done.append("quick")
 
-        one = reconcilers(quick, slow)
-        running = asyncio.create_task(one.run())
+        runner = reconcilers(quick, slow)
+        running = asyncio.create_task(runner.run())
         await asyncio.sleep(1)
-        one.wake()
+        runner.wake()
         await asyncio.sleep(0.1)
         assert "slow" not in done
         assert done.count("quick") >= 10
@@ -586,7 +586,7 @@ def test_a_step_that_waits_does_not_hold_up_the_others() -> None:
     run_virtual(main)
 
 
-def test_what_changes_while_a_step_runs_is_looked_at_again_soon() -> None:
+def test_reconciler_runs_again_if_woken_during_a_step() -> None:
     async def main() -> None:
         began: list[float] = []
         loop = asyncio.get_running_loop()
@@ -595,10 +595,10 @@ def test_what_changes_while_a_step_runs_is_looked_at_again_soon() -> None:
             began.append(loop.time())
             await asyncio.sleep(0.02)
 
-        one = reconcilers(step)
-        running = asyncio.create_task(one.run())
+        runner = reconcilers(step)
+        running = asyncio.create_task(runner.run())
         await asyncio.sleep(0.01)
-        one.wake()
+        runner.wake()
         await asyncio.sleep(0.05)
         assert len(began) == 2
         running.cancel()
@@ -606,7 +606,7 @@ def test_what_changes_while_a_step_runs_is_looked_at_again_soon() -> None:
     run_virtual(main)
 
 
-def test_our_bug_in_a_step_ends_the_duties() -> None:
+def test_invariant_violation_stops_the_reconcilers() -> None:
     async def main() -> None:
         async def broken() -> None:
             raise InvariantViolation("7 is not 8")

@@ -73,7 +73,7 @@ class Firewalled(Trial):
     ],
     ids=["meta leader", "data leader", "one direction", "data port", "through nodes without a replica"],
 )
-def test_writes_resume_and_the_cut_node_does_not_lead_again(
+def test_writes_resume_and_a_firewalled_leader_stays_deposed(
     seed: int, nodes: int, group: int, ports: Sequence[int], both_ways: bool
 ) -> None:
     with Firewalled(seed, nodes) as trial:
@@ -99,7 +99,7 @@ def test_the_meta_leader_steps_down_if_only_its_meta_port_is_cut() -> None:
         assert trial.leader(0) in others
 
 
-def test_a_leader_steps_down_among_nodes_that_do_not_know_pings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_firewalled_leader_steps_down_even_if_peers_do_not_support_pings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every node refuses pings as an older release does. That must not look like a cut, and a cut must be found."""
     monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {PING.name})
     with Firewalled(7) as trial:
@@ -120,7 +120,7 @@ def test_a_leader_whose_disk_hangs_steps_down() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["slow disks", "one follower is cut", "all processes stall"])
-def test_leaders_that_can_commit_stay(trouble: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_leader_that_can_still_commit_does_not_step_down(trouble: str, caplog: pytest.LogCaptureFixture) -> None:
     with Firewalled(9) as trial:
         names, leader = [node_name(number) for number in trial.numbers], trial.leader(0)
         term = trial.groups(0)[leader].raw.term

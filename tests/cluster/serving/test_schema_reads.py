@@ -47,8 +47,8 @@ def responses(tree: Tree, read: Any, count: int) -> list[Any]:
         values = []
         for number in range(count):
             tree.changing = number % 2 == 0
-            (answer,) = await node.calls.call(node.id, READ_SCHEMA, request, Deadline(node.world, 1_000))
-            values.append(read.decode(answer.value))
+            (response,) = await node.calls.call(node.id, READ_SCHEMA, request, Deadline(node.world, 1_000))
+            values.append(read.decode(response.value))
         await asyncio.sleep(0)
         return values
 
@@ -60,6 +60,6 @@ def test_a_search_sees_the_schema_as_it_was_when_it_began() -> None:
     assert [len(series) for (series,) in values] == [0, 1, 1, 2]
 
 
-def test_cached_sets_follow_changes_of_the_schema() -> None:
+def test_cached_device_sets_reflect_schema_changes() -> None:
     values = responses(Tree("root.sg"), FindSets((("root.sg.*.s",),), NO_FILTER, 2), 4)
     assert [sets.devices for sets in values] == [[], ["root.sg.d0"], ["root.sg.d0"], ["root.sg.d0", "root.sg.d1"]]

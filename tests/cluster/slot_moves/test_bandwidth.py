@@ -20,10 +20,10 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo, PinnedShard, ShardId
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
-GIVER, FILE_BYTES = 1, 10 * MIB
+SOURCE_NODE, FILE_BYTES = 1, 10 * MIB
 
 
-class Giver:
+class SourceNode:
     """A fake source node that serves one shard file, and fails calls that exceed their timeout."""
 
     def __init__(self, megabytes: int, busy: bool) -> None:
@@ -31,20 +31,20 @@ class Giver:
         self.data = random.Random(1).randbytes(FILE_BYTES)
         self._settings = SimpleNamespace(migration_bytes_per_s=megabytes * MIB)
         self._busy = busy
-        self._calls = Calls(GIVER, self)
+        self._calls = Calls(SOURCE_NODE, self)
         self.world.files.make_directories("/giver")
         file = self.world.files.open("/giver/f", create=True)
         file.write(0, self.data)
         file.close()
         context = context_of(self.world, calls=self._calls, settings=self._settings)
-        self.given = CopyServer(context, Bandwidth(context, self._operations))
+        self.copies = CopyServer(context, Bandwidth(context, self._operations))
 
     def _operations(self) -> int:
         return int(asyncio.get_running_loop().time() * 50) if self._busy else 0
 
     async def call(self, node: int, channel: Channel, method: str, body: bytes, timeout_ms: float) -> memoryview:
         del channel
-        assert node == GIVER
+        assert node == SOURCE_NODE
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 return memoryview(
@@ -53,40 +53,40 @@ class Giver:
         except TimeoutError:
             raise OutcomeUnknown(f"no answer to {method} within {timeout_ms:.0f} ms") from None
 
-    async def give(self, number: int) -> None:
+    async def copy_to(self, number: int) -> None:
         """Copy the file to a new node with this number, and verify its content."""
         world = world_of(number, SimulatedDisk(random.Random(number)))
         world.files.make_directories("/v")
         released: list[int] = []
         info = FileInfo("f", "/giver/f", FILE_BYTES, crc32c(self.data), (0, 0), (0, 0), (0, 0), 0, 0)
         pinned = PinnedShard("u", (0, 0), b"", (info,), lambda: released.append(1))
-        listing = self.given.share_shards(None, [(ShardId(1, 0), pinned)])  # type: ignore[arg-type]
+        listing = self.copies.share_shards(None, [(ShardId(1, 0), pinned)])  # type: ignore[arg-type]
         context = context_of(world, calls=Calls(number, self), settings=self._settings)
         fetcher = FileFetcher(context, Bandwidth(context, self._operations))
         await asyncio.sleep(0.2)  # enough to detect client load
-        await fetcher.fetch(GIVER, listing.copy, [(listed_files(listing)[0], "/v/f")])
-        await fetcher.end(GIVER, listing.copy)
+        await fetcher.fetch(SOURCE_NODE, listing.copy, [(listed_files(listing)[0], "/v/f")])
+        await fetcher.end(SOURCE_NODE, listing.copy)
         assert released
         assert world.files.open("/v/f").read(0, FILE_BYTES) == self.data
 
 
 @pytest.mark.slow(seconds=8)
 @pytest.mark.parametrize(("megabytes", "busy"), [(1, False), (1, True), (64, False), (64, True)])
-def test_five_voters_of_two_moves_copy_at_once(megabytes: int, busy: bool) -> None:
+def test_concurrent_copies_share_the_bandwidth_limit_without_timeouts(megabytes: int, busy: bool) -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        source = Giver(megabytes, busy)
+        source = SourceNode(megabytes, busy)
         began = loop.time()
-        await asyncio.gather(*(source.give(number) for number in range(2, 12)))
+        await asyncio.gather(*(source.copy_to(number) for number in range(2, 12)))
         wanted_s = 10 * FILE_BYTES / MIB / (min(megabytes, 8) if busy else megabytes)
         assert loop.time() - began < 1.2 * wanted_s + 1
         assert busy or loop.time() - began > 0.8 * wanted_s - 1
-        source.given.close()
+        source.copies.close()
 
     run_virtual(main, limit_s=1_000)
 
 
-def test_who_is_served_is_noticed_within_a_tenth_of_a_second_and_forgotten_within_a_second() -> None:
+def test_bandwidth_limiter_detects_the_start_and_end_of_client_load() -> None:
     async def main() -> None:
         count = [1_000]  # earlier operations
         settings = SimpleNamespace(migration_bytes_per_s=64 * MIB)
@@ -116,21 +116,19 @@ def test_who_is_served_is_noticed_within_a_tenth_of_a_second_and_forgotten_withi
 
 
 @pytest.mark.parametrize(("busy", "syncs"), [(False, 1), (True, 10)], ids=["idle", "busy"])
-def test_while_clients_are_served_little_waits_for_a_sync_at_once(
-    monkeypatch: pytest.MonkeyPatch, busy: bool, syncs: int
-) -> None:
+def test_copy_syncs_in_small_pieces_under_client_load(monkeypatch: pytest.MonkeyPatch, busy: bool, syncs: int) -> None:
     """A log sync on the same disk waits for other unsynced data, so a whole file at once would stall it."""
-    found: list[str] = []
+    synced: list[str] = []
     sync = SimulatedDisk.sync_data
 
     def counted(disk: SimulatedDisk, inode: Any, path: str) -> None:
-        found.append(path)
+        synced.append(path)
         sync(disk, inode, path)
 
     monkeypatch.setattr(SimulatedDisk, "sync_data", counted)
 
     async def main() -> None:
-        await Giver(64, busy).give(2)
+        await SourceNode(64, busy).copy_to(2)
 
     run_virtual(main)
-    assert abs(len(found) - syncs) <= 1
+    assert abs(len(synced) - syncs) <= 1

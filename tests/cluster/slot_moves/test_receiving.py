@@ -21,7 +21,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 MOVE, GROUP, STOPS_S = 50, 7, 3.0
 
 
-class Slow(MoveTarget):
+class SlowTarget(MoveTarget):
     """A move target whose rounds take a minute, and several seconds to stop."""
 
     def __init__(self, world: World | None = None) -> None:
@@ -29,7 +29,7 @@ class Slow(MoveTarget):
         self.fails: BaseException | None = None
         self.working: list[int] = []
         self.stops = asyncio.Event()
-        self.most = 0
+        self.peak_rounds = 0
         group = SimpleNamespace(id=GROUP, raw=SimpleNamespace(term=1))
         self.context = context_of(
             world or world_of(1),
@@ -45,7 +45,7 @@ class Slow(MoveTarget):
     async def _fetch(self, fetch: _FetchState, group_id: int, runs: SlotRuns) -> int:
         del group_id, runs
         self.working.append(fetch.round.number)
-        self.most = max(self.most, len(self.working))
+        self.peak_rounds = max(self.peak_rounds, len(self.working))
         try:
             await asyncio.sleep(60)
             if self.fails is not None:
@@ -56,21 +56,21 @@ class Slow(MoveTarget):
             self.working.remove(fetch.round.number)
         return 0
 
-    async def ask(self, number: int) -> FetchProgress:
-        asked = FetchMove(GROUP, [], FetchRound(MOVE, 1, number, 1, 1, False))
-        return await self.context.calls.call(1, MOVE_FETCH, asked, Deadline(self.context.world, 5_500))
+    async def request_round(self, number: int) -> FetchProgress:
+        request = FetchMove(GROUP, [], FetchRound(MOVE, 1, number, 1, 1, False))
+        return await self.context.calls.call(1, MOVE_FETCH, request, Deadline(self.context.world, 5_500))
 
 
-def test_rounds_that_come_while_another_stops_do_not_meet_in_the_stage() -> None:
+def test_copy_rounds_never_overlap_and_the_latest_wins() -> None:
     async def main() -> None:
-        receiving = Slow()
-        assert not (await receiving.ask(1)).done
-        asked = [asyncio.create_task(receiving.ask(number)) for number in (2, 3, 2, 3)]
-        outcomes = await asyncio.gather(*asked, return_exceptions=True)
-        assert all(isinstance(one, FetchProgress | CallerError) for one in outcomes), outcomes
-        assert receiving.most == 1
+        receiving = SlowTarget()
+        assert not (await receiving.request_round(1)).done
+        requests = [asyncio.create_task(receiving.request_round(number)) for number in (2, 3, 2, 3)]
+        outcomes = await asyncio.gather(*requests, return_exceptions=True)
+        assert all(isinstance(outcome, FetchProgress | CallerError) for outcome in outcomes), outcomes
+        assert receiving.peak_rounds == 1
         assert receiving.working == [3]
-        assert isinstance((await asyncio.gather(receiving.ask(2), return_exceptions=True))[0], CallerError)
+        assert isinstance((await asyncio.gather(receiving.request_round(2), return_exceptions=True))[0], CallerError)
         assert receiving.working == [3]
         await receiving.close()
         assert receiving.working == []
@@ -78,7 +78,7 @@ def test_rounds_that_come_while_another_stops_do_not_meet_in_the_stage() -> None
     run_virtual(main)
 
 
-class Working(Slow):
+class UninterruptibleTarget(SlowTarget):
     """A move target whose rounds run on workers that cannot be interrupted."""
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class Working(Slow):
 
     async def _run(self, _: Any, number: int) -> None:
         self.working.append(number)
-        self.most = max(self.most, len(self.working))
+        self.peak_rounds = max(self.peak_rounds, len(self.working))
         try:
             await self._slow.run(int)
         finally:
@@ -102,16 +102,16 @@ class Working(Slow):
         return 0
 
 
-def test_a_round_that_is_ended_by_several_is_waited_for_by_each() -> None:
+def test_every_new_copy_round_waits_for_the_cancelled_worker() -> None:
     async def main() -> None:
-        receiving = Working()
-        await receiving.ask(1)
-        asked = []
+        receiving = UninterruptibleTarget()
+        await receiving.request_round(1)
+        requests = []
         for number in (2, 3, 4):
-            asked.append(asyncio.create_task(receiving.ask(number)))
+            requests.append(asyncio.create_task(receiving.request_round(number)))
             await asyncio.sleep(0.1)
-        await asyncio.gather(*asked, return_exceptions=True)
-        assert receiving.most == 1
+        await asyncio.gather(*requests, return_exceptions=True)
+        assert receiving.peak_rounds == 1
         assert receiving.working == [4]
         await receiving.close()
         assert receiving.working == []
@@ -119,16 +119,16 @@ def test_a_round_that_is_ended_by_several_is_waited_for_by_each() -> None:
     run_virtual(main)
 
 
-def test_what_is_over_ends_while_another_asks_for_it() -> None:
+def test_new_copy_round_waits_while_an_idle_round_is_being_stopped() -> None:
 
     async def main() -> None:
-        receiving = Slow()
+        receiving = SlowTarget()
         sweep = asyncio.create_task(receiving.run())
-        await receiving.ask(1)
+        await receiving.request_round(1)
         await receiving.stops.wait()
-        await receiving.ask(2)
+        await receiving.request_round(2)
         assert receiving.working == [2]
-        assert receiving.most == 1
+        assert receiving.peak_rounds == 1
         await cancel_and_wait(sweep)
         await receiving.close()
 
@@ -136,26 +136,26 @@ def test_what_is_over_ends_while_another_asks_for_it() -> None:
 
 
 @pytest.mark.parametrize("fails", [OSError("no disk"), CorruptData("x"), CallerError(Status.NO_LEADER, "n")], ids=repr)
-def test_a_round_that_fails_while_nobody_asks_is_told_to_who_asks_next(fails: BaseException) -> None:
+def test_background_copy_failure_is_reported_to_the_next_request(fails: BaseException) -> None:
     async def main() -> None:
-        receiving = Slow()
+        receiving = SlowTarget()
         receiving.fails = fails
-        await receiving.ask(1)
+        await receiving.request_round(1)
         await asyncio.sleep(70)
         assert not receiving.faults
         with pytest.raises(CallerError, match=r"no disk|x|n"):
-            await receiving.ask(1)
+            await receiving.request_round(1)
         await receiving.close()
 
     run_virtual(main)
 
 
 @pytest.mark.parametrize("fails", [InvariantViolation("a bug"), TypeError("another")], ids=repr)
-def test_a_bug_in_a_round_stops_the_node_also_where_nobody_asks(fails: BaseException) -> None:
+def test_unexpected_error_in_a_background_copy_stops_the_node(fails: BaseException) -> None:
     async def main() -> None:
-        receiving = Slow()
+        receiving = SlowTarget()
         receiving.fails = fails
-        await receiving.ask(1)
+        await receiving.request_round(1)
         await asyncio.sleep(70)
         assert receiving.faults == [fails]
         await receiving.close()

@@ -14,7 +14,7 @@ from tests.support.simulated_cluster import Trial
 pytestmark = pytest.mark.slow(seconds=10)
 
 
-class Damaged(Trial):
+class CorruptionTrial(Trial):
     """Three simulated nodes with two databases, and methods to corrupt their files."""
 
     purpose = "repair"
@@ -28,21 +28,21 @@ class Damaged(Trial):
     def write(self, node: int, times: range) -> None:
         self.run(self._write(node, times))
 
-    def unit_files(self, number: int, suffix: str) -> list[str]:
+    def shard_files(self, number: int, suffix: str) -> list[str]:
         files = self.disk(number).files("/data/data")
         return [path for path, _ in files if "/units/" in path and path.endswith((suffix, f"{suffix}.copy"))]
 
-    def damage(self, number: int, suffix: str) -> list[str]:
+    def corrupt_files(self, number: int, suffix: str) -> list[str]:
         """Flip a random bit in each of a node's shard files with this suffix, and return their paths."""
         disk = self.disk(number)
-        paths = self.unit_files(number, suffix)
+        paths = self.shard_files(number, suffix)
         for path in paths:
             # Avoid a manifest's last record, whose loss is harmless.
             size = disk.open(path).size() - (60 if suffix == "manifest" else 0)
             disk.flip(path, self.random.randrange(size), self.random.randrange(8))
         return paths
 
-    def damaged_units(self, number: int) -> int:
+    def corrupt_shards(self, number: int) -> int:
         return sum(len(machine.data.store.corrupt) for machine in self.machines(number).values())
 
     def read_all(self, node: int) -> int:
@@ -67,22 +67,22 @@ class Damaged(Trial):
 
 
 @pytest.mark.parametrize(("seed", "suffix"), [(1, ".chunk"), (2, "manifest"), (3, ".chunk")])
-def test_a_node_with_damaged_files_is_whole_again(seed: int, suffix: str) -> None:
-    with Damaged(seed) as trial:
+def test_node_with_corrupt_files_is_repaired_from_its_replicas(seed: int, suffix: str) -> None:
+    with CorruptionTrial(seed) as trial:
         trial.write(1, range(0, 3_000, 70))
         trial.execute("FLUSH")
         trial.write(2, range(35, 3_000, 90))  # stays in memory
         victim = seed
         trial.crash(victim)
-        damaged = trial.damage(victim, suffix)
-        assert damaged
+        corrupt = trial.corrupt_files(victim, suffix)
+        assert corrupt
         trial.restart(victim)
         trial.until_serving()
         for node in (1, 2, 3):
             trial.read_all(node)
         trial.write(3, range(5, 3_000, 300))
         trial.simulation.run_until(20_000)
-        assert trial.damaged_units(victim) == 0 or suffix == ".chunk"  # unread pages are not checked yet
+        assert trial.corrupt_shards(victim) == 0 or suffix == ".chunk"  # unread pages are not checked yet
         for node in (1, 2, 3):
             assert trial.read_all(node) == 0 or suffix == ".chunk"  # a new leader may hit it first
         # No query may have read the corrupt bytes, but a digest reads everything.
@@ -93,42 +93,42 @@ def test_a_node_with_damaged_files_is_whole_again(seed: int, suffix: str) -> Non
             except (CallerError, KeyError):  # the response reports a corrupt replica
                 trial.simulation.run_until(5_000)
         trial.verify()
-        assert trial.damaged_units(victim) == 0
+        assert trial.corrupt_shards(victim) == 0
         for node in (1, 2, 3):
             assert trial.read_all(node) == 0
-        assert not set(damaged) & set(trial.unit_files(victim, suffix))  # all were replaced
+        assert not set(corrupt) & set(trial.shard_files(victim, suffix))  # all were replaced
         trial.crash(victim)
         trial.restart(victim)
         trial.verify()
-        assert trial.damaged_units(victim) == 0
+        assert trial.corrupt_shards(victim) == 0
 
 
-def test_a_power_cut_during_the_repair_leaves_a_unit_that_is_damaged_or_whole() -> None:
-    with Damaged(7) as trial:
+def test_shard_repair_completes_despite_power_cuts() -> None:
+    with CorruptionTrial(7) as trial:
         trial.write(1, range(0, 2_000, 90))
         trial.execute("FLUSH")
         for skip in range(1, 40, 4):
             trial.crash(2)
-            trial.damage(2, "manifest")
+            trial.corrupt_files(2, "manifest")
             trial.restart(2)
             trial.simulation.run_until(skip * 25)
             trial.crash(2)
             trial.restart(2)
         trial.simulation.run_until(20_000)
         trial.verify()
-        assert trial.damaged_units(2) == 0
+        assert trial.corrupt_shards(2) == 0
         assert trial.is_up(2)
 
 
-def test_with_one_copy_the_lost_range_is_named_and_all_else_serves() -> None:
-    with Damaged(11, replication=1) as trial:
+def test_corrupt_sole_replica_fails_only_reads_of_its_time_range() -> None:
+    with CorruptionTrial(11, replication=1) as trial:
         trial.write(1, range(0, 3_000, 50))
         trial.execute("FLUSH")
-        damaged = {number: trial.unit_files(number, ".chunk") for number in (1, 2, 3)}
-        victim = next(number for number, paths in damaged.items() if paths)
+        corrupt = {number: trial.shard_files(number, ".chunk") for number in (1, 2, 3)}
+        victim = next(number for number, paths in corrupt.items() if paths)
         trial.crash(victim)
         disk = trial.disk(victim)
-        disk.open(damaged[victim][0]).truncate(100)
+        disk.open(corrupt[victim][0]).truncate(100)
         trial.restart(victim)
         trial.until_serving()
         trial.write(1, range(5, 3_000, 35))  # writes to the corrupt shard are taken
@@ -138,32 +138,32 @@ def test_with_one_copy_the_lost_range_is_named_and_all_else_serves() -> None:
             for partition in range(3):
                 device, _, name = series.rpartition(".")
                 low, high = partition * 1_000, partition * 1_000 + 999
-                question = f"SELECT {name} FROM {device} WHERE time >= {low} AND time <= {high}"
+                query = f"SELECT {name} FROM {device} WHERE time >= {low} AND time <= {high}"
                 want = [time for time in sorted(points) if low <= time <= high]
                 try:
-                    rows = trial.run(client.query(question))
+                    rows = trial.run(client.query(query))
                 except CallerError as error:
                     refused += "there is no other copy" in error.message
                 else:
                     assert [time for time, _ in rows] == want
         assert refused == 1
         rows = trial.ask(1, "groups")["groups"]
-        (told,) = [text for row in rows for text in row.get("damaged", ())]
-        assert "root.fix" in told
-        assert "is 100 bytes long" in told
+        (report,) = [text for row in rows for text in row.get("damaged", ())]
+        assert "root.fix" in report
+        assert "is 100 bytes long" in report
         # What was written since is in the log, whatever was flushed: it is there after a restart too.
         trial.execute("FLUSH")
         trial.crash(victim)
         trial.restart(victim)
         trial.until_serving()
-        assert trial.damaged_units(victim) == 1
+        assert trial.corrupt_shards(victim) == 1
         stores = [machine.data.store for machine in trial.machines(victim).values()]
-        assert sum(store.shard_memory(unit) for store in stores for unit in store.corrupt) > 0
+        assert sum(store.shard_memory(shard) for store in stores for shard in store.corrupt) > 0
 
 
-def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_checkpoint_does_not_pass_writes_made_during_a_repair(monkeypatch: pytest.MonkeyPatch) -> None:
     """Points written during a repair are not in the copied files, so the log must keep them."""
-    with Damaged(5) as trial:
+    with CorruptionTrial(5) as trial:
         trial.write(1, range(0, 3_000, 70))
         trial.execute("FLUSH")
         trial.crash(2)
@@ -177,7 +177,7 @@ def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: py
             await fetch(self, node, number, wanted)
 
         monkeypatch.setattr(FileFetcher, "fetch", slow)
-        trial.damage(2, "manifest")
+        trial.corrupt_files(2, "manifest")
         trial.restart(2)
         trial.until_serving()
         trial.simulation.run_until(trial.simulation.now_ms + 2_000)
@@ -192,8 +192,8 @@ def test_a_checkpoint_does_not_pass_what_a_copy_on_its_way_lacks(monkeypatch: py
         trial.verify()
 
 
-def test_a_storage_group_is_dropped_while_its_units_are_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
-    with Damaged(6) as trial:
+def test_database_can_be_dropped_while_its_shards_are_being_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+    with CorruptionTrial(6) as trial:
         trial.write(1, range(0, 3_000, 70))
         trial.execute("FLUSH")
         trial.crash(2)
@@ -205,7 +205,7 @@ def test_a_storage_group_is_dropped_while_its_units_are_fetched(monkeypatch: pyt
             await fetch(self, *which)
 
         monkeypatch.setattr(FileFetcher, "fetch", late)
-        trial.damage(2, "manifest")
+        trial.corrupt_files(2, "manifest")
         trial.restart(2)
         trial.until_serving()
         trial.simulation.run_until(trial.simulation.now_ms + 1_000)
@@ -214,18 +214,18 @@ def test_a_storage_group_is_dropped_while_its_units_are_fetched(monkeypatch: pyt
         trial.simulation.run_until(5_000)
         dropped.set()
         trial.simulation.run_until(trial.simulation.now_ms + 40_000)
-        assert trial.damaged_units(2) == 0
+        assert trial.corrupt_shards(2) == 0
         trial.verify()  # every node runs
 
 
 @pytest.mark.parametrize("leaders", [1, 2])
-def test_a_scan_that_meets_damage_before_its_first_row_begins_anew_elsewhere(leaders: int) -> None:
-    with Damaged(7 + leaders) as trial:
+def test_scan_retries_on_another_replica_after_hitting_corruption(leaders: int) -> None:
+    with CorruptionTrial(7 + leaders) as trial:
         trial.write(1, range(0, 5_000, 250))
         trial.execute("FLUSH")
         trial.simulation.run_until(2_000)
         for number in range(1, leaders + 1):
-            assert trial.damage(number, ".chunk")
+            assert trial.corrupt_files(number, ".chunk")
         for node in trial.numbers:
             client = trial.client(node, 30_000)
             for series, points in trial.written.acknowledged.items():

@@ -9,29 +9,29 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=16)
 
 REPAIR_S_MAX = 90
-QUESTION = "SELECT s FROM root.flip.d"
+QUERY = "SELECT s FROM root.flip.d"
 
 
-def unit_files(directory: Path) -> list[Path]:
+def shard_files(directory: Path) -> list[Path]:
     return sorted(path for path in directory.rglob("*.chunk") if path.parent.parent.name == "units")
 
 
-def test_flipped_bits_in_a_file_of_one_node_are_mended_by_the_others(new_cluster: Callable[..., Processes]) -> None:
+def test_corrupt_chunk_file_is_repaired_from_other_nodes(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=3, replication=3) as cluster:
-        peer = Peer("127.0.0.1", cluster.ports[0], {})
+        peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
         for step in range(300):
             peer.answer(f"INSERT INTO root.flip.d(timestamp, s) VALUES ({step * 1_000}, {step * 1.5})")
         peer.answer("FLUSH")
-        told = peer.answer(QUESTION)
-        assert len(told) > 300
+        expected = peer.answer(QUERY)
+        assert len(expected) > 300
         peer.close()
         cluster.kill(2)
-        for path in unit_files(cluster.member(2).directory):
+        for path in shard_files(cluster.member(2).directory):
             data = bytearray(path.read_bytes())
             data[len(data) // 3] ^= 16
             path.write_bytes(bytes(data))
@@ -40,8 +40,8 @@ def test_flipped_bits_in_a_file_of_one_node_are_mended_by_the_others(new_cluster
         begun = time.monotonic()
         while True:
             for port in cluster.ports:
-                peer = Peer("127.0.0.1", port, {})
-                assert peer.answer(QUESTION) == told
+                peer = TranscriptSession("127.0.0.1", port, {})
+                assert peer.answer(QUERY) == expected
                 peer.close()
             done = cluster.nodetool("digest", timeout_s=90)
             if done.returncode == 0 and "is repaired with a copy" in cluster.log(2):

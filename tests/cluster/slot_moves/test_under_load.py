@@ -47,8 +47,8 @@ class Moves(Trial):
         for _ in range(count):
             self.time += 1
             device = f"root.move{self.time % 3}.d"
-            at = (self.time * 7) % (partitions * PARTITION_MS)
-            await self._insert(session, node, f"{device}.s1", at, float(self.time))
+            timestamp = (self.time * 7) % (partitions * PARTITION_MS)
+            await self._insert(session, node, f"{device}.s1", timestamp, float(self.time))
         session.disconnect()
 
     async def _insert(self, session: SimulatedClient, node: int, series: str, at: int, value: float) -> None:
@@ -64,23 +64,23 @@ class Moves(Trial):
         """Write points and check that all acknowledged ones are readable, until `stop` is set."""
         session = self.client(node, 30_000)
         series = f"root.load{node}.d.s1"
-        mine = self.written.acknowledged.setdefault(series, {})
-        at = 0
+        acknowledged = self.written.acknowledged.setdefault(series, {})
+        timestamp = 0
         while not self.stop:
-            at += 1
-            await self._insert(session, node, series, (at * 37) % 3_000, float(at))
-            floor = dict(mine)
+            timestamp += 1
+            await self._insert(session, node, series, (timestamp * 37) % 3_000, float(timestamp))
+            floor = dict(acknowledged)
             try:
-                found = await session.points(series)
+                stored = await session.points(series)
             except CallerError as error:
                 self.failed.append((node, error))
                 await asyncio.sleep(0.05)
                 continue
             self.reads += 1
             for time, value in floor.items():
-                known = self.written.maybe.get(series, {}).get(time, value)
-                assert found.get(time) in (value, known), (series, time, value, found.get(time))
-            if at % 7 == 0:
+                uncertain = self.written.maybe.get(series, {}).get(time, value)
+                assert stored.get(time) in (value, uncertain), (series, time, value, stored.get(time))
+            if timestamp % 7 == 0:
                 await self._count(session, node, series, len(floor))
             await asyncio.sleep(0.01)
         session.disconnect()
@@ -101,9 +101,9 @@ class Moves(Trial):
         if self.is_over(move):
             return "over"
         for node in self.built():
-            for one in node.slot_moves.moves.progress():
-                if one.move == move:
-                    return one.phase
+            for progress in node.slot_moves.moves.progress():
+                if progress.move == move:
+                    return progress.phase
         return ""
 
     def held(self, group: int) -> list[int]:
@@ -135,8 +135,8 @@ class Moves(Trial):
 
     def is_over(self, move: int) -> bool:
         """Return whether any node has applied both the start of a move and its decision."""
-        known = [node.context.meta for node in self.built()]
-        return any(meta.index > move and meta.state.move(move) is None for meta in known)
+        metas = [node.context.meta for node in self.built()]
+        return any(meta.index > move and meta.state.move(move) is None for meta in metas)
 
     def until_settled(self) -> None:
         for _ in range(MOVED_MS // 200):
@@ -168,7 +168,7 @@ class Moves(Trial):
 
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("replication", [1, 3])
-def test_slots_move_with_all_that_is_in_them(replication: int) -> None:
+def test_slots_move_with_all_their_data(replication: int) -> None:
     with Moves(1, replication) as trial:
         trial.run(trial.write(200, 1))
         for source_group in (1, 2, 3):
@@ -186,7 +186,7 @@ def test_slots_move_with_all_that_is_in_them(replication: int) -> None:
         trial.verify()
 
 
-def test_a_file_of_another_replica_is_not_taken_for_the_one_that_is_wanted() -> None:
+def test_a_file_of_another_replica_is_refetched_if_its_checksum_differs() -> None:
     """Files of different replicas can have the same name and size, so only the checksum distinguishes them."""
     disk = SimulatedDisk()
     stage = MoveStage(disk, "/d/moves/5")
@@ -195,44 +195,44 @@ def test_a_file_of_another_replica_is_not_taken_for_the_one_that_is_wanted() -> 
     file.write(0, b"first replica")
     file.sync()
     file.close()
-    mine = ListedFile(0, "1.chunk", 13, crc32c.crc32c(b"first replica"))
+    own = ListedFile(0, "1.chunk", 13, crc32c.crc32c(b"first replica"))
     other = ListedFile(0, "1.chunk", 13, crc32c.crc32c(b"other replica"))
     staged = target._StagedFiles()
-    assert target._missing_files(stage, staged, [mine], ["7.0.1"]) == []
+    assert target._missing_files(stage, staged, [own], ["7.0.1"]) == []
     assert target._missing_files(stage, staged, [other], ["7.0.1"]) == [(other, "/d/moves/5/7.0.1/1.chunk")]
     assert target._missing_files(stage, target._StagedFiles(), [other], ["7.0.1"])
 
 
-def test_a_majority_with_the_same_files_is_enough_where_this_node_is_among_them() -> None:
-    def told(*answers: tuple[int, int | None]) -> int | None:
+def test_a_majority_including_the_leader_must_agree_on_the_staged_checksum() -> None:
+    def agreed(*responses: tuple[int, int | None]) -> int | None:
         round_ = moves._CopyRound(world, [1, 2, 3], 1, messages.MoveProgress(5, 1, 2, 1))
-        for node, checksum in answers:
+        for node, checksum in responses:
             round_.record_progress(node, messages.FetchProgress(checksum is not None, 9, 4, 4, False, checksum))
         return round_.agreed_checksum
 
     simulation = Simulation(1)
     world = simulation.world("client")
-    assert told((1, 77)) is None
-    assert told((1, 77), (2, None)) is None
-    assert told((1, 77), (2, 78)) is None
-    assert told((2, 77), (3, 77)) is None
-    assert told((1, None), (2, 77), (3, 77)) is None
-    assert told((1, 77), (3, 77)) == 77
-    assert told((1, 77), (2, 78), (3, 77)) == 77
+    assert agreed((1, 77)) is None
+    assert agreed((1, 77), (2, None)) is None
+    assert agreed((1, 77), (2, 78)) is None
+    assert agreed((2, 77), (3, 77)) is None
+    assert agreed((1, None), (2, 77), (3, 77)) is None
+    assert agreed((1, 77), (3, 77)) == 77
+    assert agreed((1, 77), (2, 78), (3, 77)) == 77
     simulation.close()
 
 
-def test_a_backup_waits_until_slots_that_meta_has_decided_about_are_where_they_belong(
+def test_backup_waits_until_decided_slot_moves_are_applied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Until the target owns the slots, the source may already have dropped them, and no copy would contain them."""
     held_up = [False]
-    tell = Reconcilers._reconcile_slots
+    reconcile = Reconcilers._reconcile_slots
 
-    async def tells(self: Reconcilers, group: Any) -> bool:
-        return True if held_up[0] else await tell(self, group)
+    async def held_reconcile(self: Reconcilers, group: Any) -> bool:
+        return True if held_up[0] else await reconcile(self, group)
 
-    monkeypatch.setattr(Reconcilers, "_reconcile_slots", tells)
+    monkeypatch.setattr(Reconcilers, "_reconcile_slots", held_reconcile)
 
     with Moves(4) as trial:
         trial.run(trial.write(60, 1))
@@ -257,7 +257,7 @@ VICTIMS = ("giver", "receiver", "meta")
     ("phase", "victim"),
     [("copying", "giver"), (PHASES[1], "receiver"), (PHASES[2], "giver"), ("decision", "meta"), ("over", "receiver")],
 )
-def test_a_crash_at_any_phase_loses_nothing(phase: str, victim: str) -> None:
+def test_leader_crash_in_any_phase_of_a_slot_move_loses_no_data(phase: str, victim: str) -> None:
     """A participating leader crashes in the given phase. Clients of other nodes see only a pause."""
     with Moves(10 * PHASES.index(phase) + VICTIMS.index(victim)) as trial:
         trial.run(trial.write(120, 1))
@@ -277,10 +277,10 @@ def test_a_crash_at_any_phase_loses_nothing(phase: str, victim: str) -> None:
         assert not [error for node, error in trial.failed if node != dead]
 
 
-def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ready_move_is_not_restaged_when_its_decision_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """The decision may take effect although its response is lost. Restaging then would leave shards without files."""
     finals: list[bool] = []
-    asked: list[str] = []
+    decisions: list[str] = []
     round_, decide = moves.SlotMoves._run_round, moves.SlotMoves._decide
 
     async def watched(self: moves.SlotMoves, *args: Any, final: bool, **how: Any) -> Any:
@@ -288,8 +288,8 @@ def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> N
         return await round_(self, *args, final=final, **how)
 
     async def unheard(self: moves.SlotMoves, move: Any, to: str) -> None:
-        asked.append(to)
-        if len(asked) < 4:
+        decisions.append(to)
+        if len(decisions) < 4:
             raise OutcomeUnknown("meta does not answer")
         await decide(self, move, to)
 
@@ -299,14 +299,14 @@ def test_what_is_ready_is_not_staged_again(monkeypatch: pytest.MonkeyPatch) -> N
         trial.run(trial.write(60, 1))
         source_group = max((1, 2, 3), key=lambda group: len(trial.held(group)))
         trial.until_over(trial.begin(source_group, source_group % 3 + 1, trial.held(source_group)))
-        assert asked == ["receiver"] * 4
+        assert decisions == ["receiver"] * 4
         assert finals.count(True) == 1
         trial.verify()
 
 
 @pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MOVE_SEEDS", "2"))))
-def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
+def test_repeated_slot_moves_under_random_faults_lose_no_data(seed: int) -> None:
     """Set MOVE_SEEDS=n in the environment to run more seeds."""
     with Moves(1_000 + seed, replication=3 if seed % 3 else 2) as trial:
         rng = trial.random
@@ -324,10 +324,10 @@ def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
                 dead = trial.crash_at(move, rng.choice(PHASES), rng.choice(VICTIMS), power_cut=bool(rng.randrange(2)))
             elif fault in ("block", "cut"):
                 trial.simulation.run_until(rng.randrange(200))
-                one, other = rng.sample(NAMES, 2)
-                trial.simulation.network.block(one, other)
+                first, other = rng.sample(NAMES, 2)
+                trial.simulation.network.block(first, other)
                 if fault == "cut":
-                    trial.simulation.network.block(other, one)
+                    trial.simulation.network.block(other, first)
             elif fault == "cancel":
                 trial.simulation.run_until(rng.randrange(100))
                 trial.decide(lambda request, move=move: commands.end_move(request, move, "giver"))  # type: ignore[misc]
@@ -343,16 +343,16 @@ def test_moves_there_and_back_with_faults_at_random(seed: int) -> None:
 
 
 @pytest.mark.slow(seconds=4)
-def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_to_moving_slots_are_throttled_until_the_move_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     """The copy rounds never shrink, so the source delays writes to the moving slots more and more."""
     monkeypatch.setattr(moves, "MOVE_ROUND_BYTES", 0)
     monkeypatch.setattr(moves, "MOVE_ROUNDS_MAX", 6)
     monkeypatch.setattr(moves, "SHRINK_RATIO_MAX", -1.0)
     fetch = target.MoveTarget._fetch
 
-    async def slowly(self: Any, one: Any, *how: Any) -> int:
-        await asyncio.sleep(0 if one.round.final else 1.2 * source.FLUSH_MS / 1000)  # each has something to fetch
-        return await fetch(self, one, *how)
+    async def slowly(self: Any, state: Any, *how: Any) -> int:
+        await asyncio.sleep(0 if state.round.final else 1.2 * source.FLUSH_MS / 1000)  # each has something to fetch
+        return await fetch(self, state, *how)
 
     monkeypatch.setattr(target.MoveTarget, "_fetch", slowly)
     waits: set[float] = set()
@@ -380,9 +380,7 @@ def test_writes_that_a_move_cannot_keep_up_with_are_slowed_until_it_ends(monkeyp
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("voters", [1, 2, 3])
-def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
-    monkeypatch: pytest.MonkeyPatch, voters: int
-) -> None:
+def test_delayed_ready_entry_does_not_commit_an_incomplete_stage(monkeypatch: pytest.MonkeyPatch, voters: int) -> None:
     """The target's leader gives up on its ready entry and restages. The entry commits once `voters` nodes restage.
 
     If the move were decided then, they would own shards without files while the source dropped them.
@@ -403,10 +401,10 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
         await propose(self, number, body)
 
     def watched(stage: MoveStage, *how: Any) -> Any:
-        found = lacking(stage, *how)
+        missing = lacking(stage, *how)
         if late:
             again.append(stage.directory)
-        return found
+        return missing
 
     monkeypatch.setattr(source, "FENCE_MS_MAX", 5_000)  # keeps the source from aborting first
     monkeypatch.setattr(moves.SlotMoves, "_propose", heard_late)
@@ -421,23 +419,25 @@ def test_a_wish_to_be_ready_that_is_heard_late_moves_nothing_that_is_not_staged(
 
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("silent", ["giver", "receiver"])
-def test_a_move_of_which_a_group_has_no_leader_waits_and_says_so_and_holds_up_nothing_else(silent: str) -> None:
+def test_move_without_a_leader_reports_why_it_waits_and_does_not_block_others(silent: str) -> None:
     """With one replica per group, only the crashed node's group has no leader."""
     with Moves(1, replication=1) as trial:
         trial.run(trial.write(60, 1))
         down, up, other = trial.leader(1), trial.leader(2), trial.leader(3)
         assert (down, up, other) == (1, 2, 3)
         source_group, target_group = (1, 2) if silent == "giver" else (2, 1)
-        slots, theirs = trial.held(source_group)[:3], list(trial.state().table.slots_of(3)[:5])
+        slots, other_slots = trial.held(source_group)[:3], list(trial.state().table.slots_of(3)[:5])
         trial.crash(1)
         trial.simulation.run_until(3_000)
         move = trial.begin(source_group, target_group, slots)
         trial.simulation.run_until(3_000)
-        (one,) = [one for one in trial.ask(3, "migration")["moves"] if one["move"] == move]
-        assert one["waits_for"], one
-        assert "group 1" in one["waits_for"] or "node1" in one["waits_for"] or "node 1" in one["waits_for"], one
-        trial.until_over(trial.begin(3, 2, theirs))  # another move comes to its end meanwhile
-        assert {trial.state().table.owner(slot)[0] for slot in theirs} == {2}
+        (progress,) = [progress for progress in trial.ask(3, "migration")["moves"] if progress["move"] == move]
+        assert progress["waits_for"], progress
+        assert (
+            "group 1" in progress["waits_for"] or "node1" in progress["waits_for"] or "node 1" in progress["waits_for"]
+        ), progress
+        trial.until_over(trial.begin(3, 2, other_slots))  # another move comes to its end meanwhile
+        assert {trial.state().table.owner(slot)[0] for slot in other_slots} == {2}
         assert trial.run(trial.client(2).query("SHOW STORAGE GROUP"), 10_000)
         trial.restart(1)
         trial.until_over(move)

@@ -45,123 +45,125 @@ FAILURES: list[CallerError] = [
 
 
 @pytest.mark.parametrize("failure", FAILURES, ids=lambda failure: type(failure).__name__)
-def test_a_failure_survives_the_wire(failure: CallerError) -> None:
+def test_errors_round_trip_through_the_peer_encoding(failure: CallerError) -> None:
     with pytest.raises(CallerError) as caught:
         unwrap_response(b"".join(error_response(failure)))
-    found = caught.value
-    assert type(found) is type(failure)
-    assert (found.code, found.message) == (failure.code, failure.message)
-    assert [type(part) for part in found.parts] == [type(part) for part in failure.parts]
+    decoded = caught.value
+    assert type(decoded) is type(failure)
+    assert (decoded.code, decoded.message) == (failure.code, failure.message)
+    assert [type(part) for part in decoded.parts] == [type(part) for part in failure.parts]
     for name in vars(failure).keys() - {"parts"}:
-        assert getattr(found, name) == getattr(failure, name)
+        assert getattr(decoded, name) == getattr(failure, name)
 
 
-def test_an_answer_is_told_from_a_failure() -> None:
+def test_response_decoder_accepts_success_and_rejects_unknown_markers() -> None:
     assert bytes(unwrap_response(b"".join(success_response(b"abc")))) == b"abc"
-    for damaged in (b"", b"\x02abc"):
+    for corrupt in (b"", b"\x02abc"):
         with pytest.raises(CorruptData):
-            unwrap_response(damaged)
+            unwrap_response(corrupt)
 
 
 # --- leaders ----------------------------------------------------------------------------------------------------------
 
 
 def leaders_run(
-    answers: Callable[[int, int], object], known: Callable[[int], int] = lambda _: 0, limit_ms: float = 1_000
+    responses: Callable[[int, int], object], known_leaders: Callable[[int], int] = lambda _: 0, limit_ms: float = 1_000
 ) -> tuple[object, list[tuple[float, int]]]:
     """Run a leader search, and return its outcome and the time and node of each attempt.
 
     The callback takes the node and the attempt's index, and returns a response or an error to raise.
     """
-    asked: list[tuple[float, int]] = []
+    attempts: list[tuple[float, int]] = []
 
     async def main() -> object:
         loop = asyncio.get_running_loop()
         world = world_of(1)
-        leaders = Leaders(world, known, lambda _: [1, 2, 3])
+        leaders = Leaders(world, known_leaders, lambda _: [1, 2, 3])
 
         async def attempt(node: int, _: Deadline) -> object:
-            asked.append((loop.time(), node))
+            attempts.append((loop.time(), node))
             await asyncio.sleep(0.0001)
-            answer = answers(node, len(asked) - 1)
-            if isinstance(answer, CallerError):
-                raise answer
-            return answer
+            response = responses(node, len(attempts) - 1)
+            if isinstance(response, CallerError):
+                raise response
+            return response
 
         try:
             return await leaders.run(7, attempt, Deadline(world, limit_ms), repeatable=True)
         except CallerError as error:
             return error
 
-    return run_virtual(main), asked
+    return run_virtual(main), attempts
 
 
-def test_hints_are_followed_at_once() -> None:
-    found, asked = leaders_run(lambda node, _: "here" if node == 3 else NotLeader(3, "3 leads"))
-    assert found == "here"
-    assert [node for _, node in asked] == [1, 3]
-    assert asked[-1][0] < 0.001
+def test_leader_hint_is_followed_without_delay() -> None:
+    outcome, attempts = leaders_run(lambda node, _: "here" if node == 3 else NotLeader(3, "3 leads"))
+    assert outcome == "here"
+    assert [node for _, node in attempts] == [1, 3]
+    assert attempts[-1][0] < 0.001
 
 
-def test_two_that_name_each_other_are_not_asked_in_a_hot_loop() -> None:
-    found, asked = leaders_run(lambda node, _: NotLeader(3 - node, "the other leads") if node < 3 else NotLeader(1, ""))
-    assert isinstance(found, NotLeader)
-    assert len(asked) < 100
-    assert asked[-1][0] < 1.01
+def test_circular_leader_hints_are_retried_with_backoff() -> None:
+    outcome, attempts = leaders_run(
+        lambda node, _: NotLeader(3 - node, "the other leads") if node < 3 else NotLeader(1, "")
+    )
+    assert isinstance(outcome, NotLeader)
+    assert len(attempts) < 100
+    assert attempts[-1][0] < 1.01
 
 
-def test_without_a_leader_every_member_is_asked_until_the_deadline() -> None:
-    found, asked = leaders_run(lambda node, _: CallerError(Status.NO_CONNECTION, f"{node} is down"))
-    assert isinstance(found, CallerError)
-    assert found.code == Status.NO_CONNECTION
-    assert {node for _, node in asked} == {1, 2, 3}
-    assert len(asked) < 20
+def test_leader_search_tries_every_member_until_the_deadline() -> None:
+    outcome, attempts = leaders_run(lambda node, _: CallerError(Status.NO_CONNECTION, f"{node} is down"))
+    assert isinstance(outcome, CallerError)
+    assert outcome.code == Status.NO_CONNECTION
+    assert {node for _, node in attempts} == {1, 2, 3}
+    assert len(attempts) < 20
 
 
-def test_what_was_unknown_once_is_never_told_as_refused() -> None:
-    def answers(_: int, before: int) -> object:
+def test_unknown_outcome_is_not_replaced_by_a_later_rejection() -> None:
+    def responses(_: int, before: int) -> object:
         return OutcomeUnknown("broke") if not before else CallerError(Status.WRITE_PROCESS_REJECT, "full")
 
-    found, _ = leaders_run(answers)
-    assert isinstance(found, OutcomeUnknown)
-    found, _ = leaders_run(lambda _, before: OutcomeUnknown("broke") if not before else NotLeader(0, "no leader"))
-    assert isinstance(found, OutcomeUnknown)
+    outcome, _ = leaders_run(responses)
+    assert isinstance(outcome, OutcomeUnknown)
+    outcome, _ = leaders_run(lambda _, before: OutcomeUnknown("broke") if not before else NotLeader(0, "no leader"))
+    assert isinstance(outcome, OutcomeUnknown)
 
 
-def test_a_leader_that_is_cut_off_is_not_the_last_word() -> None:
-    def answers(node: int, _: int) -> object:
+def test_leader_search_continues_after_a_consistency_failure() -> None:
+    def responses(node: int, _: int) -> object:
         return "here" if node == 2 else CallerError(Status.CONSISTENCY_FAILURE, "no majority confirms")
 
-    assert leaders_run(answers)[0] == "here"
+    assert leaders_run(responses)[0] == "here"
 
 
-def test_a_group_that_is_not_ready_is_asked_again_a_closed_unit_is_an_answer() -> None:
-    found, _ = leaders_run(lambda _, before: NotReady("slot unheard of") if before < 3 else "done")
-    assert found == "done"
-    found, asked = leaders_run(lambda *_: NotReady("closed", True))
-    assert isinstance(found, NotReady)
-    assert len(asked) == 1
+def test_not_ready_group_is_retried_but_a_closed_shard_is_not() -> None:
+    outcome, _ = leaders_run(lambda _, before: NotReady("slot unheard of") if before < 3 else "done")
+    assert outcome == "done"
+    outcome, attempts = leaders_run(lambda *_: NotReady("closed", True))
+    assert isinstance(outcome, NotReady)
+    assert len(attempts) == 1
 
 
 @pytest.mark.parametrize("failure", [Moved("m"), StaleSchema("s"), CallerError(Status.PATH_NOT_EXIST, "n")])
-def test_an_answer_is_raised_at_once(failure: CallerError) -> None:
-    found, asked = leaders_run(lambda *_: failure)
-    assert found is failure
-    assert len(asked) == 1
+def test_final_error_is_raised_without_a_retry(failure: CallerError) -> None:
+    outcome, attempts = leaders_run(lambda *_: failure)
+    assert outcome is failure
+    assert len(attempts) == 1
 
 
-def test_who_waits_for_a_leader_asks_it_as_soon_as_it_is_known() -> None:
+def test_leader_change_wakes_waiting_calls_immediately() -> None:
     async def main() -> None:
-        loop, world, known = asyncio.get_running_loop(), world_of(1), {7: 0}
-        leaders = Leaders(world, lambda group: known[group], lambda _: [1, 2, 3])
+        loop, world, known_leaders = asyncio.get_running_loop(), world_of(1), {7: 0}
+        leaders = Leaders(world, lambda group: known_leaders[group], lambda _: [1, 2, 3])
 
         async def attempt(node: int, _: Deadline) -> int:
-            if known[7] != node:
+            if known_leaders[7] != node:
                 raise CallerError(Status.NO_CONNECTION, f"node {node} is down")
             return node
 
         def leads() -> None:
-            known[7] = 3
+            known_leaders[7] = 3
             leaders.on_leader_change(7)
 
         loop.call_later(0.9, leads)  # by then they sleep for 0.2 s each time
@@ -175,7 +177,7 @@ def test_who_waits_for_a_leader_asks_it_as_soon_as_it_is_known() -> None:
     run_virtual(main)
 
 
-def test_a_slow_statement_says_what_it_waited_for(caplog: pytest.LogCaptureFixture) -> None:
+def test_slow_statement_logs_its_longest_waits(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         deadline = Deadline(world_of(1), 10_000)
         for number in range(20):
@@ -190,13 +192,13 @@ def test_a_slow_statement_says_what_it_waited_for(caplog: pytest.LogCaptureFixtu
     caplog.set_level("INFO")
     run_virtual(main)
     (record,) = caplog.records
-    said = record.getMessage()
-    assert said.startswith("an insert took 1500 ms: 343 ms: group 3: no leader; 47 ms: group 7")
-    assert said.count("group") == 8
-    assert "meta" not in said
+    message = record.getMessage()
+    assert message.startswith("an insert took 1500 ms: 343 ms: group 3: no leader; 47 ms: group 7")
+    assert message.count("group") == 8
+    assert "meta" not in message
 
 
-def test_a_deadline_within_another_is_the_earlier_one() -> None:
+def test_nested_deadline_is_the_earlier_of_the_two() -> None:
     async def main() -> None:
         deadline = Deadline(world_of(1), 100)
         assert deadline.within(1_000).left_ms == pytest.approx(100)
@@ -214,21 +216,21 @@ def test_a_deadline_within_another_is_the_earlier_one() -> None:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 1_000))))
-def test_low_never_passes_an_unanswered_request(steps: list[tuple[bool, int]]) -> None:
+def test_request_low_water_mark_never_passes_an_open_request(steps: list[tuple[bool, int]]) -> None:
     ids = RequestIds(1, 2)
     waiting: list[RequestId] = []
     for take, which in steps:
         if take or not waiting:
             request = ids.take()
-            assert request.low == min([one.sequence for one in waiting], default=request.sequence)
-            assert request.sequence not in [one.sequence for one in waiting]
+            assert request.low == min([item.sequence for item in waiting], default=request.sequence)
+            assert request.sequence not in [item.sequence for item in waiting]
             waiting.append(request)
         else:
             ids.finish(waiting.pop(which % len(waiting)))
         assert ids.open == len(waiting)
 
 
-def test_a_request_that_hangs_stops_the_others_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_requests_are_rejected_too_far_ahead_of_a_stuck_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "REQUESTS_AHEAD_MAX", 10)
     ids = RequestIds(1, 1)
     hanging = ids.take()
@@ -249,8 +251,8 @@ class NoPeers:
         raise CallerError(Status.NO_CONNECTION, "nobody")
 
 
-def identified(
-    answer: Callable[[int], object], opening: Callable[[], Awaitable[None]] | None = None
+def propose_one(
+    respond: Callable[[int], object], opening: Callable[[], Awaitable[None]] | None = None
 ) -> tuple[object, list[bytes], RequestIds]:
     """Propose one entry, and return the outcome, the proposed payloads and the request ids.
 
@@ -265,10 +267,10 @@ def identified(
 
         async def propose(body: memoryview, _: Deadline) -> object:
             seen.append(bytes(body))
-            found = answer(len(seen) - 1)
-            if isinstance(found, CallerError):
-                raise found
-            return found
+            outcome = respond(len(seen) - 1)
+            if isinstance(outcome, CallerError):
+                raise outcome
+            return outcome
 
         calls.serve(PROPOSE, propose)
         proposals = Proposals(calls, Leaders(world, lambda _: 1, lambda _: [1]), ids)
@@ -281,13 +283,13 @@ def identified(
     return run_virtual(main), seen, ids
 
 
-def test_a_room_that_does_not_stand_yet_is_asked_again_and_long_answers_are_read_on_a_worker() -> None:
+def test_unregistered_handler_is_not_ready_and_large_responses_decode_on_a_worker() -> None:
     on_workers: list[int] = []
 
     class Workers:
-        async def run(self, work: Callable[[memoryview], Any], answer: memoryview, **_: Any) -> Any:
-            on_workers.append(len(answer))
-            return work(answer)
+        async def run(self, work: Callable[[memoryview], Any], response: memoryview, **_: Any) -> Any:
+            on_workers.append(len(response))
+            return work(response)
 
     async def main() -> None:
         deadline = Deadline(world_of(1), 1_000)
@@ -296,8 +298,8 @@ def test_a_room_that_does_not_stand_yet_is_asked_again_and_long_answers_are_read
             await calls.call(1, CONTENT, GroupRequest(7), deadline)
         assert caught.value.code == Status.PARTITION_NOT_READY
 
-        async def content(asked: GroupRequest, _: Deadline) -> str:
-            return "x" * asked.group
+        async def content(request: GroupRequest, _: Deadline) -> str:
+            return "x" * request.group
 
         calls.serve(CONTENT, content)
         for length in (1, INLINE_MESSAGE_BYTES_MAX):
@@ -307,50 +309,50 @@ def test_a_room_that_does_not_stand_yet_is_asked_again_and_long_answers_are_read
     run_virtual(main)
 
 
-def test_a_repetition_has_the_same_id() -> None:
-    found, seen, ids = identified(lambda before: OutcomeUnknown("?") if before < 3 else "done")
-    assert found == "done"
+def test_retried_proposal_keeps_its_request_id() -> None:
+    outcome, seen, ids = propose_one(lambda before: OutcomeUnknown("?") if before < 3 else "done")
+    assert outcome == "done"
     assert len(seen) == 4
     assert len(set(seen)) == 1
     assert ids.open == 0
 
 
-def test_the_id_stays_when_the_unit_has_to_be_opened() -> None:
+def test_proposal_keeps_its_request_id_after_opening_a_shard() -> None:
     opened = []
 
     async def opening() -> None:
         opened.append(1)
 
-    answers = [OutcomeUnknown("?"), NotReady("closed", True), "done"]
-    found, seen, _ = identified(lambda before: answers[before], opening)
-    assert found == "done"
+    responses = [OutcomeUnknown("?"), NotReady("closed", True), "done"]
+    outcome, seen, _ = propose_one(lambda before: responses[before], opening)
+    assert outcome == "done"
     assert opened == [1]
     assert len(set(seen)) == 1
 
 
-def test_only_the_groups_own_log_refuses_an_entry_for_good_that_may_be_in_it() -> None:
+def test_failed_shard_opening_is_not_final_after_an_unknown_outcome() -> None:
     """One shard cannot be opened because its slot moved, but the lost attempt may still write the others."""
 
     async def opening() -> None:
         raise Moved("another group says so")
 
     closed = NotReady("closed", True)
-    found, seen, _ = identified(lambda before: [OutcomeUnknown("?"), closed, closed, "done"][before], opening)
-    assert (found, len(seen), len(set(seen))) == ("done", 4, 1)
-    found, seen, _ = identified(lambda _: closed, opening)
-    assert (type(found), len(seen)) == (Moved, 1)
+    outcome, seen, _ = propose_one(lambda before: [OutcomeUnknown("?"), closed, closed, "done"][before], opening)
+    assert (outcome, len(seen), len(set(seen))) == ("done", 4, 1)
+    outcome, seen, _ = propose_one(lambda _: closed, opening)
+    assert (type(outcome), len(seen)) == (Moved, 1)
 
 
-def test_waiting_ends_with_the_time() -> None:
-    found, _, ids = identified(lambda _: Retiring("being deleted", 3, ()))
-    assert isinstance(found, CallerError)
-    assert found.code == Status.TIME_OUT
+def test_proposal_stops_retrying_at_its_deadline() -> None:
+    outcome, _, ids = propose_one(lambda _: Retiring("being deleted", 3, ()))
+    assert isinstance(outcome, CallerError)
+    assert outcome.code == Status.TIME_OUT
     assert ids.open == 0
-    found, _, _ = identified(lambda _: NotReady("closed", True))
-    assert isinstance(found, NotReady)
+    outcome, _, _ = propose_one(lambda _: NotReady("closed", True))
+    assert isinstance(outcome, NotReady)
 
 
-def together(
+def propose_batch(
     attempts: list[object], later: Callable[[bytes], object] = lambda _: "later", count: int = 3
 ) -> tuple[list[Any], list[list[bytes]], list[bytes], RequestIds]:
     """Propose a batch whose successive responses are `attempts`.
@@ -361,10 +363,10 @@ def together(
     alone: list[bytes] = []
     ids = RequestIds(1, 1)
 
-    def answer(found: object) -> object:
-        if isinstance(found, CallerError):
-            raise found
-        return found
+    def respond(outcome: object) -> object:
+        if isinstance(outcome, CallerError):
+            raise outcome
+        return outcome
 
     async def main() -> object:
         world = world_of(2)
@@ -372,12 +374,12 @@ def together(
 
         async def propose_together(body: memoryview, _: Deadline) -> list[tuple[Any, RemoteFailure | None]]:
             joint.append([bytes(entry) for entry in unpack(body[GROUP_PREFIX.size :])[1]])
-            found: Any = answer(attempts[len(joint) - 1])
-            return [(None, failure_of(one)) if isinstance(one, CallerError) else (one, None) for one in found]
+            outcome: Any = respond(attempts[len(joint) - 1])
+            return [(None, failure_of(item)) if isinstance(item, CallerError) else (item, None) for item in outcome]
 
         async def propose(body: memoryview, _: Deadline) -> object:
             alone.append(bytes(body[GROUP_PREFIX.size :]))
-            return answer(later(alone[-1]))
+            return respond(later(alone[-1]))
 
         calls.serve(PROPOSE_TOGETHER, propose_together)
         calls.serve(PROPOSE, propose)
@@ -388,9 +390,9 @@ def together(
     return run_virtual(main), joint, alone, ids  # type: ignore[return-value]
 
 
-def test_entries_go_together_and_each_has_its_own_outcome() -> None:
+def test_batched_proposals_have_individual_outcomes() -> None:
     refused = CallerError(Status.WRITE_PROCESS_REJECT, "no room")
-    outcomes, joint, alone, ids = together([["a", refused, "c"]])
+    outcomes, joint, alone, ids = propose_batch([["a", refused, "c"]])
     assert joint == [[b"1", b"2", b"3"]]
     assert not alone
     assert outcomes[0] == "a"
@@ -400,8 +402,8 @@ def test_entries_go_together_and_each_has_its_own_outcome() -> None:
     assert ids.open == 0
 
 
-def test_what_the_joint_attempt_leaves_open_goes_again_under_the_same_id() -> None:
-    outcomes, joint, alone, ids = together([OutcomeUnknown("?"), ["a", OutcomeUnknown("?"), NotLeader(0, "lost")]])
+def test_unresolved_batch_entries_are_retried_under_the_same_id() -> None:
+    outcomes, joint, alone, ids = propose_batch([OutcomeUnknown("?"), ["a", OutcomeUnknown("?"), NotLeader(0, "lost")]])
     assert joint[0] == joint[1]
     assert alone == [b"2", b"3"]
     assert outcomes == ["a", "later", "later"]
@@ -410,17 +412,17 @@ def test_what_the_joint_attempt_leaves_open_goes_again_under_the_same_id() -> No
 
 def test_a_refusal_after_an_unknown_outcome_stays_unknown() -> None:
     refused = CallerError(Status.WRITE_PROCESS_REJECT, "no room")
-    outcomes, *_ = together([OutcomeUnknown("?"), ["a", refused, Moved("gone")]])
+    outcomes, *_ = propose_batch([OutcomeUnknown("?"), ["a", refused, Moved("gone")]])
     assert isinstance(outcomes[1], OutcomeUnknown)
     assert isinstance(outcomes[2], Moved)  # final: had an earlier attempt been applied, its id would be known there
     for failure in (refused, NotLeader(0, "no leader"), NotReady("closed", True)):
-        outcomes, *_ = together([["a", "b", OutcomeUnknown("?")]], later=lambda _, failure=failure: failure)
+        outcomes, *_ = propose_batch([["a", "b", OutcomeUnknown("?")]], later=lambda _, failure=failure: failure)
         assert isinstance(outcomes[2], OutcomeUnknown)
 
 
-def test_an_attempt_that_ends_because_another_node_leads_may_have_taken_effect() -> None:
+def test_attempt_interrupted_by_a_leader_change_has_an_unknown_outcome() -> None:
     ids = RequestIds(1, 1)
-    known = {7: 2}
+    known_leaders = {7: 2}
     refused = CallerError(Status.WRITE_PROCESS_REJECT, "no room")
 
     class Silent:
@@ -435,10 +437,10 @@ def test_an_attempt_that_ends_because_another_node_leads_may_have_taken_effect()
         nonlocal another_leads
         world = world_of(2)
         calls = Calls(1, Silent())
-        leaders = Leaders(world, lambda group: known[group], lambda _: [1, 2])
+        leaders = Leaders(world, lambda group: known_leaders[group], lambda _: [1, 2])
 
         def here() -> None:
-            known[7] = 1
+            known_leaders[7] = 1
             leaders.on_leader_change(7)
 
         another_leads = here
@@ -456,19 +458,19 @@ def test_an_attempt_that_ends_because_another_node_leads_may_have_taken_effect()
     assert isinstance(outcomes[1], OutcomeUnknown)  # type: ignore[index]
 
 
-def test_a_hint_at_a_node_that_has_left_the_group_is_forgotten() -> None:
+def test_leader_hint_for_a_former_member_is_discarded() -> None:
     async def main() -> list[int]:
-        members, found = [1, 2, 3], []
+        members, guesses = [1, 2, 3], []
         leaders = Leaders(world_of(3), lambda _: 0, lambda _: members)
-        found.append(leaders.guess(7))
+        guesses.append(leaders.guess(7))
         leaders.add_hints({7: 3})
-        found.append(leaders.guess(7))
+        guesses.append(leaders.guess(7))
         leaders.skip_guess(7)
-        found.append(leaders.guess(7))
+        guesses.append(leaders.guess(7))
         leaders.add_hints({7: 3})
         members.remove(3)
-        found.append(leaders.guess(7))
+        guesses.append(leaders.guess(7))
         members.clear()
-        return [*found, leaders.guess(7)]
+        return [*guesses, leaders.guess(7)]
 
     assert run_virtual(main) == [1, 3, 1, 1, 0]

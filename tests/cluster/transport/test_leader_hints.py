@@ -14,16 +14,16 @@ from tests.support.raft_drivers import run_virtual, world_of
 GROUP = 7
 
 
-def test_a_node_that_is_cut_off_does_not_eat_every_calls_time() -> None:
+def test_next_call_skips_a_node_that_timed_out() -> None:
     """Node 1 never responds, so the second call must start with another node."""
-    asked: list[int] = []
+    contacted: list[int] = []
 
     async def main() -> list[object]:
         world = world_of(1)
         leaders = Leaders(world, lambda _: 0, lambda _: [1, 2, 3])
 
         async def attempt(node: int, within: Deadline) -> str:
-            asked.append(node)
+            contacted.append(node)
             if node == 1:
                 await asyncio.sleep(within.left_ms / 1000)
                 raise CallerError(Status.NO_CONNECTION, "no connection in time")
@@ -40,38 +40,38 @@ def test_a_node_that_is_cut_off_does_not_eat_every_calls_time() -> None:
         return outcomes
 
     assert run_virtual(main) == [Status.NO_CONNECTION, "there", "there"]
-    assert asked == [1, 2, 3, 3]
+    assert contacted == [1, 2, 3, 3]
 
 
-def test_what_the_own_replica_knows_goes_before_what_is_remembered() -> None:
-    asked: list[int] = []
-    known = {GROUP: 0}
+def test_leader_known_to_the_local_replica_overrides_the_cached_hint() -> None:
+    contacted: list[int] = []
+    known_leaders = {GROUP: 0}
 
     async def main() -> None:
         world = world_of(1)
-        leaders = Leaders(world, lambda group: known[group], lambda _: [1, 2])
+        leaders = Leaders(world, lambda group: known_leaders[group], lambda _: [1, 2])
 
         async def attempt(node: int, within: Deadline) -> None:
             del within
-            asked.append(node)
+            contacted.append(node)
             if node == 1:
                 raise OutcomeUnknown("no answer")
 
         await leaders.run(GROUP, attempt, Deadline(world, 1_000), repeatable=True)
-        known[GROUP] = 2
+        known_leaders[GROUP] = 2
         await leaders.run(GROUP, attempt, Deadline(world, 1_000), repeatable=True)
-        known[GROUP] = 0
+        known_leaders[GROUP] = 0
         await leaders.run(GROUP, attempt, Deadline(world, 1_000), repeatable=True)
 
     run_virtual(main)
-    assert asked == [1, 2, 2, 2]
+    assert contacted == [1, 2, 2, 2]
 
 
-def test_nobody_waits_for_a_node_that_fell_silent_once_another_leads() -> None:
+def test_leader_change_redirects_repeatable_calls_from_an_unresponsive_node() -> None:
     async def main() -> None:
         world = world_of(1)
-        known = {GROUP: 1}
-        leaders = Leaders(world, lambda group: known[group], lambda _: [1, 2])
+        known_leaders = {GROUP: 1}
+        leaders = Leaders(world, lambda group: known_leaders[group], lambda _: [1, 2])
         cancelled = []
 
         async def attempt(node: int, within: Deadline) -> int:
@@ -86,7 +86,7 @@ def test_nobody_waits_for_a_node_that_fell_silent_once_another_leads() -> None:
 
         def another_leads() -> None:
             leaders.on_leader_change(GROUP)  # nothing has changed yet
-            known[GROUP] = 2
+            known_leaders[GROUP] = 2
             leaders.on_leader_change(GROUP)
             leaders.on_leader_change(GROUP)
 
@@ -107,39 +107,39 @@ def test_nobody_waits_for_a_node_that_fell_silent_once_another_leads() -> None:
 
 @pytest.mark.parametrize("how", ["leader", "nearest"])
 @pytest.mark.parametrize("dies_at_s", [1_000, 12])
-def test_a_long_computation_is_followed_while_its_node_lives(how: str, dies_at_s: float) -> None:
+def test_long_call_is_retried_only_if_its_node_dies(how: str, dies_at_s: float) -> None:
     """Neither `ATTEMPT_MS_MAX` nor a leader change may start the call a second time."""
-    asked: list[int] = []
+    contacted: list[int] = []
 
     async def main() -> int:
-        loop, world, known = asyncio.get_running_loop(), world_of(1), {GROUP: 1}
+        loop, world, known_leaders = asyncio.get_running_loop(), world_of(1), {GROUP: 1}
 
         async def alive(node: int, _: float) -> None:
             if node == 1 and loop.time() > dies_at_s:
                 raise CallerError(Status.NO_CONNECTION, "gone")
 
         async def attempt(node: int, _: Deadline) -> int:
-            asked.append(node)
+            contacted.append(node)
             await asyncio.sleep(4 * ATTEMPT_MS_MAX / 1000)
             return node
 
-        leaders = Leaders(world, lambda group: known[group], lambda _: [1, 2], alive)
+        leaders = Leaders(world, lambda group: known_leaders[group], lambda _: [1, 2], alive)
         deadline = Deadline(world, 100_000)
         if how == "nearest":
             return await leaders.nearest(GROUP, attempt, deadline)
-        found = asyncio.ensure_future(leaders.run(GROUP, attempt, deadline, repeatable=True))
+        call = asyncio.ensure_future(leaders.run(GROUP, attempt, deadline, repeatable=True))
         await asyncio.sleep(ATTEMPT_MS_MAX / 1000)
-        known[GROUP] = 2
+        known_leaders[GROUP] = 2
         leaders.on_leader_change(GROUP)
-        return await found
+        return await call
 
     if dies_at_s > 100:
-        assert (run_virtual(main), asked) == (1, [1])
+        assert (run_virtual(main), contacted) == (1, [1])
     else:
-        assert (run_virtual(main, limit_s=dies_at_s + 5 * ATTEMPT_MS_MAX / 1000 + 1), asked) == (2, [1, 2])
+        assert (run_virtual(main, limit_s=dies_at_s + 5 * ATTEMPT_MS_MAX / 1000 + 1), contacted) == (2, [1, 2])
 
 
-def test_a_leader_is_looked_for_no_longer_than_asked_and_followed_for_as_long_as_it_works() -> None:
+def test_leader_search_timeout_does_not_limit_a_call_to_a_live_leader() -> None:
     async def main() -> None:
         world, living = world_of(1), {1}
 

@@ -59,7 +59,7 @@ READ_POINTS = m.ReadPoints(
     buffers=REQUEST,
 )
 # Each row has the method name, the released JSON (or raw bytes), and the equivalent typed message.
-QUESTIONS: list[tuple[str, str | bytes, Any]] = [
+REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     (
@@ -216,13 +216,13 @@ QUESTIONS: list[tuple[str, str | bytes, Any]] = [
         m.ForceMeta(2, [1, 3], [2], 1, 4, 50),
     ),
 ]
-WITHOUT_ANSWER = (
+WITHOUT_RESPONSE = (
     *("retired", "scan close", "copy end", "move fence", "snapshot piece", "snapshot finish", "marks"),
     *("flush", "merge", "clear cache", "tracing", "schema snapshot", "meta applied", "exile", "configured"),
     *("force meta", "ping"),
 )
-ANSWERS: list[tuple[str, str | bytes, Any]] = [
-    *((name, "null", None) for name in WITHOUT_ANSWER),
+RESPONSES: list[tuple[str, str | bytes, Any]] = [
+    *((name, "null", None) for name in WITHOUT_RESPONSE),
     ("purge columns", "null", None),
     ("propose", "null", None),
     ("propose", '{"epoch":2,"series":[4,[300,"there"]]}', {"series": [4, [300, "there"]], "epoch": 2}),
@@ -419,27 +419,27 @@ def check(read: Callable[[memoryview], Any], old: str | bytes, message: Any) -> 
     assert read(memoryview(join(old.encode(), buffers))) == message  # new fields need defaults
     body = memoryview(encode_body(message))
     assert encode_body(read(body)) == body
-    head, found = unpack(body)
-    assert found == buffers
+    head, decoded_buffers = unpack(body)
+    assert decoded_buffers == buffers
     assert has_all_of(head, json.loads(old)), head
 
 
-@pytest.mark.parametrize(("name", "old", "message"), QUESTIONS, ids=name_of)
-def test_a_question_is_that_of_the_release(name: str, old: str | bytes, message: Any) -> None:
+@pytest.mark.parametrize(("name", "old", "message"), REQUESTS, ids=name_of)
+def test_request_encoding_is_compatible_with_the_released_format(name: str, old: str | bytes, message: Any) -> None:
     check(METHODS[name].decode_request, old, message)
 
 
-@pytest.mark.parametrize(("name", "old", "message"), ANSWERS, ids=name_of)
-def test_an_answer_is_that_of_the_release(name: str, old: str | bytes, message: Any) -> None:
+@pytest.mark.parametrize(("name", "old", "message"), RESPONSES, ids=name_of)
+def test_response_encoding_is_compatible_with_the_released_format(name: str, old: str | bytes, message: Any) -> None:
     check(METHODS[name].decode_response, old, message)
 
 
-def test_every_method_is_here() -> None:
-    assert {name for name, *_ in QUESTIONS} == {name for name, *_ in ANSWERS} == METHODS.keys()
+def test_every_peer_method_has_a_compatibility_sample() -> None:
+    assert {name for name, *_ in REQUESTS} == {name for name, *_ in RESPONSES} == METHODS.keys()
 
 
 @pytest.mark.parametrize(("old", "failure"), FAILURES, ids=lambda value: type(value).__name__)
-def test_a_failure_is_that_of_the_release(old: str, failure: CallerError) -> None:
+def test_error_encoding_is_compatible_with_the_released_format(old: str, failure: CallerError) -> None:
     with pytest.raises(type(failure)) as caught:
         unwrap_response(b"\1" + join(old.encode()))
     assert failure_of(caught.value) == failure_of(failure)
@@ -447,13 +447,13 @@ def test_a_failure_is_that_of_the_release(old: str, failure: CallerError) -> Non
     assert (mark, unpack(body)[0]) == (b"\1", json.loads(old))
 
 
-def test_what_a_later_program_adds_is_ignored() -> None:
+def test_unknown_message_fields_are_ignored() -> None:
     assert m.SCAN_PULL.decode_request(memoryview(pack({"cursor": 5, "new": [1]}, [b"more"]))) == m.CursorId(5)
 
 
 @pytest.mark.parametrize(
     "body", [b"", pack(None), pack({}), pack({"cursor": "5"}), pack({"cursor": 5})[:-1], b"\1\0\0\0\1{"]
 )
-def test_what_is_no_such_message_says_so(body: bytes) -> None:
+def test_malformed_message_raises_corrupt_data(body: bytes) -> None:
     with pytest.raises(CorruptData):
         m.SCAN_PULL.decode_request(memoryview(body))

@@ -16,39 +16,39 @@ def leaders(world: object, nodes: list[int]) -> Leaders:
     return Leaders(world, lambda _: nodes[0], lambda _: nodes)  # type: ignore[arg-type]
 
 
-def test_the_soonest_is_asked_and_a_slow_one_is_tried_again_later() -> None:
+def test_fastest_replica_is_preferred_and_slow_ones_are_probed_again_later() -> None:
     async def main() -> None:
         world = world_of(1)
         chosen = leaders(world, [1, 2, 3])
         slow_ms = {1: 300.0, 2: 20.0, 3: 100.0}
-        asked: list[int] = []
+        contacted: list[int] = []
 
         async def attempt(node: int, within: Deadline) -> int:
             del within
-            asked.append(node)
+            contacted.append(node)
             await asyncio.sleep(slow_ms[node] / 1000)
             return node
 
         for _ in range(6):
             await chosen.nearest(7, attempt, Deadline(world, 10_000))
-        assert asked == [1, 2, 3, 2, 2, 2]
+        assert contacted == [1, 2, 3, 2, 2, 2]
         slow_ms[1] = 1.0
         await asyncio.sleep(6 * RESPONSE_HALF_LIFE_MS / 1000)
-        found = [await chosen.nearest(7, attempt, Deadline(world, 10_000)) for _ in range(6)]
-        assert found[-1] == 1
+        nodes = [await chosen.nearest(7, attempt, Deadline(world, 10_000)) for _ in range(6)]
+        assert nodes[-1] == 1
 
     run_virtual(main)
 
 
 @pytest.mark.parametrize("code", [Status.NO_CONNECTION, Status.TIME_OUT, Status.NO_LEADER])
-def test_the_others_follow_where_the_soonest_fails(code: Status) -> None:
+def test_read_falls_back_to_another_replica_if_the_fastest_fails(code: Status) -> None:
     async def main() -> None:
         world = world_of(1)
         chosen = leaders(world, [1, 2, 3])
-        asked: list[int] = []
+        contacted: list[int] = []
 
         async def attempt(node: int, within: Deadline) -> int:
-            asked.append(node)
+            contacted.append(node)
             assert within.left_ms <= ATTEMPT_MS_MAX
             if node == 1:
                 raise CallerError(code, "not now")
@@ -56,12 +56,12 @@ def test_the_others_follow_where_the_soonest_fails(code: Status) -> None:
 
         assert await chosen.nearest(7, attempt, Deadline(world, 1_000)) == 2
         assert await chosen.nearest(7, attempt, Deadline(world, 1_000)) == 2
-        assert asked == [1, 2, 2]
+        assert contacted == [1, 2, 2]
 
     run_virtual(main)
 
 
-def test_refusals_are_answers_and_a_time_that_is_up_ends_it() -> None:
+def test_replica_read_stops_at_a_final_error_or_the_deadline() -> None:
     async def main() -> None:
         world = world_of(1)
         chosen = leaders(world, [1, 2, 3])

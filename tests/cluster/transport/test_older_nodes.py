@@ -38,7 +38,9 @@ def test_a_leader_of_the_previous_release_serves_both_dialects(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("unknown", ["call", "request", "response"])
-def test_what_an_older_node_does_not_know_names_the_upgrade(unknown: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_unsupported_by_an_older_node_advises_finishing_the_upgrade(
+    unknown: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if unknown == "call":
         monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {NAMED_SCHEMA.name})
     trial, leader, other = mixed_cluster(monkeypatch, LEVEL - 1)
@@ -46,6 +48,6 @@ def test_what_an_older_node_does_not_know_names_the_upgrade(unknown: str, monkey
         calls = trial.nodes[leader].context.calls
         if unknown == "response":
             calls.serve(NAMED_SCHEMA, lambda *_: asyncio.sleep(0, {"another": "form"}))
-        asked = NamedSchemaRequest(leader, "weak", "a future request" if unknown == "request" else "series", [])
+        request = NamedSchemaRequest(leader, "weak", "a future request" if unknown == "request" else "series", [])
         with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
-            trial.run(trial.nodes[other].context.send(leader, NAMED_SCHEMA, asked, 1_000))
+            trial.run(trial.nodes[other].context.send(leader, NAMED_SCHEMA, request, 1_000))

@@ -17,13 +17,13 @@ def address(number: int) -> NodeAddress:
     return NodeAddress(f"node{number}", 9003, 40010, 55560)
 
 
-def test_connections_to_who_left_or_moved_are_closed_a_while_later() -> None:
+def test_connections_to_removed_or_moved_peers_close_after_a_delay() -> None:
     with Simulation(1) as simulation:
         world = simulation.world("client")
         members = {number: address(number) for number in (1, 2, 3)}
         peers = NodePeers(world, PeerIdentity(1, b"", ""), members.get, 1_000)
 
-        def places() -> set[str]:
+        def endpoints() -> set[str]:
             return {f"{host}:{port}" for host, port, _ in peers._pool._peers}
 
         async def main() -> None:
@@ -33,15 +33,15 @@ def test_connections_to_who_left_or_moved_are_closed_a_while_later() -> None:
                 peers.send_raft(node, Channel.DATA_HEARTBEAT, b"x")
             await asyncio.sleep(3 * SWEEP_S)
             every = {"node2:9003", "node2:40011", "node3:9003", "node3:40011"}
-            assert places() == every
+            assert endpoints() == every
             await asyncio.sleep(SWEEP_S / 2)
             del members[3]
             members[2] = members[2]._replace(data_port=50010)
             assert not peers.send_raft(3, Channel.META, b"x")
             await asyncio.sleep(SWEEP_S)
-            assert places() == every  # the last messages may still be in flight
+            assert endpoints() == every  # the last messages may still be in flight
             await asyncio.sleep(SWEEP_S)
-            assert places() == {"node2:9003"}
+            assert endpoints() == {"node2:9003"}
             assert set(peers._node_by_endpoint) == {("node2", 9003)}
             sweep.cancel()
             await peers.close()

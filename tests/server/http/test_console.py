@@ -14,17 +14,17 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from tests.support.http_calls import Caller
+from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=31)
 
 IN_CI = os.environ.get("CI") == "true"
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), "")
-QUIET = ("gpu", "quic", "background-networking", "component-update", "sync")
-BAD = "<img src=x onerror=alert(1)>"
+DISABLED_FEATURES = ("gpu", "quic", "background-networking", "component-update", "sync")
+MARKUP = "<img src=x onerror=alert(1)>"
 START_MS, POINTS = 1_700_000_000_000, 6_000  # one per second
-LONG = "SELECT count(t) FROM root.plant.boiler1 GROUP BY ([0, 1800000000000), 1ms) HAVING count(t) > 5"
+ENDLESS_QUERY = "SELECT count(t) FROM root.plant.boiler1 GROUP BY ([0, 1800000000000), 1ms) HAVING count(t) > 5"
 
 if not IN_CI:
     pytest.importorskip("playwright", reason="the packages of requirements/dev.lock are not installed")
@@ -39,8 +39,8 @@ def value_at(second: int) -> float:
 @pytest.fixture(scope="module")
 def port(cluster: Processes) -> int:
     """Load sample data, create a read-only user, and return the web port of node 1."""
-    found = int(cluster.member(1).web_port)
-    caller = Caller(found)
+    web_port = int(cluster.member(1).web_port)
+    caller = HttpCaller(web_port)
     times = [START_MS + 1000 * second for second in range(POINTS)]
     values = [[value_at(second) for second in range(POINTS)]]
     tablet = {"measurements": ["t"], "data_types": ["DOUBLE"], "timestamps": times, "values": values}
@@ -48,14 +48,14 @@ def port(cluster: Processes) -> int:
         "POST", "/rest/v2/insertTablet", json.dumps({"device": "root.plant.boiler1", "is_aligned": False, **tablet})
     )
     for sql in (
-        f"INSERT INTO root.plant.`{BAD}`(time, `{BAD}`, state) VALUES ({START_MS}, 1.5, '{BAD}')",
+        f"INSERT INTO root.plant.`{MARKUP}`(time, `{MARKUP}`, state) VALUES ({START_MS}, 1.5, '{MARKUP}')",
         "CREATE USER `<i>ann</i>` 'secret12'",
         "GRANT READ ON root.** TO USER `<i>ann</i>`",
     ):
-        status, answer = caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))
-        assert (status, answer["code"]) == (200, 200), answer
+        status, response = caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))
+        assert (status, response["code"]) == (200, 200), response
     caller.close()
-    return found
+    return web_port
 
 
 @pytest.fixture(scope="module")
@@ -63,10 +63,10 @@ def browser() -> Iterator[Any]:
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:
-        arguments = ["--no-first-run", *(f"--disable-{what}" for what in QUIET)]
-        made = playwright.chromium.launch(executable_path=CHROMIUM or None, args=arguments)
-        yield made
-        made.close()
+        arguments = ["--no-first-run", *(f"--disable-{feature}" for feature in DISABLED_FEATURES)]
+        chromium = playwright.chromium.launch(executable_path=CHROMIUM or None, args=arguments)
+        yield chromium
+        chromium.close()
 
 
 @pytest.fixture(scope="module")
@@ -74,10 +74,10 @@ def tab(browser: Any, port: int) -> Iterator[Any]:
     """Open a browser tab that is logged in as root."""
     context = browser.new_context(viewport={"width": 1280, "height": 800}, timezone_id="UTC")
     context.set_default_timeout(30_000)
-    made = context.new_page()
-    made.goto(f"http://127.0.0.1:{port}/")
-    log_in(made, "root", "root")
-    yield made
+    new_page = context.new_page()
+    new_page.goto(f"http://127.0.0.1:{port}/")
+    log_in(new_page, "root", "root")
+    yield new_page
     context.close()
 
 
@@ -86,13 +86,13 @@ def page(tab: Any) -> Iterator[Any]:
     """Reset the tab to the start page. Fail the test on a script error or a dialog, which indicates script
     injection.
     """
-    wrong: list[str] = []
-    tab.on("pageerror", lambda error: wrong.append(str(error)))
-    tab.on("dialog", lambda dialog: (wrong.append(f"a dialog: {dialog.message}"), dialog.dismiss()))
+    errors: list[str] = []
+    tab.on("pageerror", lambda error: errors.append(str(error)))
+    tab.on("dialog", lambda dialog: (errors.append(f"a dialog: {dialog.message}"), dialog.dismiss()))
     tab.goto(tab.url.partition("#")[0])
     tab.get_by_label("Search series").wait_for()
     yield tab
-    assert not wrong
+    assert not errors
 
 
 def log_in(page: Any, user: str, password: str) -> None:
@@ -124,7 +124,7 @@ def range_of(page: Any) -> list[int]:
     return [int(words[name][0]) for name in ("from", "to") if name in words]
 
 
-def test_a_series_is_found_drawn_and_zoomed(page: Any, tmp_path: Path) -> None:
+def test_console_searches_plots_zooms_and_exports_a_series(page: Any, tmp_path: Path) -> None:
     choose(page, "boiler1")
     highest = page.locator(".legend tbody td").nth(4)
     highest.get_by_text("99.5").wait_for()
@@ -138,8 +138,8 @@ def test_a_series_is_found_drawn_and_zoomed(page: Any, tmp_path: Path) -> None:
     saved.value.save_as(tmp_path / "chart.csv")
     with (tmp_path / "chart.csv").open() as file:
         rows = list(csv.reader(file))[1:]
-    wanted = [value_at(second) for second in range(POINTS) if first <= START_MS + 1000 * second < last]
-    assert [float(value) for _, value in rows] == wanted  # a short range has raw points instead of aggregates
+    expected = [value_at(second) for second in range(POINTS) if first <= START_MS + 1000 * second < last]
+    assert [float(value) for _, value in rows] == expected  # a short range has raw points instead of aggregates
     page.get_by_role("button", name="Back").click()
     highest.get_by_text("99.5").wait_for()
     assert range_of(page) == []
@@ -147,11 +147,11 @@ def test_a_series_is_found_drawn_and_zoomed(page: Any, tmp_path: Path) -> None:
     highest.get_by_text("99.5").wait_for()
 
 
-def test_a_large_level_is_loaded_in_pages(page: Any, port: int) -> None:
+def test_console_tree_loads_many_children_in_pages(page: Any, port: int) -> None:
     devices = [f"root.fleet.d{number:03d}" for number in range(620)]
     columns = {"measurements_list": ["s"], "data_types_list": ["DOUBLE"], "values_list": [1.5], "timestamps": 1}
     records = {"devices": devices, "is_aligned": False, **{key: [cell] * 620 for key, cell in columns.items()}}
-    caller = Caller(port)
+    caller = HttpCaller(port)
     assert caller.call("POST", "/rest/v2/insertRecords", json.dumps(records))[1]["code"] == 200
     try:
         page.reload()
@@ -164,7 +164,7 @@ def test_a_large_level_is_loaded_in_pages(page: Any, port: int) -> None:
         caller.close()
 
 
-def test_a_query_is_corrected_run_and_cancelled(page: Any, port: int) -> None:
+def test_console_editor_completes_marks_errors_runs_and_cancels_queries(page: Any, port: int) -> None:
     page.get_by_role("link", name="Query").click()
     field = page.get_by_label("SQL")
     field.press_sequentially("select count(t) from root.pla")
@@ -179,12 +179,12 @@ def test_a_query_is_corrected_run_and_cancelled(page: Any, port: int) -> None:
     field.press("Control+Enter")
     page.locator(".rows").get_by_text(str(POINTS), exact=True).wait_for()
 
-    field.fill(LONG)
+    field.fill(ENDLESS_QUERY)
     page.get_by_role("button", name="Run", exact=True).click()
-    wait_until(lambda: LONG in running(port))
+    wait_until(lambda: ENDLESS_QUERY in running_statements(port))
     page.get_by_role("button", name="Cancel").click()
     page.get_by_text("Cancelled").wait_for()
-    wait_until(lambda: LONG not in running(port))
+    wait_until(lambda: ENDLESS_QUERY not in running_statements(port))
 
 
 def test_showing_more_rows_repeats_only_the_displayed_query(page: Any, port: int) -> None:
@@ -197,7 +197,7 @@ def test_showing_more_rows_repeats_only_the_displayed_query(page: Any, port: int
     page.get_by_label("Database of tables").fill("other")
     page.get_by_role("button", name="show 20,000").click()
     page.get_by_text(f"{POINTS:,} rows").wait_for()
-    caller = Caller(port)
+    caller = HttpCaller(port)
     assert caller.query("SELECT count(v) FROM root.x.d")["values"] == [[1]]
     caller.close()
 
@@ -218,22 +218,22 @@ def test_passwords_reach_neither_the_url_nor_the_history(page: Any) -> None:
     assert "SHOW VERSION" in page.evaluate("JSON.stringify(localStorage)")
 
 
-def running(port: int) -> list[str]:
-    caller = Caller(port)
-    found = caller.query("SHOW QUERY PROCESSLIST")["values"][3]
+def running_statements(port: int) -> list[str]:
+    caller = HttpCaller(port)
+    statements = caller.query("SHOW QUERY PROCESSLIST")["values"][3]
     caller.close()
-    return list(found)
+    return list(statements)
 
 
-def wait_until(holds: Any, seconds: float = 20) -> None:
+def wait_until(condition: Any, seconds: float = 20) -> None:
     end = time.monotonic() + seconds
-    while not holds():
+    while not condition():
         assert time.monotonic() < end
         time.sleep(0.05)
 
 
-def test_statements_run_in_a_database_of_tables(page: Any, port: int) -> None:
-    caller = Caller(port)
+def test_console_runs_statements_in_table_database(page: Any, port: int) -> None:
+    caller = HttpCaller(port)
     assert caller.call("POST", "/rest/table/v1/nonQuery", json.dumps({"sql": "CREATE DATABASE site"}))[0] == 200
     caller.close()
     page.get_by_role("link", name="Query").click()
@@ -245,7 +245,7 @@ def test_statements_run_in_a_database_of_tables(page: Any, port: int) -> None:
     assert "next" in page.locator(".rows").inner_text()
 
 
-def test_a_node_dies_and_comes_back(page: Any, cluster: Processes) -> None:
+def test_console_shows_node_failure_and_recovery(page: Any, cluster: Processes) -> None:
     page.get_by_role("link", name="Cluster").click()
     page.get_by_text("The cluster is healthy").wait_for()
     assert page.locator(".nodes tbody tr").count() == 3
@@ -257,18 +257,18 @@ def test_a_node_dies_and_comes_back(page: Any, cluster: Processes) -> None:
     page.get_by_text("The cluster is healthy").wait_for()
 
 
-def test_what_is_stored_is_text(page: Any) -> None:
+def test_console_renders_stored_html_as_text(page: Any) -> None:
     """Covers markup in device and series names, values, statements and user names."""
     choose(page, "onerror")
-    for place in (".tree .name", ".legend .key"):
-        assert BAD in page.locator(place).first.inner_text()
+    for selector in (".tree .name", ".legend .key"):
+        assert MARKUP in page.locator(selector).first.inner_text()
     page.get_by_label("Search series").fill("state")
     page.locator(".tree .found[title$=state]").click()
-    page.locator(".legend").get_by_text(BAD, exact=True).first.wait_for()
+    page.locator(".legend").get_by_text(MARKUP, exact=True).first.wait_for()
     page.get_by_role("link", name="Query").click()
-    page.get_by_label("SQL").fill(f"select * from root.plant.`{BAD}` where state = '{BAD}'")
+    page.get_by_label("SQL").fill(f"select * from root.plant.`{MARKUP}` where state = '{MARKUP}'")
     page.get_by_role("button", name="Run", exact=True).click()
-    page.locator(".rows td").get_by_text(BAD, exact=True).wait_for()
+    page.locator(".rows td").get_by_text(MARKUP, exact=True).wait_for()
     page.get_by_role("button", name="Log out").click()
     log_in(page, "<i>ann</i>", "secret12")
     assert page.locator(".who").inner_text() == "<i>ann</i>"
@@ -279,13 +279,13 @@ def test_what_is_stored_is_text(page: Any) -> None:
     log_in(page, "root", "root")  # the tab is shared, and only root may list queries
 
 
-def test_a_hidden_page_asks_nothing(page: Any) -> None:
-    asked: list[str] = []
+def test_hidden_console_tab_stops_polling(page: Any) -> None:
+    urls: list[str] = []
     page.get_by_role("link", name="Cluster").click()
     page.get_by_role("heading", name="Running queries").wait_for()
-    page.on("request", lambda request: asked.append(request.url))
+    page.on("request", lambda request: urls.append(request.url))
     page.evaluate("() => Object.defineProperty(document, 'hidden', { value: true, configurable: true })")
     page.wait_for_timeout(6_000)  # longer than the polling interval
-    assert len(asked) <= 2, "more than what was under way"
+    assert len(urls) <= 2, "more than what was under way"
     with page.expect_request("**/console/overview"):
         page.evaluate("() => { delete document.hidden; document.dispatchEvent(new Event('visibilitychange')); }")

@@ -52,7 +52,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("compressed", [False, True])
-def test_the_1_x_client(server: Server, compressed: bool) -> None:
+def test_influxdb_1_client_writes_points(server: Server, compressed: bool) -> None:
     database = f"Home-{compressed}"
     with closing(influxdb.InfluxDBClient("127.0.0.1", server.port, *ROOT, database, gzip=compressed)) as client:
         assert client.ping() == "1.8.10"
@@ -71,7 +71,7 @@ def test_the_1_x_client(server: Server, compressed: bool) -> None:
 
 
 @pytest.mark.parametrize("port", ["url", "web"])
-def test_the_2_x_client(server: Server, port: str) -> None:
+def test_influxdb_2_client_writes_points_and_receives_line_errors(server: Server, port: str) -> None:
     with influxdb_client.InfluxDBClient(getattr(server, port), "root:root", org="any", enable_gzip=True) as client:
         assert client.ping()
         time = datetime.fromtimestamp(T0 / 1000, UTC).replace(microsecond=123_456)
@@ -106,7 +106,7 @@ def test_v3_infers_the_unit_of_each_timestamp(server: Server) -> None:
 
 
 @pytest.mark.parametrize("bad", ["m v=", 'm v="text" 3', "m new=t 3"])
-def test_v3_stores_a_part_only_if_that_is_accepted(server: Server, bad: str) -> None:
+def test_v3_write_honors_accept_partial(server: Server, bad: str) -> None:
     database, lines = f"part{len(bad)}", f"m v=2,new=2 2\n{bad}\nm v=4 4"
     query = f"SELECT v FROM {database}.m ORDER BY time"
     assert write_v3(server, f"db={database}&accept_partial=false", "m v=1 1").status_code == 204
@@ -119,7 +119,7 @@ def test_v3_stores_a_part_only_if_that_is_accepted(server: Server, bad: str) -> 
     assert server.rows(query) == [(1,), (2,), (4,)]
 
 
-def test_probes_differ_between_the_ports(server: Server) -> None:
+def test_influx_port_and_web_port_serve_their_own_health_endpoints(server: Server) -> None:
     assert requests.head(f"{server.url}/ping").status_code == 204
     assert requests.get(f"{server.url}/health").json()["status"] == "pass"
     assert requests.get(f"{server.url}/metrics").status_code == 404
@@ -149,7 +149,7 @@ def test_colliding_points_are_reported_until_the_table_is_dropped(server: Server
     assert server.write("fine", "m v=2 6", precision="ns").status_code == 204
 
 
-def test_privileges(server: Server) -> None:
+def test_influx_endpoints_enforce_table_privileges(server: Server) -> None:
     user = ("collector", "collector-1")
     server.sql.execute(f"CREATE USER {user[0]} '{user[1]}'")
     assert server.write("guarded", "m v=1 1").status_code == 204
@@ -174,7 +174,7 @@ def test_privileges(server: Server) -> None:
                 client.query(statement)
 
 
-def test_statements_about_databases(server: Server) -> None:
+def test_influxql_creates_lists_and_drops_databases(server: Server) -> None:
     with closing(influxdb.InfluxDBClient("127.0.0.1", server.port, *ROOT, "Home.Lab")) as client:
         client.query('create database "Home.Lab" with duration 2d12h replication 1 shard duration 1h name "raw";')
         for value, policy in enumerate((None, "hourly")):
@@ -198,7 +198,7 @@ def test_statements_about_databases(server: Server) -> None:
 
 
 @pytest.mark.parametrize("size", [4 * 2**20 - 10, 5_000_000])
-def test_an_oversized_row_costs_only_its_line(server: Server, size: int) -> None:
+def test_oversized_line_is_rejected_and_other_lines_are_stored(server: Server, size: int) -> None:
     response = server.write("big", f'm{size} s="a" 1\nm{size} s="{"x" * size}" 1\nm{size} s="b" 2')
     assert (response.status_code, response.json()["error"][:22]) == (400, "partial write: line 2:")
     assert server.rows(f"SELECT s FROM big.m{size} ORDER BY time") == [("a",), ("b",)]
@@ -219,7 +219,9 @@ def test_an_oversized_row_costs_only_its_line(server: Server, size: int) -> None
         ("db=a&u=root&p=root", {"Origin": "null"}, 403),
     ],
 )
-def test_status_codes(server: Server, query: str, headers: dict[str, str], status: int) -> None:
+def test_influx_write_returns_status_for_credentials_and_parameters(
+    server: Server, query: str, headers: dict[str, str], status: int
+) -> None:
     assert requests.post(f"{server.url}/write?{query}", b"m v=1", headers=headers).status_code == status
 
 

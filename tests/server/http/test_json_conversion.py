@@ -14,7 +14,7 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.server.http.rest.cells import printed_floats, read_column, write_cells
 from iotdb_cluster.server.http.rest.json_rows import ARRAY_ROWS_MIN, SLICE_ROWS, encode_column, encode_rows
 
-TEXTS = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from('"\\\x1e\x1f\x00u01f,'))
+STRINGS = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from('"\\\x1e\x1f\x00u01f,'))
 FLOATS = st.floats(width=32) | st.floats(-1000, 1000, width=32).map(lambda value: float(np.float32(round(value, 2))))
 CELLS = {
     DataType.BOOLEAN: st.booleans(),
@@ -22,7 +22,7 @@ CELLS = {
     DataType.INT64: st.integers(-(1 << 63), (1 << 63) - 1),
     DataType.FLOAT: FLOATS,
     DataType.DOUBLE: st.floats(),
-    DataType.TEXT: TEXTS,
+    DataType.TEXT: STRINGS,
 }
 
 
@@ -39,7 +39,7 @@ def naive(kind: DataType, cell: Any) -> Any:
 
 @given(st.data(), st.sampled_from(list(CELLS)), st.booleans())
 @settings(max_examples=150, deadline=None)
-def test_columns_through_json(data: st.DataObject, kind: DataType, nulls: bool) -> None:
+def test_columns_round_trip_through_json(data: st.DataObject, kind: DataType, nulls: bool) -> None:
     cells = data.draw(st.lists(CELLS[kind] | st.none() if nulls else CELLS[kind], max_size=12))
     written = json.loads(b"[" + write_cells(Column.of(kind, cells)) + b"]")
     assert written == [naive(kind, cell) for cell in cells]
@@ -60,7 +60,7 @@ COLUMNS = [
 
 @given(st.data(), st.lists(st.sampled_from(COLUMNS), min_size=1, max_size=3), st.booleans())
 @settings(max_examples=100, deadline=None)
-def test_batches_have_the_same_bytes_as_encoding_each_cell(data: st.DataObject, kinds: list[Any], nulls: bool) -> None:
+def test_batch_json_encoding_matches_per_cell_encoding(data: st.DataObject, kinds: list[Any], nulls: bool) -> None:
     count = data.draw(st.sampled_from([1, ARRAY_ROWS_MIN, ARRAY_ROWS_MIN + 1, SLICE_ROWS + 3]))
     columns, expected = [], []
     for kind, values in kinds:
@@ -73,13 +73,13 @@ def test_batches_have_the_same_bytes_as_encoding_each_cell(data: st.DataObject, 
 
 @given(st.lists(st.floats(width=32, allow_nan=False, allow_infinity=False), min_size=1, max_size=50))
 @settings(max_examples=150, deadline=None)
-def test_floats_keep_their_digits(cells: list[float]) -> None:
+def test_float32_prints_with_shortest_round_trip_digits(cells: list[float]) -> None:
     values = np.array(cells, np.float32)
     printed = printed_floats(values)
     assert (printed.astype(np.float32) == values).all()
     assert printed.tolist() == [float(str(value)) for value in values]
 
 
-def test_other_values_as_texts() -> None:
+def test_json_numbers_and_booleans_convert_to_text_column() -> None:
     column = read_column(ClientType.TEXT, ["True", True, None, 5, 0.5, False], "root.d.s")
     assert column.tolist() == [b"True", b"true", None, b"5", b"0.5", b"false"]

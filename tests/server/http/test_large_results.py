@@ -53,7 +53,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackNode]:
         assert cluster.complaints() == []
 
 
-def test_a_stream_has_every_row_and_holds_no_request_permit(node: LoopbackNode) -> None:
+def test_streamed_result_is_complete_and_does_not_block_other_requests(node: LoopbackNode) -> None:
     with post(node, PAIRS) as response:
         assert response.chunked
         assert call(node, "SELECT count(*) FROM d.t")["values"] == [[ROWS]]

@@ -13,7 +13,7 @@ import zstandard
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.http.rest.json_size import decoded_size
-from tests.support.http_calls import Caller
+from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=8)
@@ -29,14 +29,14 @@ CODECS: list[tuple[str, Callable[[bytes], bytes]]] = [
 
 
 @pytest.fixture
-def web(cluster: Processes) -> Iterator[Caller]:
-    caller = Caller(cluster.member(1).web_port)
+def web(cluster: Processes) -> Iterator[HttpCaller]:
+    caller = HttpCaller(cluster.member(1).web_port)
     yield caller
     caller.close()
 
 
 @ONE_NODE
-def test_compressed_bodies(web: Caller) -> None:
+def test_compressed_request_bodies_are_decoded_and_size_limited(web: HttpCaller) -> None:
     def post(body: bytes, encoding: str) -> tuple[int, Any]:
         return web.call("POST", "/rest/v2/query", body, **{"Content-Encoding": encoding})
 
@@ -56,7 +56,7 @@ def test_compressed_bodies(web: Caller) -> None:
 
 @ONE_NODE
 @pytest.mark.parametrize("value", [b"[],", b"{},"])
-def test_a_body_of_millions_of_tiny_values_is_refused(web: Caller, value: bytes) -> None:
+def test_a_body_of_millions_of_tiny_values_is_refused(web: HttpCaller, value: bytes) -> None:
     body = b'{"timestamps":[1],"values":[[' + value * (3 * MIB) + b"1]]}"
     status, error = web.call("POST", "/rest/v2/insertTablet", body)
     assert status == 413
@@ -64,7 +64,7 @@ def test_a_body_of_millions_of_tiny_values_is_refused(web: Caller, value: bytes)
 
 
 @ONE_NODE
-def test_a_response_may_exceed_the_memory_budget_of_its_query(web: Caller) -> None:
+def test_a_response_may_exceed_the_memory_budget_of_its_query(web: HttpCaller) -> None:
     sql = "INSERT INTO root.big.d(time, v) VALUES (1, 1)"
     assert web.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))[1]["code"] == 200
     windows = "SELECT count(v) FROM root.big.d GROUP BY ([0, {}), 1ms)"
@@ -74,13 +74,13 @@ def test_a_response_may_exceed_the_memory_budget_of_its_query(web: Caller) -> No
     assert (result["timestamps"], result["values"]) == ([*range(200_000)], [[0, 1] + [0] * 199_998])
 
 
-def test_punctuation_in_strings_costs_nothing() -> None:
+def test_json_memory_estimate_ignores_punctuation_in_strings() -> None:
     plain, tricky = (json.dumps([text * 100_000] * 3).encode() for text in ("abc", '[{",\\'))
     assert decoded_size(tricky) == decoded_size(plain) < 1_000
 
 
 @ONE_NODE
-def test_a_blob_is_returned_in_hexadecimal(web: Caller) -> None:
+def test_a_blob_is_returned_in_hexadecimal(web: HttpCaller) -> None:
     every = bytes(range(256)).hex()
     sql = (
         f"INSERT INTO root.radio.d(time, raw, n) VALUES (1, X'{every}', 1), (2, null, 2), (3, X'', 3), (4, X'cafe', 4)"

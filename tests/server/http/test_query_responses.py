@@ -139,7 +139,7 @@ async def test_an_unread_stream_pauses_its_query_and_a_disconnect_ends_it(site: 
     await until(lambda: not site.running)
 
 
-async def test_a_vanished_client_is_disconnected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_that_stops_reading_is_disconnected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(downloads, "CHECK_S", 0.001)
     response = await site.get(f"/rows/{ENDLESS}")
     await until(lambda: not site.running)
@@ -159,7 +159,7 @@ async def test_paused_clients_keep_responses_that_exceed_the_memory_budget(
 
 
 @pytest.mark.slow(seconds=1)
-async def test_with_a_full_disk_an_unread_response_loses_its_memory(
+async def test_unread_response_is_evicted_from_memory_when_disk_is_full(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(downloads, "CHECK_S", 0.05)
@@ -171,7 +171,7 @@ async def test_with_a_full_disk_an_unread_response_loses_its_memory(
         await unread.read()
 
 
-async def test_a_response_continues_in_memory_and_then_fails_when_its_disk_share_is_used(
+async def test_response_over_spool_limit_falls_back_to_memory_then_fails(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(spool_files, "WEB_SPOOL_BYTES_MAX", MIB)

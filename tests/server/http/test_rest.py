@@ -14,36 +14,36 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX
-from tests.support.http_calls import Caller, recorded
+from tests.support.http_calls import HttpCaller, recorded_calls
 from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[3]
-ANSWERS = Path(__file__).parent / "answers.txt"
+RECORDING = Path(__file__).parent / "answers.txt"
 ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1}], indirect=True)
 
 
 @pytest.fixture
-def web(cluster: Processes) -> Iterator[Caller]:
-    caller = Caller(cluster.member(1).web_port)
+def web(cluster: Processes) -> Iterator[HttpCaller]:
+    caller = HttpCaller(cluster.member(1).web_port)
     yield caller
     caller.close()
 
 
-def same(found: Any, wanted: Any) -> bool:
+def responses_match(actual: Any, expected: Any) -> bool:
     """Return whether two responses are equal, ignoring the wording of error messages."""
-    if isinstance(wanted, dict) and wanted.get("code", 200) != 200:
-        return bool(found["message"]) and found["code"] == wanted["code"]
-    return bool(found == wanted)
+    if isinstance(expected, dict) and expected.get("code", 200) != 200:
+        return bool(actual["message"]) and actual["code"] == expected["code"]
+    return bool(actual == expected)
 
 
 @ONE_NODE
-def test_answers_as_recorded(web: Caller) -> None:
-    wrong = []
-    for call, status, wanted in recorded(ANSWERS):
-        found = web.line(call)
-        if found[0] != status or not same(found[1], wanted):
-            wrong.append(f"{call}\n  wanted {status} {wanted}\n  got    {found[0]} {found[1]}")
-    assert not wrong, "\n".join(wrong)
+def test_rest_responses_match_iotdb_recording(web: HttpCaller) -> None:
+    mismatches = []
+    for call, status, expected in recorded_calls(RECORDING):
+        actual = web.line(call)
+        if actual[0] != status or not responses_match(actual[1], expected):
+            mismatches.append(f"{call}\n  wanted {status} {expected}\n  got    {actual[0]} {actual[1]}")
+    assert not mismatches, "\n".join(mismatches)
 
 
 @ONE_NODE
@@ -59,14 +59,14 @@ def test_answers_as_recorded(web: Caller) -> None:
         ('{"sql":"LIST USER","row_limit":"x"}', 200, "row_limit: Expected `int`"),
     ],
 )
-def test_bad_bodies_are_refused(web: Caller, body: str | bytes, status: int, hint: str) -> None:
-    found = web.call("POST", "/rest/v2/query", body)
-    assert (found[0], found[1]["code"]) == (status, 303 if status == 400 else 305)
-    assert hint in found[1]["message"]
+def test_malformed_json_body_is_rejected_with_hint(web: HttpCaller, body: str | bytes, status: int, hint: str) -> None:
+    actual = web.call("POST", "/rest/v2/query", body)
+    assert (actual[0], actual[1]["code"]) == (status, 303 if status == 400 else 305)
+    assert hint in actual[1]["message"]
 
 
 @ONE_NODE
-def test_wrong_values_name_their_series(web: Caller) -> None:
+def test_invalid_value_error_names_the_series(web: HttpCaller) -> None:
     tablet = {"timestamps": [1], "is_aligned": False, "device": "root.guards.d", "measurements": ["i"]}
     for kind, value, hint in (
         ("INT32", 1 << 31, "root.guards.d.i is INT32: a value does not fit in 32 bits"),
@@ -77,24 +77,24 @@ def test_wrong_values_name_their_series(web: Caller) -> None:
         ("INT32", [1], "root.guards.d.i is INT32 and does not accept list values"),
     ):
         body = json.dumps({**tablet, "data_types": [kind], "values": [[value]]})
-        _, answer = web.call("POST", "/rest/v2/insertTablet", body)
-        assert answer["code"] == 606
-        assert hint in answer["message"]
+        _, response = web.call("POST", "/rest/v2/insertTablet", body)
+        assert response["code"] == 606
+        assert hint in response["message"]
 
 
 @ONE_NODE
-def test_only_json_is_taken(web: Caller) -> None:
+def test_rest_rejects_non_json_content_type(web: HttpCaller) -> None:
     """Prevents CSRF: another site can make a browser send a text/plain body with cached credentials."""
     headers = {"Content-Type": "text/plain"}
-    status, answer = web.call("POST", "/rest/v2/nonQuery", '{"sql":"CREATE USER evil \'secret12\'"}', **headers)
-    assert (status, answer["code"]) == (415, 303)
+    status, response = web.call("POST", "/rest/v2/nonQuery", '{"sql":"CREATE USER evil \'secret12\'"}', **headers)
+    assert (status, response["code"]) == (415, 303)
     assert "evil" not in web.query("LIST USER")["values"][0]
 
 
 @ONE_NODE
-def test_names_that_were_made_to_mean_this_machine(web: Caller) -> None:
+def test_rest_rejects_dns_rebinding_requests(web: HttpCaller) -> None:
     """With DNS rebinding, a foreign page could guess passwords through a browser on the node's machine."""
-    ask = ("POST", "/rest/v2/query", '{"sql":"LIST USER"}')
+    request = ("POST", "/rest/v2/query", '{"sql":"LIST USER"}')
     for host, origin, status in (
         ("evil.example:18080", "http://evil.example:18080", 403),
         ("127.0.0.1:18080", "http://127.0.0.1:18080", 200),
@@ -102,51 +102,51 @@ def test_names_that_were_made_to_mean_this_machine(web: Caller) -> None:
         ("[::1]:18080", "http://[::1]:18080", 200),
         ("plant-pc:18080", "http://plant-pc:18080", 200),
     ):
-        assert web.call(*ask, Host=host, Origin=origin)[0] == status, host
-    assert web.call(*ask, Host="db.example:18080")[0] == 200  # without Origin, the client is not a browser
+        assert web.call(*request, Host=host, Origin=origin)[0] == status, host
+    assert web.call(*request, Host="db.example:18080")[0] == 200  # without Origin, the client is not a browser
 
 
 @ONE_NODE
-def test_long_bodies_are_refused(web: Caller) -> None:
-    status, answer = web.call("POST", "/rest/v2/query", b" " * (WEB_BODY_BYTES_MAX + 1))
-    assert (status, answer["message"]) == (413, "the body exceeds 32 MiB: send fewer rows per request")
+def test_oversized_request_body_returns_413(web: HttpCaller) -> None:
+    status, response = web.call("POST", "/rest/v2/query", b" " * (WEB_BODY_BYTES_MAX + 1))
+    assert (status, response["message"]) == (413, "the body exceeds 32 MiB: send fewer rows per request")
 
 
 @ONE_NODE
-def test_other_paths_and_methods(web: Caller) -> None:
+def test_unknown_path_returns_404_and_wrong_method_405(web: HttpCaller) -> None:
     assert web.call("GET", "/nowhere")[0] == 404
     assert web.call("GET", "/rest/v2/query")[0] == 405
     assert web.call("POST", "/ping")[0] == 405
 
 
 @ONE_NODE
-def test_the_console_gets_the_first_rows(web: Caller) -> None:
+def test_console_query_truncates_at_row_limit(web: HttpCaller) -> None:
     """The REST route returns an error for the same query."""
     web.call("POST", "/rest/v2/nonQuery", '{"sql":"INSERT INTO root.first.d(time, i) VALUES (1, 1), (2, 2), (3, 3)"}')
     body = '{"sql":"SELECT i FROM root.first.d","row_limit":%d}'
     assert web.call("POST", "/rest/v2/query", body % 2)[1]["code"] == 708
     for limit, times, more in ((2, [1, 2], True), (3, [1, 2, 3], False)):
-        answer = web.call("POST", "/console/query", body % limit)[1]
-        assert (answer["timestamps"], answer["values"], answer["more"]) == (times, [times], more)
+        response = web.call("POST", "/console/query", body % limit)[1]
+        assert (response["timestamps"], response["values"], response["more"]) == (times, [times], more)
 
 
 @ONE_NODE
-def test_who_may_look_at_the_nodes(web: Caller) -> None:
+def test_cluster_overview_requires_maintain_privilege(web: HttpCaller) -> None:
     web.call("POST", "/rest/v2/nonQuery", '{"sql":"CREATE USER looker \'secret12\'"}')
-    look = ("POST", "/console/overview", "{}", "looker:secret12")
-    assert web.call(*look)[1]["code"] == 803
+    request = ("POST", "/console/overview", "{}", "looker:secret12")
+    assert web.call(*request)[1]["code"] == 803
     web.call("POST", "/rest/v2/nonQuery", '{"sql":"GRANT MAINTAIN ON root.** TO USER looker"}')
-    found = web.call(*look)[1]
-    assert [node["state"] for node in found["load"]["nodes"]] == ["on"]
-    assert found["migration"]["slots"] == {"1": 10_000}
-    assert found["findings"] == []
+    actual = web.call(*request)[1]
+    assert [node["state"] for node in actual["load"]["nodes"]] == ["on"]
+    assert actual["migration"]["slots"] == {"1": 10_000}
+    assert actual["findings"] == []
     checked = web.call("POST", "/console/checkup", "{}", "looker:secret12")[1]["findings"]
-    assert not [one for one in checked if "leader" in one["what"]]
+    assert not [item for item in checked if "leader" in item["what"]]
     assert web.call("POST", "/console/overview", "{}", "looker:secret12", **{"Content-Type": "text/plain"})[0] == 415
 
 
 @ONE_NODE
-def test_pages_of_the_console(cluster: Processes, web: Caller) -> None:
+def test_console_pages_are_public_with_csp_and_etag(cluster: Processes, web: HttpCaller) -> None:
     with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(1).web_port}/", timeout=10) as page:
         assert page.url.endswith("/console/")
         assert "default-src 'none'; script-src 'self'; style-src 'self'" in page.headers["Content-Security-Policy"]
@@ -156,35 +156,35 @@ def test_pages_of_the_console(cluster: Processes, web: Caller) -> None:
 
 
 @ONE_NODE
-def test_slow_clients_delay_nobody(cluster: Processes, web: Caller) -> None:
+def test_slow_unauthenticated_clients_do_not_delay_queries(cluster: Processes, web: HttpCaller) -> None:
     """There are more slow clients than request permits, but only authenticated requests take a permit."""
     port, head = cluster.member(1).web_port, b"POST /rest/v2/query HTTP/1.1\r\nContent-Length: 9\r\n"
     slow = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
     try:
-        for place, one in enumerate(slow):
-            one.sendall(head + (b"" if place % 2 else b"\r\n"))
+        for index, item in enumerate(slow):
+            item.sendall(head + (b"" if index % 2 else b"\r\n"))
         began = time.monotonic()
         assert "root" in web.query("LIST USER")["values"][0]
         assert time.monotonic() - began < 5
     finally:
-        for one in slow:
-            one.close()
+        for item in slow:
+            item.close()
 
 
 @ONE_NODE
-def test_guesses_are_slowed_as_at_the_client_port(web: Caller) -> None:
+def test_failed_http_logins_are_throttled(web: HttpCaller) -> None:
     web.call("POST", "/rest/v2/nonQuery", '{"sql":"CREATE USER guessed \'secret12\'"}')
-    took = []
+    durations = []
     for _ in range(5):
         began = time.monotonic()
         assert web.call("GET", "/grafana/v1/login", who="guessed:wrong")[0] == 401
-        took.append(time.monotonic() - began)
-    assert took[3] > 0.2
-    assert took[4] > 0.4
+        durations.append(time.monotonic() - began)
+    assert durations[3] > 0.2
+    assert durations[4] > 0.4
 
 
 @ONE_NODE
-def test_many_rows(web: Caller) -> None:
+def test_rest_returns_large_result_with_raised_row_limit(web: HttpCaller) -> None:
     rows = 120_000
     columns = [list(range(rows)), [f"text {row}" if row % 3 else None for row in range(rows)]]
     tablet = {
@@ -197,30 +197,30 @@ def test_many_rows(web: Caller) -> None:
     }
     assert web.call("POST", "/rest/v2/insertTablet", json.dumps(tablet))[1]["code"] == 200
     assert web.query("SELECT i, t FROM root.many.d")["code"] == 708
-    found = web.query("SELECT i, t FROM root.many.d", row_limit=rows)
-    assert found["timestamps"] == tablet["timestamps"]
-    assert found["values"] == columns
+    actual = web.query("SELECT i, t FROM root.many.d", row_limit=rows)
+    assert actual["timestamps"] == tablet["timestamps"]
+    assert actual["values"] == columns
 
 
 @ONE_NODE
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-def test_the_commands_of_the_page(cluster: Processes) -> None:
+def test_documented_curl_commands_return_documented_responses(cluster: Processes) -> None:
     """Runs the first code block of docs/rest.md with the test's port."""
     page = (ROOT / "docs" / "rest.md").read_text()
     blocks = re.findall(r"^```\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
-    commands, answer = blocks[:2]
+    commands, response = blocks[:2]
     shell = ["bash", "-ec", commands.replace("18080", str(cluster.member(1).web_port)).replace("curl ", "curl -sS ")]
-    told = subprocess.run(shell, capture_output=True, text=True, timeout=60, check=True)
-    decoder, found, text = json.JSONDecoder(), [], told.stdout
+    process = subprocess.run(shell, capture_output=True, text=True, timeout=60, check=True)
+    decoder, actual, text = json.JSONDecoder(), [], process.stdout
     while text:
-        one, end = decoder.raw_decode(text)
-        found.append(one)
+        item, end = decoder.raw_decode(text)
+        actual.append(item)
         text = text[end:]
-    assert found == [{"code": 200, "message": "SUCCESS_STATUS"}] * 2 + [json.loads(answer)]
+    assert actual == [{"code": 200, "message": "SUCCESS_STATUS"}] * 2 + [json.loads(response)]
 
 
 @ONE_NODE
-def test_newest_points_below_a_path(web: Caller) -> None:
+def test_fast_last_query_returns_latest_points_under_prefix(web: HttpCaller) -> None:
     for sql in (
         "INSERT INTO root.newest.a.d(time, i, t) VALUES (1, 1, 'x'), (2, 2, null)",
         "INSERT INTO root.newest.b(time, i) VALUES (5, 5)",
@@ -231,19 +231,19 @@ def test_newest_points_below_a_path(web: Caller) -> None:
         (["root", "newest", "a", "d"], ["a.d.i", "a.d.t"], [2, 1]),
         (["root", "newest", "nothing"], [], []),
     ):
-        _, found = web.call("POST", "/rest/v2/fastLastQuery", json.dumps({"prefix_paths": nodes}))
-        assert found["expressions"] == ["Timeseries", "Value", "DataType"]
-        series = found["values"][0] if names else []
-        assert dict(zip(series, found["timestamps"], strict=True)) == {
+        _, actual = web.call("POST", "/rest/v2/fastLastQuery", json.dumps({"prefix_paths": nodes}))
+        assert actual["expressions"] == ["Timeseries", "Value", "DataType"]
+        series = actual["values"][0] if names else []
+        assert dict(zip(series, actual["timestamps"], strict=True)) == {
             f"root.newest.{name}": time for name, time in zip(names, times, strict=True)
         }
 
 
 @pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize("cluster", [{"nodes": 1, "timestamp_precision": "us"}], indirect=True)
-def test_panels_count_in_ms(web: Caller) -> None:
+def test_grafana_route_uses_milliseconds_at_any_precision(web: HttpCaller) -> None:
     sql = "INSERT INTO root.us.d(time, i) VALUES (999999, 1), (1000000, 2), (2000999, 3), (2001000, 4)"
     assert web.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": sql}))[1]["code"] == 200
-    asked = {"expression": ["i"], "prefixPath": ["root.us.d"], "startTime": 1000, "endTime": 2001}
-    _, found = web.call("POST", "/grafana/v1/query/expression", json.dumps(asked))
-    assert (found["timestamps"], found["values"]) == ([1000, 2000, 2001], [[2.0, 3.0, 4.0]])
+    request = {"expression": ["i"], "prefixPath": ["root.us.d"], "startTime": 1000, "endTime": 2001}
+    _, actual = web.call("POST", "/grafana/v1/query/expression", json.dumps(request))
+    assert (actual["timestamps"], actual["values"]) == ([1000, 2000, 2001], [[2.0, 3.0, 4.0]])

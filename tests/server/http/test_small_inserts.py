@@ -17,7 +17,7 @@ def contents(tablet: Tablet) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("kind", ClientType)
-def test_packed_rows_have_the_same_values(kind: ClientType) -> None:
+def test_small_insert_fast_path_matches_column_conversion(kind: ClientType) -> None:
     columns, packed_count = (("v", "note"), (kind.name, "text"), [2, 1]), 0
     for value in VALUES:
         if (packed := pack_small(["d"], *columns, [[value, value], ["a", "bc"]])) is not None:
@@ -30,5 +30,5 @@ def test_packed_rows_have_the_same_values(kind: ClientType) -> None:
     ("kind", "times", "rows"),
     [("INT32", [1, 2], [[1]]), ("INT32", [1], [[1, 2]]), ("INT32", [2**63], [[1]]), ("X", [1], [[1]])],
 )
-def test_invalid_input_is_not_packed(kind: str, times: list[int], rows: list[list[int]]) -> None:
+def test_small_insert_fast_path_declines_invalid_input(kind: str, times: list[int], rows: list[list[int]]) -> None:
     assert pack_small(["d"], ("v",), (kind,), times, zip(*rows, strict=True)) is None

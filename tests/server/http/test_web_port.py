@@ -53,11 +53,13 @@ class Node:
 def get(port: int, path: str, scheme: str = "http", **options: Any) -> bytes:
     request = urllib.request.Request(f"{scheme}://127.0.0.1:{port}{path}")
     request.add_header("Authorization", "Basic cm9vdDpyb290")
-    with urllib.request.urlopen(request, timeout=20, **options) as answer:
-        return bytes(answer.read())
+    with urllib.request.urlopen(request, timeout=20, **options) as response:
+        return bytes(response.read())
 
 
-def serve(port: int, node: Node, ask: Callable[[], Any], meanwhile: Callable[[], None], tls: Tls | None = None) -> Any:
+def serve(
+    port: int, node: Node, client: Callable[[], Any], meanwhile: Callable[[], None], tls: Tls | None = None
+) -> Any:
     """Start the web port and return the result of `client`, run on a thread while the node's loop repeats
     `meanwhile`.
     """
@@ -65,27 +67,27 @@ def serve(port: int, node: Node, ask: Callable[[], Any], meanwhile: Callable[[],
     async def run() -> Any:
         web = start_web(real_world().network, ("127.0.0.1", port), node, DescriptorBudget(), tls)
         try:
-            asked = asyncio.get_running_loop().run_in_executor(None, ask)
-            while not asked.done():
+            pending = asyncio.get_running_loop().run_in_executor(None, client)
+            while not pending.done():
                 meanwhile()
                 await asyncio.sleep(0)
-            return await asked
+            return await pending
         finally:
             web.close()
 
     return asyncio.run(run())
 
 
-def test_metrics_are_taken_while_nothing_changes() -> None:
+def test_metrics_are_consistent_while_node_state_changes() -> None:
     """The node's loop keeps changing the source of the metric, as it does with the log's segment list."""
     port = 18_080 + processes.free_offset()
     changing = deque(range(5))
 
     def metrics() -> list[Metric]:
         total = 0
-        for one in changing:
+        for item in changing:
             time.sleep(0.001)  # other threads run
-            total += one
+            total += item
         return [Metric("sum", "", [((), total)])]
 
     def change() -> None:
@@ -97,66 +99,68 @@ def test_metrics_are_taken_while_nothing_changes() -> None:
 
 
 @pytest.mark.slow(seconds=3)
-def test_a_busy_node_is_watched(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_responds_and_metrics_report_down_while_node_loop_is_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_METRICS_MS_MAX", 300)
     port = 18_080 + processes.free_offset()
     busy = [3.0]
 
-    def ask() -> list[Any]:
+    def client() -> list[Any]:
         time.sleep(0.2)  # the loop is busy by now
         began = time.monotonic()
         health = json.loads(get(port, "/health"))
         return [health["serving"], time.monotonic() - began, b"iotdb_up 0.0" in get(port, "/metrics")]
 
-    serving, took_s, down = serve(port, Node(), ask, lambda: time.sleep(busy.pop() if busy else 0))
+    serving, took_s, down = serve(port, Node(), client, lambda: time.sleep(busy.pop() if busy else 0))
     assert serving
     assert took_s < 2
     assert down
 
 
-def test_passwords_of_other_machines(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_remote_passwords_require_tls_unless_plaintext_is_enabled(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """The test treats every client as remote."""
     port, node = 18_080 + processes.free_offset(), Node()
     monkeypatch.setattr("iotdb_cluster.server.http.connections.is_loopback", lambda _: False)
     authority = make_authority(tmp_path)
     files = make_certificate(tmp_path)
-    called = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    called.load_cert_chain(files["certificate"], files["key"])
-    trusting = ssl.create_default_context(cafile=authority)
+    server_context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    server_context.load_cert_chain(files["certificate"], files["key"])
+    client_context = ssl.create_default_context(cafile=authority)
 
-    def ask() -> None:
+    def client() -> None:
         with pytest.raises(HTTPError) as refused:
             get(port, "/grafana/v1/login")
         assert (refused.value.code, node.logins) == (403, 0)
         assert b"web_plain_passwords" in refused.value.read()
         assert b"iotdb_up 1.0" in get(port, "/metrics")
-        assert b"SUCCESS" in get(port, "/grafana/v1/login", "https", context=trusting)
+        assert b"SUCCESS" in get(port, "/grafana/v1/login", "https", context=client_context)
         node.settings.web_plain_passwords = True
         assert b"SUCCESS" in get(port, "/grafana/v1/login")
 
-    serve(port, node, ask, lambda: None, Tls(called))
+    serve(port, node, client, lambda: None, Tls(server_context))
     assert node.logins == 2
 
 
-def test_clients_that_keep_others_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_http_requests_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     port = 18_080 + processes.free_offset()
     monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_IDLE_MS_MAX", 500)
     monkeypatch.setattr("iotdb_cluster.server.http.transfers.WEB_BODY_MS_MAX", 300)
 
-    def connect(said: bytes = b"") -> socket.socket:
-        made = ends.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))
-        made.sendall(said)
-        return made
+    def connect(data: bytes = b"") -> socket.socket:
+        connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))
+        connection.sendall(data)
+        return connection
 
-    def ask() -> tuple[list[bytes], bytes]:
+    def client() -> tuple[list[bytes], bytes]:
         head = b"POST /rest/v2/query HTTP/1.1\r\nHost: node\r\nAuthorization: Basic cm9vdDpyb290\r\n"
         slow = connect(head + b"Content-Type: application/json\r\nContent-Length: 9\r\n\r\n{")
-        answer = slow.recv(100)
+        response = slow.recv(100)
         slow.close()
         waiting = [connect(), connect(b"GET /ping HTTP/1.1\r\n"), connect(), connect()]
-        return [one.recv(100) for one in reversed(waiting)], answer
+        return [item.recv(100) for item in reversed(waiting)], response
 
-    with ExitStack() as ends:
-        silent, answer = serve(port, Node(), ask, lambda: None)
+    with ExitStack() as stack:
+        silent, response = serve(port, Node(), client, lambda: None)
     assert silent == [b""] * 4
-    assert answer.startswith(b"HTTP/1.1 408")
+    assert response.startswith(b"HTTP/1.1 408")

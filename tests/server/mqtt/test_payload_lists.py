@@ -13,7 +13,7 @@ VALUES = [*SCALARS, [], ["x"], ["x", "x"], [["x"], ["y"]], *(["x", value] for va
 
 
 @pytest.mark.parametrize("key", [*VALID, "timestamps"])
-def test_an_object_is_read_alike_in_a_list(key: str) -> None:
+def test_mqtt_json_object_parses_the_same_alone_and_in_a_list(key: str) -> None:
     for item in [*({**VALID, key: value} for value in VALUES), *SCALARS]:
         alone, listed = (read_points(json.dumps(document).encode()) for document in (item, [VALID, item]))
         assert listed.rows == [TextRow("root.a.d", ("x", "y"), ["1.5", "on"], 5), *alone.rows]

@@ -79,7 +79,9 @@ def count(target: Target, device: str) -> int:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_bad_message_costs_only_itself(target: Target, link: Callable[..., Link], bad: bytes, reason: str) -> None:
+def test_invalid_mqtt_message_does_not_affect_other_messages(
+    target: Target, link: Callable[..., Link], bad: bytes, reason: str
+) -> None:
     if not rows_of(target.admin, "SHOW TIMESERIES root.m.typed.*"):
         target.run("CREATE ALIGNED TIMESERIES root.m.typed(v DOUBLE, day DATE)")
     device, gateway = f"root.m.{unique('d')}", link(connect(user=target.user("WRITE ON root.m.**")))
@@ -90,7 +92,7 @@ def test_a_bad_message_costs_only_itself(target: Target, link: Callable[..., Lin
     assert target.metric(counter) == before + 1
 
 
-def test_a_bad_row_costs_only_itself_within_a_message(target: Target, link: Callable[..., Link]) -> None:
+def test_invalid_row_does_not_affect_other_rows_of_message(target: Target, link: Callable[..., Link]) -> None:
     device = f"root.m.{unique('d')}"
     rows = {
         "device": device,
@@ -102,7 +104,7 @@ def test_a_bad_row_costs_only_itself_within_a_message(target: Target, link: Call
     assert [row[0] for row in rows_of(target.admin, f"SELECT v FROM {device}")] == [1, 3, 4]
 
 
-def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(
+def test_message_lacking_schema_privilege_is_unacknowledged_but_others_are_stored(
     target: Target, link: Callable[..., Link]
 ) -> None:
     device = f"root.m.{unique('d')}"
@@ -119,7 +121,9 @@ def test_a_message_that_waits_for_a_grant_does_not_hold_up_its_neighbours(
     assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
 
 
-def test_a_message_that_no_grant_would_help_is_rejected(target: Target, link: Callable[..., Link]) -> None:
+def test_invalid_message_is_acknowledged_even_without_schema_privilege(
+    target: Target, link: Callable[..., Link]
+) -> None:
     path, template = f"root.{unique('tp')}", unique("template")
     target.run(
         f"CREATE DATABASE {path}", f"SET TTL TO {path}.old 1000", f"CREATE DEVICE TEMPLATE {template} (v DOUBLE)"
@@ -141,7 +145,7 @@ def test_the_first_valid_message_decides_the_type_of_a_new_series(target: Target
     assert target.stored(points) == points
 
 
-def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Callable[..., Link]) -> None:
+def test_payloads_accepted_by_earlier_releases_are_still_stored(target: Target, link: Callable[..., Link]) -> None:
     path = f"root.{unique('kept')}"
     target.run(f"CREATE ALIGNED TIMESERIES {path}.aligned(v DOUBLE)", f"CREATE TIMESERIES {path}.d.day DATE")
     messages = [
@@ -168,7 +172,7 @@ def test_what_earlier_releases_stored_is_still_stored(target: Target, link: Call
     assert target.stored(points) == points
 
 
-def test_a_value_stays_on_its_line_of_the_log(target: Target, link: Callable[..., Link]) -> None:
+def test_newline_in_logged_value_is_escaped(target: Target, link: Callable[..., Link]) -> None:
     device = f"root.m.{unique('d')}"
     assert link().acknowledged(message(device, 1), message(device, 2, "x\nFORGED")) == [0, 1]
     assert "x\\nFORGED" in target.cluster.log(1)
@@ -320,7 +324,7 @@ def test_qos_2_continues_after_a_reconnect(target: Target, link: Callable[..., L
     assert link(connect(client_id=name)).connack == b"\x20\x02\x00\x00"
 
 
-def test_pubcomp_does_not_overtake_the_write(target: Target, link: Callable[..., Link]) -> None:
+def test_pubcomp_is_sent_only_after_write_is_stored(target: Target, link: Callable[..., Link]) -> None:
     device, sender = f"root.m.{unique('d')}", link()
     assert sender.exchange(publish(1, message(device, 1), 2) + ack(0x62, 1)) == ack(0x50, 1)
     assert sender.receive() == ack(0x70, 1)
@@ -368,7 +372,9 @@ def test_a_protocol_violation_closes_the_connection_after_the_earlier_messages(
     ("level", "suback", "unsuback"),
     [(3, b"\0\0", b""), (4, b"\x80\x80", b""), (5, b"\0\x80\x80", b"\0\x11")],
 )
-def test_subscriptions_are_answered(link: Callable[..., Link], level: int, suback: bytes, unsuback: bytes) -> None:
+def test_subscribe_and_unsubscribe_get_version_specific_acks(
+    link: Callable[..., Link], level: int, suback: bytes, unsuback: bytes
+) -> None:
     sender, head = link(connect(level)), b"\0\5" + b"\0" * (level == 5)
     assert sender.exchange(packet(0x82, head + string("a/#") + b"\1" + string("b") + b"\0")) == packet(
         0x90, b"\0\5" + suback

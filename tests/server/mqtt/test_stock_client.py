@@ -50,18 +50,18 @@ class Device:
 
     def __init__(self, port: int, user: str = "root", password: str = "root", protocol: int = mqtt.MQTTv311) -> None:
         self.connected, self.gone, self.subscribed = (threading.Event() for _ in range(3))
-        self.answer: Any = None
+        self.reason: Any = None
         self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, protocol=protocol)
         self.client.username_pw_set(user, password)
-        self.client.on_connect = lambda _, __, ___, reason, ____: self._note(self.connected, reason)
-        self.client.on_subscribe = lambda _, __, ___, reasons, ____: self._note(self.subscribed, reasons[0])
+        self.client.on_connect = lambda _, __, ___, reason, ____: self._record(self.connected, reason)
+        self.client.on_subscribe = lambda _, __, ___, reasons, ____: self._record(self.subscribed, reasons[0])
         self.client.on_disconnect = lambda *_: self.gone.set()
         self.client.connect("127.0.0.1", port, keepalive=30)
         self.client.loop_start()
         assert self.connected.wait(WAIT_S)
 
-    def _note(self, event: threading.Event, reason: Any) -> None:
-        self.answer = reason
+    def _record(self, event: threading.Event, reason: Any) -> None:
+        self.reason = reason
         event.set()
 
     def __enter__(self) -> Device:
@@ -73,35 +73,37 @@ class Device:
 
     def publish(self, payload: Any, qos: int = 1) -> None:
         """Publish a message and wait for its acknowledgement."""
-        told = self.client.publish("anything", payload if isinstance(payload, str) else json.dumps(payload), qos=qos)
-        told.wait_for_publish(WAIT_S)
-        assert told.is_published()
+        delivery = self.client.publish(
+            "anything", payload if isinstance(payload, str) else json.dumps(payload), qos=qos
+        )
+        delivery.wait_for_publish(WAIT_S)
+        assert delivery.is_published()
 
 
-def test_devices_publish_points(node: Processes, port: int, admin: ServerConnection) -> None:
+def test_points_published_by_paho_client_are_stored(node: Processes, port: int, admin: ServerConnection) -> None:
     with Device(port) as device:
-        one = {
+        point = {
             "device": "root.mq.d1",
             "timestamp": 1,
             "measurements": ["t", "on", "name"],
             "values": [1.5, True, "'a'"],
         }
-        device.publish(one, qos=1)
+        device.publish(point, qos=1)
         rows = {
             "device": "root.mq.d1",
             "timestamps": [2, 3],
             "measurements": ["t", "name"],
             "values": [[2.5, "b"], [3, None]],
         }
-        device.publish([rows, {**one, "device": "root.mq.d2"}], qos=2)
+        device.publish([rows, {**point, "device": "root.mq.d2"}], qos=2)
         device.publish("no JSON")  # acknowledged, because a retry could not succeed
-        device.publish({**one, "timestamp": 4, "values": [4]}, qos=0)
+        device.publish({**point, "timestamp": 4, "values": [4]}, qos=0)
         for time in range(5, 205):
-            device.client.publish("many", json.dumps({**one, "timestamp": time}), qos=1)
-        device.publish({**one, "timestamp": 205})
+            device.client.publish("many", json.dumps({**point, "timestamp": time}), qos=1)
+        device.publish({**point, "timestamp": 205})
         device.client.subscribe("anything")
         assert device.subscribed.wait(WAIT_S)
-        assert device.answer.is_failure
+        assert device.reason.is_failure
     assert rows_of(admin, "SELECT t, on, name FROM root.mq.d1 WHERE time < 5") == [
         (1, 1.5, True, b"'a'"), (2, 2.5, None, b"b"), (3, 3.0, None, None),
     ]  # fmt: skip
@@ -110,7 +112,7 @@ def test_devices_publish_points(node: Processes, port: int, admin: ServerConnect
 
 
 @pytest.mark.parametrize("protocol", [mqtt.MQTTv31, mqtt.MQTTv311, mqtt.MQTTv5])
-def test_every_protocol_version_publishes(port: int, admin: ServerConnection, protocol: int) -> None:
+def test_publishing_works_in_every_mqtt_version_and_qos(port: int, admin: ServerConnection, protocol: int) -> None:
     path = f"root.versions.v{int(protocol)}"
     with Device(port, protocol=protocol) as device:
         for qos in range(3):
@@ -119,20 +121,22 @@ def test_every_protocol_version_publishes(port: int, admin: ServerConnection, pr
 
 
 def rows_of(connection: ServerConnection, text: str) -> list[tuple[Any, ...]]:
-    found = connection.execute(text)
-    assert isinstance(found, RemoteResultSet), found
-    cells = [list(zip(*(one.cells.tolist() for one in page.columns), strict=True)) for page in found.pages()]
+    result = connection.execute(text)
+    assert isinstance(result, RemoteResultSet), result
+    cells = [list(zip(*(column.cells.tolist() for column in page.columns), strict=True)) for page in result.pages()]
     return [row for page in cells for row in page]
 
 
-def test_who_may_publish(node: Processes, port: int, admin: ServerConnection) -> None:
+def test_mqtt_enforces_password_privileges_and_message_size(
+    node: Processes, port: int, admin: ServerConnection
+) -> None:
     admin.execute("CREATE USER meter 'm3ter'")
     admin.execute("GRANT USER meter PRIVILEGES 'INSERT_TIMESERIES', 'CREATE_TIMESERIES' ON root.mq.own")
     point = {"timestamp": 1, "measurements": ["x"], "values": [1]}
     with Device(port, "meter", "wrong") as stranger:
-        assert stranger.answer.is_failure
+        assert stranger.reason.is_failure
     with Device(port, "meter", "m3ter") as meter:
-        assert not meter.answer.is_failure
+        assert not meter.reason.is_failure
         meter.publish({"device": "root.mq.other", **point})
         meter.publish({"device": "root.mq.own", **point})
         meter.client.publish("long", "x" * (MESSAGE_BYTES_MAX + 100), qos=0)
@@ -156,7 +160,7 @@ def test_who_may_publish(node: Processes, port: int, admin: ServerConnection) ->
         ('{"device": "root.d", "timestamp": 1, "measurements": ["x"], "values": [[1]]}', "must be a number, a string"),
     ],
 )
-def test_what_is_wrong_with_a_message(payload: str, reason: str) -> None:
+def test_invalid_mqtt_payload_error_explains_cause(payload: str, reason: str) -> None:
     points = read_points(payload.encode())
     assert points.rows == []
     assert points.error is not None

@@ -45,7 +45,7 @@ def trial(cluster: Trial) -> Iterator[Trial]:
         ("m,t=x a=2 2000001", False, [1, 2]),
     ],
 )
-def test_the_second_point_goes_to_another_node(
+def test_timestamp_collision_is_detected_across_nodes(
     trial: Trial, first_ns: int, second: str, is_rejected: bool, values: list[int]
 ) -> None:
     assert send(trial, 1, f"m,t=x a=1 {first_ns}") == []
@@ -65,21 +65,21 @@ def test_only_the_colliding_lines_of_a_request_are_rejected(trial: Trial) -> Non
 
 
 @pytest.mark.parametrize("requests", [["m a=1 1\nm b=1 2"], ["m a=1 1", "m b=1 2"]])
-def test_a_row_from_two_timestamps_keeps_both_values(trial: Trial, requests: list[str]) -> None:
+def test_different_fields_in_same_millisecond_merge_into_one_row(trial: Trial, requests: list[str]) -> None:
     assert [send(trial, 1, body) for body in requests] == [[]] * len(requests)
     assert [send(trial, 2, body) for body in ("m a=2 2", "m b=2 1", "m c=3 3")] == [[1], [1], []]
     assert SqlSession(trial)("SELECT a, b, c FROM m") == [(1, 1, 3)]
 
 
 def test_a_rejected_or_deleted_point_does_not_block_others(trial: Trial) -> None:
-    assert [send(trial, *each) for each in ((1, "m a=1 1"), (2, "m a=2 2"), (2, "m a=3 1"))] == [[], [1], []]
+    assert [send(trial, *request) for request in ((1, "m a=1 1"), (2, "m a=2 2"), (2, "m a=3 1"))] == [[], [1], []]
     SqlSession(trial)("DELETE FROM m")
     assert send(trial, 2, "m a=4 4") == []
     assert SqlSession(trial)("SELECT * FROM m") == [(0, 4)]
 
 
 @pytest.mark.parametrize(("node", "second"), [(1, "m a=2 2"), (2, "m a=2 2")])
-def test_one_of_two_concurrent_requests_wins(trial: Trial, node: int, second: str) -> None:
+def test_exactly_one_of_two_concurrent_colliding_writes_succeeds(trial: Trial, node: int, second: str) -> None:
     async def both() -> list[list[int]]:
         first = rejected_lines(SqlSession(trial, 1), "m a=1 1")
         return list(await asyncio.gather(first, rejected_lines(SqlSession(trial, node), second)))
@@ -89,7 +89,7 @@ def test_one_of_two_concurrent_requests_wins(trial: Trial, node: int, second: st
     assert SqlSession(trial)("SELECT a FROM m") == [(results.index([]) + 1,)]
 
 
-def test_the_first_line_decides_the_spelling_in_a_table_from_sql(trial: Trial) -> None:
+def test_first_line_binds_name_case_of_table_created_by_sql(trial: Trial) -> None:
     sql = SqlSession(trial)
     sql("CREATE DATABASE plant")
     sql("CREATE TABLE cpu (host TAG, idle DOUBLE)")
@@ -113,7 +113,7 @@ def test_only_tables_with_truncated_timestamps_are_read_before_a_write(trial: Tr
     assert not outcome_of(failure.value).is_final
 
 
-def test_lines_without_timestamps_are_compared_but_do_not_mark_the_table(trial: Trial) -> None:
+def test_server_assigned_timestamps_collide_without_flagging_table_as_truncated(trial: Trial) -> None:
     for node, rejected in (1, []), (2, [1]):
         with patch.object(trial.nodes[node].context.world.clock, "wall_ns", return_value=5 * 10**6 + node):
             assert send(trial, node, f"m a={node}") == rejected
@@ -121,7 +121,7 @@ def test_lines_without_timestamps_are_compared_but_do_not_mark_the_table(trial: 
     assert not trial.state().tables.get("plant", "m").has_truncated_times
 
 
-def test_collisions_are_found_after_a_restart_and_a_restore() -> None:
+def test_timestamp_collisions_are_detected_after_restart_and_restore() -> None:
     def check(trial: Trial) -> None:
         assert [send(trial, 1, body) for body in ("m a=2 6", "M a=2 5", "m A=2 5", "m a=1 5")] == [[1], [], [], []]
         assert SqlSession(trial)("SELECT * FROM m") == [(0, 1, 2)]

@@ -72,7 +72,7 @@ class Race:
 
 
 @pytest.mark.parametrize("consistency", ["strong", "weak"])
-def test_exactly_one_sender_gets_each_millisecond(consistency: str) -> None:
+def test_exactly_one_concurrent_sender_wins_each_millisecond(consistency: str) -> None:
     with Trial(1, nodes=3, partition_interval_ms=PARTITION_MS, consistency=consistency) as trial:
         race = Race(trial)
         race.run(12)
@@ -80,7 +80,7 @@ def test_exactly_one_sender_gets_each_millisecond(consistency: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_the_same_holds_while_leaders_change(seed: int) -> None:
+def test_each_millisecond_has_one_winner_during_leader_changes(seed: int) -> None:
     with Trial(seed, nodes=3, partition_interval_ms=PARTITION_MS) as trial:
         assert send(trial, 1, "m,t=d0 a=0i 1") == []
         network, names = trial.simulation.network, [node_name(number) for number in trial.numbers]
@@ -117,7 +117,7 @@ class Comparisons:
         monkeypatch.setattr(SimulatedWorkers, "run", run)
 
 
-def test_a_leader_that_was_deposed_and_elected_again_compares_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deposed_and_reelected_leader_repeats_collision_check(monkeypatch: pytest.MonkeyPatch) -> None:
     def lead_all_groups(target: int) -> None:
         for group in (0, *trial.machines(1)):
             current, replicas = trial.leader(group), trial.groups(group)
@@ -142,7 +142,7 @@ def test_a_leader_that_was_deposed_and_elected_again_compares_again(monkeypatch:
         assert SqlSession(trial)("SELECT a FROM m WHERE time = 1") == [(2,)]
 
 
-def test_only_comparisons_of_long_periods_share_the_workers_of_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_long_range_collision_checks_use_query_worker_pool(monkeypatch: pytest.MonkeyPatch) -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=3_600_000) as trial:
         assert send(trial, 1, "m a=0 1") == []
         comparisons = Comparisons(monkeypatch)
@@ -154,7 +154,7 @@ def test_only_comparisons_of_long_periods_share_the_workers_of_queries(monkeypat
         assert len(comparisons.pools) == 2  # a row after the newest one of its device needs no read
 
 
-def test_many_devices_are_locked_and_rejected_like_few() -> None:
+def test_concurrent_writes_to_many_devices_have_one_winner() -> None:
     async def all_senders() -> list[int]:
         bodies = ["\n".join(f"m,t=d{device} a={number}i {10**6 + number}" for device in devices) for number in numbers]
         outcomes = await asyncio.gather(*(is_accepted(body) for body in bodies))
@@ -169,7 +169,7 @@ def test_many_devices_are_locked_and_rejected_like_few() -> None:
         assert SqlSession(trial)("SELECT a, count(*) FROM m GROUP BY a") == [(winner, len(devices))]
 
 
-def test_a_line_in_progress_while_its_table_is_marked_is_told_of_a_collision() -> None:
+def test_in_flight_line_gets_collision_error_when_table_is_marked_truncated() -> None:
     write = WriteService.write_table_rows
 
     async def delayed(

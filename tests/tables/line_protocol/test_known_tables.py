@@ -72,7 +72,7 @@ def outcome(trial: Trial, database: str, body: bytes) -> object:
     [{}, {"LIST_LINES_MIN": 1}, {"PACKED_BYTES_MAX": 0}, {"PACKED_BYTES_MAX": 0, "ARRAY_LINES_MIN": 1}],
     ids=["packed", "packed by column", "arrays", "arrays by column"],
 )
-def test_outcomes_and_rows_equal_those_of_the_parser(
+def test_line_protocol_fast_path_agrees_with_full_parser(
     trial: Trial, monkeypatch: pytest.MonkeyPatch, limits: dict[str, int]
 ) -> None:
     for name, limit in limits.items():
@@ -88,8 +88,8 @@ def test_outcomes_and_rows_equal_those_of_the_parser(
     assert outcome(trial, cached, first) is None
     with patch.object(LineRequest, "write", side_effect=AssertionError("usual lines need no fitting")):
         assert not any(outcome(trial, cached, body) for body in usual)
-    for body, wanted in zip(odd, expected[-len(odd) :], strict=True):
-        assert outcome(trial, cached, body) == wanted, body
+    for body, expected_outcome in zip(odd, expected[-len(odd) :], strict=True):
+        assert outcome(trial, cached, body) == expected_outcome, body
     for table in "mn":
         query = f"SELECT * FROM {{}}.{table} ORDER BY time, a, b"
         assert repr(sql(query.format(cached))) == repr(sql(query.format(parsed)))
@@ -107,7 +107,7 @@ def test_outcomes_and_rows_equal_those_of_the_parser(
     ],
     ids=lambda statements: statements[0],
 )
-def test_a_cached_series_follows_changes_of_its_table(trial: Trial, statements: list[str]) -> None:
+def test_series_key_cache_follows_table_changes(trial: Trial, statements: list[str]) -> None:
     sql = SqlSession(trial)
     for time in 1, 2:
         assert send(trial, 1, f"m,a=x,b=y v=1,w=1 {time}000000") == []

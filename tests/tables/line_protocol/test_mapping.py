@@ -47,7 +47,7 @@ def influxql(trial: Trial, text: str) -> list[dict]:
     return trial.run(sql.service.handler.execute_influxql(sql.session, text, ""))
 
 
-def test_policies_and_spellings_have_their_own_tables(trial: Trial) -> None:
+def test_retention_policies_and_case_variants_get_separate_tables(trial: Trial) -> None:
     buckets = {
         "plant/raw": "m",
         "plant/hourly": "m__hourly",
@@ -60,7 +60,7 @@ def test_policies_and_spellings_have_their_own_tables(trial: Trial) -> None:
     assert contents(trial) == {table: [{"v": bucket}] for bucket, table in buckets.items()}
 
 
-def test_a_policy_keeps_its_table_when_the_first_is_dropped(trial: Trial) -> None:
+def test_retention_policy_keeps_its_table_when_default_table_is_dropped(trial: Trial) -> None:
     send(trial, 1, "m v=1 0")
     send(trial, 1, "m v=2 0\nn v=3 0", "plant/hourly")
     SqlSession(trial)("DROP TABLE m")
@@ -68,7 +68,7 @@ def test_a_policy_keeps_its_table_when_the_first_is_dropped(trial: Trial) -> Non
     assert contents(trial) == {"m__hourly": [{"v": 4}], "n": [{"v": 3}]}
 
 
-def test_a_policy_prefers_a_table_that_was_created_for_it(trial: Trial) -> None:
+def test_retention_policy_uses_existing_table_with_its_suffix(trial: Trial) -> None:
     for statement in "CREATE DATABASE plant", "CREATE TABLE m (v DOUBLE)", "CREATE TABLE m__hourly (v DOUBLE)":
         SqlSession(trial)(statement)
     send(trial, 1, "m v=2 0", "plant/hourly")
@@ -90,7 +90,7 @@ def test_concurrent_first_writes_keep_all_values(trial: Trial) -> None:
     assert sorted(sorted(row.values()) for (row,) in contents(trial).values()) == [[0, 1], [2], [3, 4], [5]]
 
 
-def test_a_duration_applies_only_to_the_default_policy(trial: Trial) -> None:
+def test_database_duration_applies_only_to_default_retention_policy(trial: Trial) -> None:
     influxql(trial, "CREATE DATABASE plant WITH DURATION 1d NAME raw")
     assert [send(trial, 1, "m v=1\nm v=2 0", bucket) for bucket in ("plant", "plant/raw", "plant/long")] == [
         [2],
@@ -100,7 +100,7 @@ def test_a_duration_applies_only_to_the_default_policy(trial: Trial) -> None:
     assert SqlSession(trial)("SHOW TABLES") == [("m", "86400000"), ("m__long", "INF")]
 
 
-def test_naming_the_default_policy_later_does_not_move_a_sender(trial: Trial) -> None:
+def test_naming_default_retention_policy_keeps_existing_table(trial: Trial) -> None:
     send(trial, 1, "m v=1 0")
     influxql(trial, "CREATE DATABASE plant WITH NAME raw")
     send(trial, 1, "m v=2 0")
@@ -127,7 +127,7 @@ def test_clashing_keys_get_their_own_columns(trial: Trial, lines: list[str], row
     assert contents(trial) == {"m": rows}
 
 
-def test_a_type_is_fixed_in_its_first_week_or_by_sql(trial: Trial) -> None:
+def test_field_type_change_is_rejected_in_first_week_or_for_sql_column(trial: Trial) -> None:
     monday = 4 * DAY_NS
     assert send(trial, 1, f"m v=1i 0\nm v=1.5 {monday - 10**6}\nm v=2.5 {monday}") == [2]
     SqlSession(trial)("ALTER TABLE m ADD COLUMN w INT64")
@@ -152,7 +152,7 @@ def imported_names(tables: LineTables, policy: str, line: str) -> list[tuple[str
 
 
 @pytest.mark.parametrize("dry_run", [False, True])
-def test_the_import_and_the_server_share_their_names(trial: Trial, dry_run: bool) -> None:
+def test_import_and_server_map_lines_to_same_table_and_column_names(trial: Trial, dry_run: bool) -> None:
     tables = LineTables(Mock(query=SqlSession(trial, 2)), "ms", dry_run)
     send(trial, 1, "m V=1 0", "plant/raw")
     assert imported_names(tables, "raw", "m v=2,V=3 0") == [("m", "v__2", "v")]
@@ -166,7 +166,7 @@ def test_the_import_refuses_to_merge_policies_on_an_older_server() -> None:
     assert [imported_names(tables, policy, "m v=1 0") for policy in ("raw", "hourly")] == [[("m", "v")], []]
 
 
-def test_an_upgrade_continues_tables_and_devices(trial: Trial) -> None:
+def test_lines_map_to_same_tables_and_devices_after_upgrade(trial: Trial) -> None:
     with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
         assert send(trial, 1, r"m,p=\\srv f\\g=1 0" + "\nM v=1 0\nm p=1 0", "plant/raw") == [2, 3]
         (table,) = trial.state().tables.dump()["tables"]
@@ -181,7 +181,7 @@ def test_an_upgrade_continues_tables_and_devices(trial: Trial) -> None:
     assert trial.nodes[2].context.line_counters.counts["backslashes"] == 1
 
 
-def test_the_legacy_escape_rule_can_be_disabled() -> None:
+def test_legacy_backslash_escaping_can_be_disabled() -> None:
     with Trial(1, nodes=1, replication=1, influx_legacy_backslashes=False) as trial:
         with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
             send(trial, 1, r"m,p=\srv v=1 0")
@@ -189,7 +189,7 @@ def test_the_legacy_escape_rule_can_be_disabled() -> None:
         assert contents(trial) == {"m": [{"p": r"\\srv", "v": 2}, {"p": r"\srv", "v": 1}]}
 
 
-def test_the_mapping_survives_a_restart_and_a_restore() -> None:
+def test_line_protocol_name_mapping_survives_restart_and_restore() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=SETTINGS["partition_interval_ms"]) as source:
         influxql(source, 'CREATE DATABASE "home.lab" WITH NAME raw')
         send(source, 1, r"m,p=\\a v=1,V=2 0", "home.lab/raw")
@@ -203,7 +203,7 @@ def test_the_mapping_survives_a_restart_and_a_restore() -> None:
         assert contents(target, "home.lab") == {"m": [{"p": r"\\a", "v": 1, "v__2": 4}], "m__hourly": [{"v": 3}]}
 
 
-def test_a_rejection_is_a_problem_for_an_hour_and_advice_for_a_day() -> None:
+def test_rejected_line_finding_is_downgraded_after_an_hour_and_expires_after_a_day() -> None:
     counters = LineCounters()
     counters.add("ttl", 2, "example", 0)
     reports = [[is_problem for is_problem, _, _ in counters.findings(hours * 3_600_000)] for hours in (0, 2, 25)]

@@ -22,7 +22,7 @@ NOW = 77
 NANOSECONDS = LineTimeRules(1, "ns", NOW)
 
 
-class Naive:
+class ReferenceParser:
     """A reference parser that reads one record character by character, and raises ValueError if it is invalid."""
 
     def __init__(self, text: str, position: int) -> None:
@@ -130,7 +130,7 @@ def typed(kind: str, text: str) -> tuple[str, str]:
 def naive(body: bytes) -> tuple[dict, list[int]]:
     text, position, records, rejected = body.decode(errors="surrogateescape") + "\n", 0, {}, []
     while position < len(text):
-        start, number, reader = position, text.count("\n", 0, position) + 1, Naive(text, position)
+        start, number, reader = position, text.count("\n", 0, position) + 1, ReferenceParser(text, position)
         position = text.index("\n", position) + 1
         line = text[start : position - 1].lstrip(" \t")
         if line in ("", "\r") or line.startswith("#"):
@@ -196,7 +196,9 @@ NOISE = st.lists(st.tuples(st.integers(0, 999), st.sampled_from([*b' ,="\\\n\r\t
 @seed(30)
 @settings(max_examples=400, deadline=None, database=None)
 @given(st.lists(LINES | st.text(' ,="a1\\#', max_size=8), max_size=8), NOISE, st.sampled_from([1, 40, 10_000]))
-def test_it_agrees_with_a_naive_parser(lines: list[str], noise: list[tuple[int, int]], chunk_bytes: int) -> None:
+def test_line_protocol_parser_agrees_with_reference_parser(
+    lines: list[str], noise: list[tuple[int, int]], chunk_bytes: int
+) -> None:
     body = bytearray("\n".join(lines).encode())
     for position, byte in noise:
         body.insert(position % (len(body) + 1), byte)
@@ -212,7 +214,7 @@ def test_it_agrees_with_a_naive_parser(lines: list[str], noise: list[tuple[int, 
         *("m,d=x a=1,b=x", "m,d=x a=1i,b=f", "m,d=x a=1,b=t "),
     ],
 )
-def test_one_line_differs_from_many_of_the_same_layout(odd: str, end: str) -> None:
+def test_parser_handles_one_irregular_line_among_uniform_lines(odd: str, end: str) -> None:
     for position in (0, 119):
         lines = [f"m,d=d{row} a={row},b=t{end}" for row in range(120)]
         lines[position] = odd + end
@@ -220,7 +222,7 @@ def test_one_line_differs_from_many_of_the_same_layout(odd: str, end: str) -> No
         assert vectorized(body, 10_000) == naive(body)
 
 
-def test_invalid_values_are_found_among_many() -> None:
+def test_parser_rejects_only_invalid_lines_of_large_body() -> None:
     lines = [f"m,d=d{row} a={row}.5,b={row}i {row}" for row in range(500)]
     lines[17], lines[333], lines[499] = "m a=1..5 1", "m b=9223372036854775808i 1", "m a=1 x"
     body = "\n".join(lines).encode()
@@ -237,7 +239,7 @@ def test_timestamps_are_scaled_to_the_precision(unit_ns: int, text: str, expecte
     assert [time for lines in parsed for time in lines.times.tolist()] == ([] if expected is None else [expected])
 
 
-def test_exact_timestamps_are_not_truncated() -> None:
+def test_exact_mode_rejects_timestamp_that_needs_truncation() -> None:
     rejections = Rejections()
     parse(b"m a=1 1000000\nm a=1 2000001\nm a=1", LineTimeRules(1, "ms", NOW, exact=True), rejections)
     assert numbers_of(rejections) == [2]
@@ -260,7 +262,7 @@ def test_distinct_points_do_not_overwrite_each_other(second: str, collides: bool
     assert set(numbers_of(rejections)) == ({2} if collides else set())
 
 
-def test_the_first_accepted_line_decides_a_type() -> None:
+def test_first_accepted_line_determines_field_type() -> None:
     body = b'm,time=1 a="x" 1\nm a=1.5,B=t 2\nm c=1,a="x" 3\nm,t=x a=2i,c="y" 5'
     rejections, target = (
         Rejections(),
@@ -286,8 +288,8 @@ def test_the_first_accepted_line_decides_a_type() -> None:
 )
 def test_tag_values_are_unescaped_as_in_influxdb(written: str, stored: str, legacy: str) -> None:
     (lines,) = parse(f"m,p={written} v=1".encode(), NANOSECONDS, Rejections())
-    for each, expected in (lines, stored), (with_legacy_escapes(lines)[0], legacy):
-        assert each.strings(each.values[each.is_tag()]).tolist() == [expected.encode()]
+    for parsed, expected in (lines, stored), (with_legacy_escapes(lines)[0], legacy):
+        assert parsed.strings(parsed.values[parsed.is_tag()]).tolist() == [expected.encode()]
 
 
 @pytest.mark.parametrize("form", ["m {} 2", "m,{} v=1 2", 'm {},s="\nm v=9 9\n" 2'])

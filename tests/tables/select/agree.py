@@ -26,7 +26,7 @@ from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.memory_tables import MemoryTables
 from tests.support.processes import Processes
-from tests.support.tsblocks import Reader
+from tests.support.tsblocks import TsBlockReader
 from tests.tables.select.random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows
 
 QUERIES_PER_DATABASE = 200
@@ -63,7 +63,7 @@ class TableClient:
         rows = []
         while True:
             for block in response.queryResult or ():
-                rows += zip(*Reader(block).block()[2], strict=True)
+                rows += zip(*TsBlockReader(block).block()[2], strict=True)
             if not response.moreData:
                 break
             response = self.fetch(first.queryId, fetch_rows)
@@ -135,9 +135,9 @@ def run(clusters: Sequence[Sequence[int]], count: int, seed: int) -> str:
                 header, rows = model.query(text, zone=ZoneInfo(ZONE), pushdown=False)
                 for nodes in sessions:
                     for hint in ("", " /*+ NO_PUSHDOWN */"):
-                        answer = rng.choice(nodes).query(text + hint, rng.choice((50, 10_000)))
-                        if answer[0] != header or not same_rows(answer[1], rows):
-                            return f"{len(nodes)} nodes: {text}{hint}\nexpected {header} {rows}\ngot {answer}"
+                        result = rng.choice(nodes).query(text + hint, rng.choice((50, 10_000)))
+                        if result[0] != header or not same_rows(result[1], rows):
+                            return f"{len(nodes)} nodes: {text}{hint}\nexpected {header} {rows}\ngot {result}"
             for nodes in sessions:
                 nodes[0].start(f"DROP DATABASE {database}")
     return ""
@@ -150,10 +150,10 @@ def main() -> int:
     options, began = parser.parse_args(), time.monotonic()
     with (
         tempfile.TemporaryDirectory() as scratch,
-        Processes(Path(scratch) / "one", 1, 1) as one,
+        Processes(Path(scratch) / "one", 1, 1) as single,
         Processes(Path(scratch) / "four", 4, 2) as four,
     ):
-        difference = run([one.ports, four.ports], options.queries, options.seed)
+        difference = run([single.ports, four.ports], options.queries, options.seed)
     if difference:
         print(difference)
     figures = {"target": "agree-tables", "ok": not difference, "queries": options.queries, "seed": options.seed}

@@ -78,7 +78,7 @@ def test_insert_select_does_not_read_its_own_rows(session: agree.TableClient):
     assert session.query("SELECT v FROM own WHERE device = 'last'")[1] == [(0,)]
 
 
-def test_data_groups_filter_values_and_merge_devices(session: agree.TableClient):
+def test_filters_and_aggregates_are_pushed_down_to_data_groups(session: agree.TableClient):
     session.insert_doubles("wide", [f"d{device}" for device in range(50)], np.arange(4), {"v": np.arange(200)})
     for text, result, count in (
         ("SELECT device, v FROM wide WHERE v > 198.5", [("d49", 199)], 1),
@@ -91,7 +91,7 @@ def test_data_groups_filter_values_and_merge_devices(session: agree.TableClient)
         assert rows_read(session.query(f"EXPLAIN ANALYZE {text}")[1]) == count
 
 
-def test_pushed_value_ranges_keep_rows_at_their_limits(session: agree.TableClient):
+def test_value_range_pushdown_keeps_boundary_rows(session: agree.TableClient):
     session.start("CREATE TABLE edges (i INT32, l INT64, f FLOAT, d DOUBLE)")
     rows = "(1, 0, 0, 0.0, 0.0), (2, null, null, -0.0, -0.0), (3, 16777217, 9007199254740993, 16777216, 0.1)"
     session.start(f"INSERT INTO edges (time, i, l, f, d) VALUES {rows}, (4, -1, -1, 0.1, null)")
@@ -109,7 +109,7 @@ def test_pushed_value_ranges_keep_rows_at_their_limits(session: agree.TableClien
             assert session.query(text) == session.query(f"{text} /*+ NO_PUSHDOWN */"), text
 
 
-def test_pushdown_into_a_view_whose_devices_have_different_series(session: agree.TableClient):
+def test_view_pushdown_handles_devices_with_different_series(session: agree.TableClient):
     for text in (
         "SET SQL_DIALECT = TREE",
         "INSERT INTO root.mixed.d0 (time, a, b) VALUES (1, 1.5, 2.5), (2, null, 3.5), (3, 7.5, null)",
@@ -162,7 +162,7 @@ def test_a_disconnect_ends_a_running_query(
 
 
 @pytest.mark.parametrize("ending", ["disconnect", "kill"])
-def test_an_open_result_spills_and_is_freed(
+def test_spill_files_are_removed_after_kill_or_disconnect(
     cluster: Processes, connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient, ending
 ):
     text = "SELECT a.v, a.time, a.device, b.v FROM big a JOIN small b ON b.device = 'd0' AND b.v < 2 ORDER BY -a.v"
@@ -206,7 +206,7 @@ def test_more_concurrent_fragments_than_engine_threads_all_finish(connect: Calla
         assert list(threads.map(count, divisors)) == [[(0, DEVICES * POINTS // divisor)] for divisor in divisors]
 
 
-def test_a_fragment_with_more_groups_than_fit_in_its_engine_completes(session: agree.TableClient):
+def test_pushed_down_group_by_exceeding_memory_completes(session: agree.TableClient):
     text = "SELECT count(*), sum(t) FROM (SELECT v, last(v % 50000 + 1) AS t FROM big WHERE time < 20000 GROUP BY v)"
     assert session.query(text)[1] == [(DEVICES * 20_000, DEVICES * sum(range(20_001)))]
 
@@ -220,7 +220,7 @@ def test_fragments_that_time_out_free_their_threads(session: agree.TableClient):
     session.start("SELECT sum(v + 1) FROM small", timeout_ms=10_000)
 
 
-def test_short_statements_pass_long_queries_of_the_same_user(
+def test_short_statements_are_not_blocked_by_long_queries_of_same_user(
     connect: Callable[[], closing[agree.TableClient]], session: agree.TableClient
 ):
     with ExitStack() as sessions, ThreadPoolExecutor(20) as threads:
@@ -232,7 +232,7 @@ def test_short_statements_pass_long_queries_of_the_same_user(
         assert all("was killed" in str(outcome.exception()) for outcome in outcomes)
 
 
-def test_the_examples_of_the_manual(session: agree.TableClient):
+def test_documented_table_query_examples_run(session: agree.TableClient):
     page = (Path(__file__).parents[3] / "docs" / "table-queries.md").read_text()
     for statement in "".join(re.findall(r"```sql\n(.*?)```", page, re.DOTALL)).splitlines():
         header, rows = session.query(statement)

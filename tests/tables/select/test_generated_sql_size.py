@@ -88,14 +88,14 @@ def sizes():
 
 
 @pytest.mark.parametrize("template", [*calls(), *OPERATORS])
-def test_nested_expressions(sizes, template):
+def test_generated_sql_grows_linearly_with_expression_nesting(sizes, template):
     shallow, deep = (sizes(f"SELECT {nested(f'CAST({template} AS DOUBLE)', 'x', depth)} FROM t") for depth in (2, 4))
     assert deep[0] < 3 * shallow[0]
     assert deep[1] < 3 * shallow[1]
 
 
 @pytest.mark.parametrize("template", RELATIONS)
-def test_nested_relations(sizes, template):
+def test_generated_sql_grows_linearly_with_subquery_nesting(sizes, template):
     shallow, deep = (sizes(f"SELECT x FROM {nested(template, 't', depth)} WHERE x > 1") for depth in (4, 8))
     assert deep[0] < 3 * shallow[0]
     assert deep[1] < 3 * shallow[1]
@@ -108,7 +108,7 @@ def test_deeply_nested_functions_run():
 
 
 @pytest.mark.parametrize("call", ["last({})", "last_by({}, time)", "max({0}) FILTER (WHERE {0} >= 0)"])
-def test_a_thousand_aggregates_fit_into_the_engine(call):
+def test_query_with_thousand_aggregates_succeeds(call):
     names, row = [f"f{index}" for index in range(1_000)], tuple(range(1_000))
     definition = ", ".join(f"{name} INT32" for name in names)
     db = MemoryTables().create("t", definition, [(1, *[0] * 1_000), (2, *row)])

@@ -36,7 +36,7 @@ def query():
         "SELECT time FROM doc WHERE upper(lower(concat(note, '{padding}'))) = 'Y'",
     ],
 )
-def test_a_long_string_is_not_copied_to_every_row(query, text):
+def test_query_that_repeats_long_string_beyond_memory_limit_is_refused(query, text):
     with pytest.raises(CallerError, match=r"more than 32 MiB of memory for the strings .* query_memory_mb"):
         query(text.format(padding="y" * 16_000))
 
@@ -48,7 +48,7 @@ def test_long_strings_that_fit_are_returned(query):
     assert query("SELECT doc.note FROM doc JOIN doc b USING (time) ORDER BY time")[:2] == [(LONG,), (None,)]
 
 
-def test_wide_rows_are_sorted_and_numbered(query):
+def test_sort_and_rank_work_on_thousand_column_table(query):
     first, last = (0, *range(1_000)), (1, *range(1, 1_001))
     assert query("SELECT * FROM wide ORDER BY time DESC LIMIT 1") == [last]
     assert sorted(query("SELECT *, rank() OVER (ORDER BY f7 DESC) FROM wide")) == [(*first, 2), (*last, 1)]

@@ -116,7 +116,7 @@ CHART = "SELECT date_bin(10ms, time, 2) AS t, {} FROM c WHERE time > -4 AND time
         (("max(v)", "k = 'none'", ""), [], True),
     ],
 )
-def test_windows_with_one_partial_aggregate_each_need_no_engine(parts, rows, uses_duckdb):
+def test_simple_window_aggregates_bypass_duckdb(parts, rows, uses_duckdb):
     db = MemoryTables().create("c", "k STRING TAG, v INT32", CHART_ROWS)
     with patch.object(EngineConnection, "start", autospec=True, side_effect=EngineConnection.start) as start:
         header, pushed = db.query(CHART.format(*parts))
@@ -124,7 +124,7 @@ def test_windows_with_one_partial_aggregate_each_need_no_engine(parts, rows, use
     assert header == db.query(CHART.format(*parts), pushdown=False)[0]
 
 
-def test_a_window_that_starts_before_the_first_timestamp_is_an_error():
+def test_date_bin_below_minimum_timestamp_reports_overflow():
     db = MemoryTables().create("c", "k STRING TAG, v INT32", [(INT64_MIN + 1, "a", 1)])
     with pytest.raises(CallerError, match="numeric overflow"):
         db.query("SELECT date_bin(1d, time), max(v) FROM c GROUP BY 1")
@@ -159,7 +159,7 @@ def test_explain_analyze_counts_what_was_read(db: MemoryTables):
         [None, 2, 5],
     ],
 )
-def test_merged_moments_equal_those_of_one_pass(values):
+def test_pushed_down_variance_and_covariance_match_single_pass(values):
     rows = [(time, f"k{time % 3}", value, None if time == 4 else time * time) for time, value in enumerate(values)]
     db = MemoryTables().create("c", "k STRING TAG, x DOUBLE, y INT32", rows)
     calls = "variance(x), var_pop(x), stddev(x), stddev_pop(x), corr(x, y), covar_pop(x, y), covar_samp(y, x)"
@@ -169,7 +169,7 @@ def test_merged_moments_equal_those_of_one_pass(values):
     assert pushed == tuple(cell and pytest.approx(cell, rel=1e-6, nan_ok=True) for cell in plain)
 
 
-def test_a_condition_that_can_fail_sees_only_the_rows_that_reach_it():
+def test_filtered_out_rows_cause_no_division_by_zero():
     rows = [(1, "a", 0), (2, "b", 5)]
     db = MemoryTables().create("c", "k STRING TAG, v INT32", rows)
     assert db.query("SELECT sum(10 / v) FROM c WHERE k || 'x' = 'bx'")[1] == [(2,)]

@@ -51,7 +51,7 @@ def test_queries_cannot_name_files_settings_or_other_functions(db: MemoryTables,
     assert csv.read_text() == "a\n1\n"
 
 
-def test_the_engine_itself_refuses_files_extensions_and_settings(tmp_path, csv):
+def test_duckdb_refuses_file_access_extensions_and_settings(tmp_path, csv):
     connection = Engine(EngineLimits(32 * MIB, str(tmp_path / "spill"), MIB)).connect()
     for sql in (
         f"SELECT * FROM read_csv('{csv}')",
@@ -68,7 +68,7 @@ def test_the_engine_itself_refuses_files_extensions_and_settings(tmp_path, csv):
     assert csv.read_text() == "a\n1\n"
 
 
-def test_no_text_of_the_user_reaches_the_engine(db: MemoryTables):
+def test_generated_sql_contains_no_user_text(db: MemoryTables):
     text = (
         "WITH secret_cte(secret_name) AS (SELECT secret_tag FROM secret_table secret_alias) /* secret */ "
         "SELECT 'secret''); --' AS \"secret\"\"label\", count(*) OVER secret_window FROM secret_cte "
@@ -117,7 +117,7 @@ def test_a_join_keeps_its_small_side_in_memory():
     assert connection.table("SELECT count(*) FROM a JOIN b ON x = y", inputs)[0].to_pylist() == [10]
 
 
-def test_a_failed_scan_keeps_its_exception():
+def test_scan_exception_propagates_through_duckdb():
     def batches():
         yield pa.record_batch({"x": [1]})
         raise Moved("the slot has moved")
@@ -128,7 +128,7 @@ def test_a_failed_scan_keeps_its_exception():
 
 
 @pytest.mark.slow(seconds=2)
-def test_a_node_does_not_load_the_libraries_at_start():
+def test_node_startup_does_not_import_duckdb_or_sqlglot():
     code = "import sys, iotdb_cluster.server.node; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert "iotdb_cluster.cluster.coordinator.assembly " in modules

@@ -35,7 +35,7 @@ def shown(cell):
 
 
 @pytest.mark.parametrize("name", [name for name, function in FUNCTIONS.items() if function.example])
-def test_the_examples_of_the_reference(db: MemoryTables, name):
+def test_function_examples_return_documented_results(db: MemoryTables, name):
     call, expected = FUNCTIONS[name].example.split(" -> ")
     order = "" if FUNCTIONS[name].kind.name == "AGGREGATE" else " ORDER BY time"
     header, rows = db.query(f"SELECT {call} FROM sample{order}")
@@ -177,20 +177,20 @@ UNSUPPORTED = {
 
 
 @pytest.mark.parametrize("expression", EXPRESSIONS)
-def test_expressions(db: MemoryTables, expression):
+def test_constant_expression_has_expected_type_and_value(db: MemoryTables, expression):
     (column,), ((cell,),) = db.query(f"SELECT {expression} AS x")
     assert f"{column.removeprefix('x:')} {shown(cell)}" == EXPRESSIONS[expression]
 
 
 @pytest.mark.parametrize("text", QUERIES)
-def test_queries(db: MemoryTables, text):
+def test_table_query_returns_expected_rows(db: MemoryTables, text):
     assert db.query(text)[1] == QUERIES[text]
 
 
 @pytest.mark.parametrize(
     ("code", "text"), [(code, text) for code in ERRORS for text in ERRORS[code]], ids=lambda value: str(value)[:60]
 )
-def test_mistakes_get_their_status_codes(db: MemoryTables, code, text):
+def test_invalid_table_query_gets_expected_status_code(db: MemoryTables, code, text):
     with pytest.raises(CallerError) as caught:
         db.query(text)
     assert CURRENT_DIALECT.status.code(caught.value) == code, caught.value.message
@@ -198,16 +198,16 @@ def test_mistakes_get_their_status_codes(db: MemoryTables, code, text):
 
 
 @pytest.mark.parametrize("text", UNSUPPORTED)
-def test_unsupported_sql_is_named(db: MemoryTables, text):
+def test_unsupported_sql_error_names_the_feature(db: MemoryTables, text):
     with pytest.raises(CallerError, match=f"{UNSUPPORTED[text]}.* is not supported"):
         db.query(text)
 
 
-def test_long_conditions_are_not_too_deep(db: MemoryTables):
+def test_long_or_chain_does_not_hit_depth_limit(db: MemoryTables):
     assert db.query("SELECT count(*) FROM m WHERE " + " OR ".join(f"v = {n}" for n in range(2, 1_500)))[1] == [(3,)]
 
 
-def test_a_cached_translation_follows_the_table_and_the_literals(db: MemoryTables):
+def test_translation_cache_respects_schema_and_literal_changes(db: MemoryTables):
     assert db.query("SELECT * FROM e WHERE time = 5")[1] == [(5, "b", 300)]
     assert db.query("SELECT * FROM e WHERE time = 15")[1] == [(15, "a", 100)]
     db.create("e", "day DATE", [(5, date(2025, 1, 2))])
@@ -216,7 +216,7 @@ def test_a_cached_translation_follows_the_table_and_the_literals(db: MemoryTable
 
 @pytest.mark.parametrize(("precision", "per_second"), [("ms", 10**3), ("us", 10**6), ("ns", 10**9)])
 @pytest.mark.parametrize("zone", [UTC, BERLIN, timezone(-timedelta(hours=3, minutes=30))])
-def test_months_and_dates_follow_the_zone(zone, precision, per_second):
+def test_month_bins_and_date_casts_use_session_time_zone(zone, precision, per_second):
     def start(index):  # windows of two months from January 31, 2024
         year, month = divmod(2024 * 12 + 2 * index, 12)
         day = min(31, calendar.monthrange(year, month + 1)[1])

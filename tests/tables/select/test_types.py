@@ -79,31 +79,31 @@ ERRORS = {
 
 @pytest.mark.parametrize("pushdown", [True, False])
 @pytest.mark.parametrize("source", COUNTS)
-def test_conditions(db: MemoryTables, source, pushdown):
+def test_mixed_type_condition_selects_expected_row_count(db: MemoryTables, source, pushdown):
     assert db.query(f"SELECT count(*) FROM {source}", pushdown=pushdown)[1] == [(COUNTS[source],)]
 
 
 @pytest.mark.parametrize("pushdown", [True, False])
 @pytest.mark.parametrize("text", QUERIES)
-def test_queries(db: MemoryTables, text, pushdown):
+def test_type_sensitive_query_returns_expected_rows(db: MemoryTables, text, pushdown):
     assert db.query(text, pushdown=pushdown)[1] == QUERIES[text]
 
 
 @pytest.mark.parametrize("text", ERRORS)
-def test_confused_types_are_refused(db: MemoryTables, text):
+def test_ambiguous_date_or_misused_duration_is_rejected(db: MemoryTables, text):
     with pytest.raises(CallerError, match=ERRORS[text]):
         db.query(text)
 
 
 @pytest.mark.parametrize(("local", "utc"), [("2026-10-25T02:30:00", "00:30"), ("2026-03-29T02:30:00", "01:30")])
-def test_a_local_time_at_a_clock_change_is_one_instant(db: MemoryTables, local, utc):
+def test_local_time_at_dst_change_converts_alike_in_casts_and_literals(db: MemoryTables, local, utc):
     db.create("t", "s STRING", [(1, local)])
     text = f"SELECT CAST(s AS TIMESTAMP), CAST('{local}' AS TIMESTAMP), {local} FROM t"
     instant = datetime.fromisoformat(f"{local[:11]}{utc}Z").timestamp() * 1000
     assert db.query(text, zone=ZoneInfo("Europe/Berlin"))[1] == [(instant,) * 3]
 
 
-def test_the_recipes_of_the_manual_keep_devices_apart(db: MemoryTables):
+def test_documented_counter_and_gap_queries_work_per_device(db: MemoryTables):
     page = (HERE.parents[2] / "docs" / "table-queries.md").read_text()
     increase, gaps = re.findall(r"```sql\n(.*?)\n```", page.split("### Counters and gaps")[1], re.DOTALL)[:2]
     eight = int(datetime(2025, 3, 1, 8, tzinfo=UTC).timestamp()) * 1000

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from tests.tables.select import typed_model as model
-from tests.tables.select.typed_model import FLOATS, INTEGERS, NUMBERS, STORED, TEXTS, Refused, Typed, every, some
+from tests.tables.select.typed_model import FLOATS, INTEGERS, NUMBERS, STORED, STRING_TYPES, Refused, Typed, every, some
 
 TYPES = (*STORED, "DURATION")
 COLUMNS_PER_TYPE = 4
@@ -21,7 +21,7 @@ CLOCK_CHANGES = [
     "2024-10-27T02:30:00", "2024-03-31T02:30:00", "2024-09-27T02:30:00", "2025-11-02T01:30:00", "2025-03-09T02:00:00",
     "2025-10-02T01:30:00", "2025-11-02T00:00:00", "2025-03-09T00:00:00", "2025-04-06T01:45:00", "2025-10-05T02:15:00",
 ]
-TIME_TEXTS = [
+TIME_STRINGS = [
     *CLOCK_CHANGES, "2024-02-29", "2025-11-02", "2025-02-30", "2025/03/09 02:30", "2024-10-27T02:30+01:00", "20250401",
     "1969-12-31T23:59:59.999999999Z", "2025-01-01T24:00:00", "2025-01-31T08:00:00.5-03:30", "1741209960000",
 ]
@@ -34,7 +34,7 @@ POOLS = {
     "FLOAT": [model.single(number) for number in (*REALS, 3e38)],
     "DOUBLE": [*REALS, 1e300, model.single(21.3), 2.0**53],
     "TEXT": WORDS,
-    "STRING": WORDS + TIME_TEXTS,
+    "STRING": WORDS + TIME_STRINGS,
     "DATE": [date.fromisoformat(text[:10]) for text in (*CLOCK_CHANGES, "2024-01-31", "2024-02-29", "1969-12-31")],
     "BLOB": [b"", b"\x00", b"a", b"ab", b"\xff\x00"],
 }
@@ -67,7 +67,7 @@ def literal(kind, value, session):
     elif kind in ("DATE", "BLOB"):
         return f"DATE '{value}'" if kind == "DATE" else f"X'{value.hex()}'"
     else:
-        text = "'" + value.replace("'", "''") + "'" if kind in TEXTS else f"({value})"
+        text = "'" + value.replace("'", "''") + "'" if kind in STRING_TYPES else f"({value})"
         if kind in ("BOOLEAN", "INT32", "DOUBLE", "STRING"):
             return text
     return f"CAST({text} AS {kind})"
@@ -123,7 +123,7 @@ def comparable_types(kind):
     if kind == "TIMESTAMP":
         return (kind, "DATE", "STRING", "INT64")
     others = {"DATE": (kind, "TIMESTAMP", "STRING"), "DURATION": (kind, "INT64")}
-    return NUMBERS if kind in NUMBERS else TEXTS if kind in TEXTS else others.get(kind, (kind,))
+    return NUMBERS if kind in NUMBERS else STRING_TYPES if kind in STRING_TYPES else others.get(kind, (kind,))
 
 
 def comparison_rules(session):
@@ -170,7 +170,7 @@ def choice_rules(_session):
     def branch(kind, test, x, y):
         return model.widen((x if test.value else y).value, kind)
 
-    for pair in (*zip(TYPES, TYPES, strict=True), *product(NUMBERS, NUMBERS), TEXTS):
+    for pair in (*zip(TYPES, TYPES, strict=True), *product(NUMBERS, NUMBERS), STRING_TYPES):
         kind = max(pair, key=TYPES.index)
         yield kind, "coalesce({}, {})", pair, partial(choose, 0, lambda _: 0, kind)
         yield kind, "least({}, {})", pair, partial(choose, 0, model.sort_key, kind)
@@ -226,7 +226,7 @@ def text_rules(_session):
     def concat(x, y):
         return None if x.value is None and y.value is None else (x.value or "") + (y.value or "")
 
-    for a in TEXTS:
+    for a in STRING_TYPES:
         yield "STRING", "{} || {}", (a, "TEXT"), concat
         yield "STRING", "upper({})", (a,), strict(str.upper)
         yield "STRING", "trim({}, {})", (a, "TEXT"), strict(str.strip)
@@ -236,7 +236,7 @@ def text_rules(_session):
         yield "INT32", "strcmp({}, {})", (a, a), strict(lambda x, y: (x > y) - (x < y))
         yield "BOOLEAN", "{} LIKE {}", (a, "TEXT"), strict(model.like)
         yield "BOOLEAN", "starts_with({}, {})", (a, "TEXT"), strict(str.startswith)
-    for a in (*TEXTS, "BLOB"):
+    for a in (*STRING_TYPES, "BLOB"):
         yield "INT32", "length({})", (a,), strict(len)
 
 
@@ -249,7 +249,7 @@ def cast_rules(session):
 
     for source, target in product(TYPES, STORED):
         is_invalid = "BLOB" in (source, target) or (target == "DATE" and source not in (*INTEGERS, "TIMESTAMP"))
-        if not is_invalid or source in TEXTS or target in TEXTS:
+        if not is_invalid or source in STRING_TYPES or target in STRING_TYPES:
             for _ in range(4 if source == "STRING" else 1):
                 yield target, f"CAST({{}} AS {target})", (source,), partial(session.cast, target=target)
                 yield target, f"TRY_CAST({{}} AS {target})", (source,), partial(attempt, target)

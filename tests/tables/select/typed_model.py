@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-INTEGERS, FLOATS, TEXTS = ("INT32", "INT64"), ("FLOAT", "DOUBLE"), ("TEXT", "STRING")
+INTEGERS, FLOATS, STRING_TYPES = ("INT32", "INT64"), ("FLOAT", "DOUBLE"), ("TEXT", "STRING")
 NUMBERS = (*INTEGERS, *FLOATS)
-STORED = ("BOOLEAN", *NUMBERS, *TEXTS, "TIMESTAMP", "DATE", "BLOB")
+STORED = ("BOOLEAN", *NUMBERS, *STRING_TYPES, "TIMESTAMP", "DATE", "BLOB")
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 ORDERINGS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 
@@ -142,7 +142,7 @@ class Session:
     def compare(self, symbol, left, right):
         kinds = {left.type, right.type}
         x, y = left.value, right.value
-        if kinds & {"TIMESTAMP", "DATE"} and kinds & {"DATE", *TEXTS}:
+        if kinds & {"TIMESTAMP", "DATE"} and kinds & {"DATE", *STRING_TYPES}:
             if any(isinstance(value, str) and value.isdigit() and len(value) in (4, 6) for value in (x, y)):
                 raise Unspecified
             x, y = (self.cast(side, "TIMESTAMP" if "TIMESTAMP" in kinds else "DATE") for side in (left, right))
@@ -156,12 +156,12 @@ class Session:
 
     def cast(self, operand, target):
         source, value = operand
-        if value is None or source == target or {source, target} <= {*TEXTS}:
+        if value is None or source == target or {source, target} <= {*STRING_TYPES}:
             return value
-        if target in TEXTS:
+        if target in STRING_TYPES:
             return self._text(source, value)
         try:
-            return self._parse(value, target) if source in TEXTS else self._convert(source, value, target)
+            return self._parse(value, target) if source in STRING_TYPES else self._convert(source, value, target)
         except (ValueError, OverflowError, KeyError):
             raise Refused from None
 

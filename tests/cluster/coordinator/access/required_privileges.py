@@ -16,7 +16,7 @@ SG = "root.auth"
 
 
 @dataclass(frozen=True)
-class Row:
+class Requirement:
     """A statement or RPC with the privileges that it requires; any one of `needs` is enough.
 
     With `empty`, a user without the privilege gets an empty result instead of an error. With `later`, the statement
@@ -36,24 +36,24 @@ class Row:
         return self.name.partition("/")[0]
 
 
-def _statement(name: str, need: str, text: str) -> Row:
-    return Row(name, tuple(need.split("|")), text)
+def _statement(name: str, need: str, text: str) -> Requirement:
+    return Requirement(name, tuple(need.split("|")), text)
 
 
-def _later(name: str, need: str, text: str) -> Row:
-    return Row(name, tuple(need.split("|")), text, later=True)
+def _modern_statement(name: str, need: str, text: str) -> Requirement:
+    return Requirement(name, tuple(need.split("|")), text, later=True)
 
 
-def _list(name: str, need: str, text: str) -> Row:
-    return Row(name, (need,), text, empty=True)
+def _list(name: str, need: str, text: str) -> Requirement:
+    return Requirement(name, (need,), text, empty=True)
 
 
-def _grants(kind: str, verb: str, preposition: str) -> Row:
+def _grants(kind: str, verb: str, preposition: str) -> Requirement:
     text = f"{verb} {kind} victim PRIVILEGES 'INSERT_TIMESERIES' ON root.x"
     return _statement(f"PrivilegeChange/{verb} {kind}", f"{verb}_{kind}_PRIVILEGE", text + preposition)
 
 
-STATEMENTS: list[Row] = [
+STATEMENTS: list[Requirement] = [
     _statement("Insert", "INSERT_TIMESERIES", f"INSERT INTO {SG}.d(timestamp, s) VALUES (7, 7)"),
     _statement("Delete", "DELETE_TIMESERIES", f"DELETE FROM {SG}.d.s WHERE time <= 1"),
     _statement("DeletePartition", ADMIN, f"DELETE PARTITION {SG} 0"),
@@ -61,13 +61,13 @@ STATEMENTS: list[Row] = [
     _statement("DeleteStorageGroups", ADMIN, f"DELETE STORAGE GROUP {SG}"),
     _statement("SetStorageGroup", "SET_STORAGE_GROUP", "SET STORAGE GROUP TO root.made"),
     _statement("CreateTimeseries", "CREATE_TIMESERIES", f"CREATE TIMESERIES {SG}.d.made WITH DATATYPE=INT32"),
-    _later("CreateSeries", "CREATE_TIMESERIES", f"CREATE TIMESERIES {SG}.d.made INT32"),
-    _later("CreateSeries/aligned", "CREATE_TIMESERIES", f"CREATE ALIGNED TIMESERIES {SG}.e(made INT32)"),
-    _later("AlterDatabase", ADMIN, f"ALTER DATABASE {SG} WITH SCHEMA_REGION_GROUP_NUM=2"),
+    _modern_statement("CreateSeries", "CREATE_TIMESERIES", f"CREATE TIMESERIES {SG}.d.made INT32"),
+    _modern_statement("CreateSeries/aligned", "CREATE_TIMESERIES", f"CREATE ALIGNED TIMESERIES {SG}.e(made INT32)"),
+    _modern_statement("AlterDatabase", ADMIN, f"ALTER DATABASE {SG} WITH SCHEMA_REGION_GROUP_NUM=2"),
     _statement("AlterTimeseries", ADMIN, f"ALTER TIMESERIES {SG}.d.s ADD TAGS a=b"),
     _statement("SetTtl", ADMIN, f"SET TTL TO {SG} 100000000000000"),
-    _later("SetTtl/device", ADMIN, f"SET TTL TO {SG}.d 100000000000000"),
-    _later("UnsetTtl/device", ADMIN, f"UNSET TTL TO {SG}.d"),
+    _modern_statement("SetTtl/device", ADMIN, f"SET TTL TO {SG}.d 100000000000000"),
+    _modern_statement("UnsetTtl/device", ADMIN, f"UNSET TTL TO {SG}.d"),
     _statement("UnsetTtl", ADMIN, f"UNSET TTL TO {SG}"),
     _statement("Flush", ADMIN, "FLUSH"),
     _statement("Merge", ADMIN, "MERGE"),
@@ -83,11 +83,11 @@ STATEMENTS: list[Row] = [
     _statement("LoadTimeseries", ADMIN, f"LOAD TIMESERIES 'x.csv' {SG}"),
     _statement("RemoveFile", ADMIN, "REMOVE '/x.tsfile'"),
     _statement("MoveFile", ADMIN, "MOVE '/x.tsfile' '/y'"),
-    _later(
+    _modern_statement(
         "CreateContinuousQuery", ADMIN, f"CREATE CQ c BEGIN SELECT count(s) INTO {SG}.o(n) FROM {SG}.d GROUP BY(1h) END"
     ),
-    _later("DropContinuousQuery", ADMIN, "DROP CQ c"),
-    _later("ShowContinuousQueries", ADMIN, "SHOW CQS"),
+    _modern_statement("DropContinuousQuery", ADMIN, "DROP CQ c"),
+    _modern_statement("ShowContinuousQueries", ADMIN, "SHOW CQS"),
     _statement("CreateFunction", "CREATE_FUNCTION", "CREATE FUNCTION f AS 'a.B'"),
     _statement("DropFunction", "DROP_FUNCTION", "DROP FUNCTION f"),
     _statement("CreateTrigger", "CREATE_TRIGGER", f"CREATE TRIGGER t BEFORE INSERT ON {SG}.d.s AS 'a.B'"),
@@ -103,7 +103,7 @@ STATEMENTS: list[Row] = [
     _statement("CreateRole", "CREATE_ROLE", "CREATE ROLE made_role"),
     _statement("DropRole", "DELETE_ROLE", "DROP ROLE victim2"),
     *(_grants(kind, verb, "") for kind in ("USER", "ROLE") for verb in ("GRANT", "REVOKE")),
-    _later("ChangePrivileges/GRANT USER", "GRANT_USER_PRIVILEGE", "GRANT READ ON root.x.** TO USER victim"),
+    _modern_statement("ChangePrivileges/GRANT USER", "GRANT_USER_PRIVILEGE", "GRANT READ ON root.x.** TO USER victim"),
     _statement("GrantRoleToUser", "GRANT_USER_ROLE|GRANT_ROLE_PRIVILEGE", "GRANT victim TO victim"),
     _statement("RevokeRoleFromUser", "REVOKE_USER_ROLE", "REVOKE victim FROM victim"),
     _statement("GrantWatermark", ADMIN, "GRANT WATERMARK_EMBEDDING TO victim"),
@@ -129,7 +129,7 @@ STATEMENTS: list[Row] = [
     _statement("Query/devices", "READ_TIMESERIES", f"SELECT s FROM {SG}.d ALIGN BY DEVICE"),
     _statement("Query/not aligned", "READ_TIMESERIES", f"SELECT s FROM {SG}.d DISABLE ALIGN"),
     # --- what everybody sees
-    _later("Explain", OPEN, f"EXPLAIN SELECT s FROM {SG}.d"),
+    _modern_statement("Explain", OPEN, f"EXPLAIN SELECT s FROM {SG}.d"),
     _statement("ShowTimeseries", OPEN, "SHOW TIMESERIES"),
     _statement("ShowTimeseries/latest", OPEN, "SHOW LATEST TIMESERIES"),
     _statement("ShowStorageGroups", OPEN, "SHOW STORAGE GROUP"),
@@ -137,16 +137,16 @@ STATEMENTS: list[Row] = [
     _statement("ShowChildPaths", OPEN, "SHOW CHILD PATHS root"),
     _statement("ShowChildNodes", OPEN, "SHOW CHILD NODES root"),
     _statement("ShowTtl", OPEN, "SHOW ALL TTL"),
-    _later("CreateTemplate", ADMIN, "CREATE DEVICE TEMPLATE made (a INT32)"),
-    _later("ExtendTemplate", ADMIN, "ALTER DEVICE TEMPLATE made ADD (b INT32)"),
-    _later("SetTemplate", ADMIN, f"SET DEVICE TEMPLATE made TO {SG}.t"),
-    _later("ActivateTemplate", "CREATE_TIMESERIES", f"CREATE TIMESERIES USING DEVICE TEMPLATE ON {SG}.t.d"),
-    _later("DeactivateTemplate", "DELETE_TIMESERIES", f"DEACTIVATE DEVICE TEMPLATE FROM {SG}.t.d"),
-    _later("UnsetTemplate", ADMIN, f"UNSET DEVICE TEMPLATE made FROM {SG}.t"),
-    _later("DropTemplate", ADMIN, "DROP DEVICE TEMPLATE made"),
-    _later("ShowTemplates", ADMIN, "SHOW DEVICE TEMPLATES"),
-    _later("ShowSystem", OPEN, "SHOW DATANODES"),
-    _later("ShowSystem/cluster", ADMIN, "SHOW CLUSTER"),
+    _modern_statement("CreateTemplate", ADMIN, "CREATE DEVICE TEMPLATE made (a INT32)"),
+    _modern_statement("ExtendTemplate", ADMIN, "ALTER DEVICE TEMPLATE made ADD (b INT32)"),
+    _modern_statement("SetTemplate", ADMIN, f"SET DEVICE TEMPLATE made TO {SG}.t"),
+    _modern_statement("ActivateTemplate", "CREATE_TIMESERIES", f"CREATE TIMESERIES USING DEVICE TEMPLATE ON {SG}.t.d"),
+    _modern_statement("DeactivateTemplate", "DELETE_TIMESERIES", f"DEACTIVATE DEVICE TEMPLATE FROM {SG}.t.d"),
+    _modern_statement("UnsetTemplate", ADMIN, f"UNSET DEVICE TEMPLATE made FROM {SG}.t"),
+    _modern_statement("DropTemplate", ADMIN, "DROP DEVICE TEMPLATE made"),
+    _modern_statement("ShowTemplates", ADMIN, "SHOW DEVICE TEMPLATES"),
+    _modern_statement("ShowSystem", OPEN, "SHOW DATANODES"),
+    _modern_statement("ShowSystem/cluster", ADMIN, "SHOW CLUSTER"),
     _statement("ShowSystem/Version", OPEN, "SHOW VERSION"),
     _statement("ShowSystem/Functions", OPEN, "SHOW FUNCTIONS"),
     _statement("ShowSystem/Triggers", OPEN, "SHOW TRIGGERS"),
@@ -161,23 +161,23 @@ STATEMENTS: list[Row] = [
 ]
 
 
-def _rpc(name: str, need: str, make: Callable[[Any, Any], tuple[Any, ...]]) -> Row:
+def _rpc(name: str, need: str, make: Callable[[Any, Any], tuple[Any, ...]]) -> Requirement:
     method = name.partition("/")[0]
-    return Row(
+    return Requirement(
         name, tuple(need.split("|")), call=lambda connection: connection.call(method, *make(client(), connection))
     )
 
 
-def _query(name: str, make: Callable[[Any, Any], tuple[Any, ...]]) -> Row:
+def _query(name: str, make: Callable[[Any, Any], tuple[Any, ...]]) -> Requirement:
     """Describe a 1.0 query RPC, which returns no rows to a user without the read privilege."""
     return replace(_rpc(name, "READ_TIMESERIES", make), empty=True)
 
 
-def _sql(name: str, need: str, text: str) -> Row:
+def _sql(name: str, need: str, text: str) -> Requirement:
     return _rpc(name, need, lambda idl, c: (idl.TSExecuteStatementReq(c.session, text, c.statement, 100),))
 
 
-def _sql_v2(name: str, need: str, text: str) -> Row:
+def _sql_v2(name: str, need: str, text: str) -> Requirement:
     return _rpc(name, need, lambda idl, c: (idl.TSExecuteStatementReq(c.later, text, c.statement, 100),))
 
 
@@ -185,7 +185,7 @@ D, ONE = f"{SG}.d", struct.pack(">bf", 3, 1.5)  # a record of one FLOAT
 FLOATS, TIMES = struct.pack(">f", 1.5), struct.pack(">q", 7)
 
 
-def _inserts(prefix: str, need: str) -> list[Row]:
+def _inserts(prefix: str, need: str) -> list[Requirement]:
     return [
         _rpc(f"{prefix}Record", need, lambda idl, c: (idl.TSInsertRecordReq(c.session, D, ["s"], ONE, 7),)),
         _rpc(f"{prefix}Records", need, lambda idl, c: (idl.TSInsertRecordsReq(c.session, [D], [["s"]], [ONE], [7]),)),
@@ -215,8 +215,8 @@ def _inserts(prefix: str, need: str) -> list[Row]:
     ]
 
 
-_MADE = f"{SG}.d.made"
-RPCS: list[Row] = [
+_NEW_SERIES = f"{SG}.d.made"
+RPCS: list[Requirement] = [
     *_inserts("insert", "INSERT_TIMESERIES"),
     _rpc(
         "insertStringRecordsOfOneDevice",
@@ -232,7 +232,9 @@ RPCS: list[Row] = [
         "executeBatchStatement",
         "CREATE_TIMESERIES",
         lambda idl, c: (
-            idl.TSExecuteBatchStatementReq(c.session, [f"CREATE TIMESERIES {_MADE} WITH DATATYPE=INT32", "FLUSH"]),
+            idl.TSExecuteBatchStatementReq(
+                c.session, [f"CREATE TIMESERIES {_NEW_SERIES} WITH DATATYPE=INT32", "FLUSH"]
+            ),
         ),
     ),
     _rpc(
@@ -271,12 +273,14 @@ RPCS: list[Row] = [
     _rpc("deleteTimeseries", "DELETE_TIMESERIES", lambda _, c: (c.session, [f"{SG}.d.gone"])),
     _rpc("deleteData", "DELETE_TIMESERIES", lambda idl, c: (idl.TSDeleteDataReq(c.session, [f"{SG}.d.s"], 0, 1),)),
     _rpc(
-        "createTimeseries", "CREATE_TIMESERIES", lambda idl, c: (idl.TSCreateTimeseriesReq(c.session, _MADE, 1, 0, 0),)
+        "createTimeseries",
+        "CREATE_TIMESERIES",
+        lambda idl, c: (idl.TSCreateTimeseriesReq(c.session, _NEW_SERIES, 1, 0, 0),),
     ),
     _rpc(
         "createMultiTimeseries",
         ADMIN,
-        lambda idl, c: (idl.TSCreateMultiTimeseriesReq(c.session, [_MADE], [1], [0], [0]),),
+        lambda idl, c: (idl.TSCreateMultiTimeseriesReq(c.session, [_NEW_SERIES], [1], [0], [0]),),
     ),
     _rpc(
         "createAlignedTimeseries",

@@ -45,7 +45,7 @@ SETUP = [
     "GRANT reading TO reader",
     "GRANT USER reader PRIVILEGES 'READ_TIMESERIES' ON root.auth",
 ]
-FACTS = [
+STATE_QUERIES = [
     "SHOW STORAGE GROUP",
     "SHOW TIMESERIES",
     "SHOW ALL TTL",
@@ -76,7 +76,7 @@ def connect(port: int, user: str = "root", password: str = "root") -> Sessions:
 
 
 def cells(results: RemoteResultSet) -> list[Any]:
-    return [[one.cells.tolist() for one in page.columns] for page in results.pages()]
+    return [[column.cells.tolist() for column in page.columns] for page in results.pages()]
 
 
 def code_of(connection: Sessions, row: Any) -> int:
@@ -85,21 +85,21 @@ def code_of(connection: Sessions, row: Any) -> int:
         older = connection.session
         connection.session = connection.later if row.later else older
         try:
-            found = connection.execute(row.text)
-            return 200 if isinstance(found, str) or cells(found) else 0
+            results = connection.execute(row.text)
+            return 200 if isinstance(results, str) or cells(results) else 0
         except RequestRefused as refused:
             return NO_PERMISSION.get(refused.code, refused.code) if row.later else refused.code
         finally:
             connection.session = older
-    answer = row.call(connection)
+    response = row.call(connection)
     bad = (
-        first_failure(getattr(answer, "status", answer))
-        if hasattr(answer, "status") or hasattr(answer, "code")
+        first_failure(getattr(response, "status", response))
+        if hasattr(response, "status") or hasattr(response, "code")
         else None
     )
     if bad is not None:
         return NO_PERMISSION.get(bad.code, int(bad.code))
-    rows = answer.queryResult or (answer.queryDataSet and answer.queryDataSet.time) if row.empty else True
+    rows = response.queryResult or (response.queryDataSet and response.queryDataSet.time) if row.empty else True
     return 200 if rows else 0
 
 
@@ -110,17 +110,17 @@ class Users:
         self.root = root
         self._ports = ports
         self.several = len(ports) > 1
-        self._ends = ends
-        self._made = 0
+        self._cleanup = ends
+        self._count = 0
 
     def make(self, name: str, *privileges: str, on: str = "root") -> Sessions:
         self.root.execute(f"CREATE USER {name} 'password'")
         if privileges:
             quoted = ", ".join(f"'{privilege}'" for privilege in privileges)
             self.root.execute(f"GRANT USER {name} PRIVILEGES {quoted} ON {on}")
-        self._made += 1
-        connection = connect(self._ports[self._made % len(self._ports)], name, "password")
-        self._ends.callback(connection.close)
+        self._count += 1
+        connection = connect(self._ports[self._count % len(self._ports)], name, "password")
+        self._cleanup.callback(connection.close)
         return connection
 
 
@@ -136,12 +136,12 @@ def users(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     assert cluster.complaints() == []
 
 
-def facts(root: ServerConnection) -> list[Any]:
-    found = [cells(root.execute(text)) for text in FACTS]  # type: ignore[arg-type]
-    return [*found, root.call("getProperties").isReadOnly]
+def visible_state(root: ServerConnection) -> list[Any]:
+    results = [cells(root.execute(text)) for text in STATE_QUERIES]  # type: ignore[arg-type]
+    return [*results, root.call("getProperties").isReadOnly]
 
 
-def serves(privilege: Privilege, row: Any) -> bool:
+def permits(privilege: Privilege, row: Any) -> bool:
     """Return whether this privilege, granted on `root`, permits the row's operation."""
     if row.needs[0] in ("everybody", "administrator"):
         return row.needs[0] == "everybody"
@@ -152,24 +152,24 @@ def serves(privilege: Privilege, row: Any) -> bool:
 
 
 def statement_classes() -> set[str]:
-    found: dict[str, type] = {}
+    classes: dict[str, type] = {}
     waiting = [Statement]
     while waiting:
-        for one in waiting.pop().__subclasses__():
-            found[one.__name__] = one
-            waiting.append(one)
-    found = {name: one for name, one in found.items() if name != "InsertRows"}
-    return {name for name, one in found.items() if not name.startswith("_") and not one.__subclasses__()}
+        for subclass in waiting.pop().__subclasses__():
+            classes[subclass.__name__] = subclass
+            waiting.append(subclass)
+    classes = {name: subclass for name, subclass in classes.items() if name != "InsertRows"}
+    return {name for name, subclass in classes.items() if not name.startswith("_") and not subclass.__subclasses__()}
 
 
-def test_every_statement_and_every_rpc_has_a_row() -> None:
+def test_privilege_table_lists_every_statement_and_rpc() -> None:
     assert {row.kind for row in required_privileges.STATEMENTS} == statement_classes()
     assert {row.kind for row in required_privileges.RPCS} == (set(METHODS) | set(HOT_CALLS) | set(IGNORED)) - set(
         NOT_SUPPORTED
     )
 
 
-def test_the_rows_are_what_they_say_and_agree_with_the_programs_table() -> None:
+def test_expected_privileges_match_the_server_privilege_table() -> None:
     operations: set[str] = set()
     for row in required_privileges.STATEMENTS:
         statement = parse(row.text, ParseContext(), CURRENT_DIALECT if row.later else DEFAULT_DIALECT)
@@ -194,54 +194,56 @@ def test_the_rows_are_what_they_say_and_agree_with_the_programs_table() -> None:
 
 
 @pytest.mark.slow(seconds=17)
-def test_who_lacks_the_privilege_is_refused_and_changes_nothing(users: Users) -> None:
+def test_user_without_the_required_privilege_is_denied_and_changes_nothing(users: Users) -> None:
     table = [*required_privileges.STATEMENTS, *required_privileges.RPCS]
-    before = facts(users.root)
+    before = visible_state(users.root)
     tried = PRIVILEGES if users.several else PRIVILEGES[::5]  # the next test covers all privileges together
     for privilege in tried:
         name = f"has_{privilege.name.lower()}"
         user = users.make(name, privilege.name)
         for row in table:
-            if serves(privilege, row):
+            if permits(privilege, row):
                 continue
             code = code_of(user, row)
             assert code == (0 if row.empty else 602), f"{row.name} by a user who has {privilege.name}: {code}"
-    after = facts(users.root)
-    made = [f"has_{privilege.name.lower()}".encode() for privilege in tried]
-    names = FACTS.index("LIST USER")
-    assert sorted(before[names][0][0] + made) == after[names][0][0]
+    after = visible_state(users.root)
+    created = [f"has_{privilege.name.lower()}".encode() for privilege in tried]
+    names = STATE_QUERIES.index("LIST USER")
+    assert sorted(before[names][0][0] + created) == after[names][0][0]
     before[names] = after[names]
     assert after == before
 
 
 @pytest.mark.slow(seconds=4)
-def test_all_other_privileges_together_do_not_help(users: Users) -> None:
-    before = facts(users.root)
+def test_user_with_all_privileges_except_the_required_one_is_denied(users: Users) -> None:
+    before = visible_state(users.root)
     needs = sorted({row.needs for row in required_privileges.STATEMENTS if row.needs[0] != "everybody"})
     for number, need in enumerate(needs):
-        others = [one.name for one in PRIVILEGES if one.name not in need and one is not Privilege.ALL]
+        others = [
+            privilege.name for privilege in PRIVILEGES if privilege.name not in need and privilege is not Privilege.ALL
+        ]
         user = users.make(f"lacks_{number}", *others)
         for row in [*required_privileges.STATEMENTS, *required_privileges.RPCS]:
             if row.needs == need:
                 assert code_of(user, row) == (0 if row.empty else 602), f"{row.name} without {need}"
         users.root.execute(f"DROP USER lacks_{number}")
-    assert facts(users.root) == before
+    assert visible_state(users.root) == before
 
 
 @pytest.mark.slow(seconds=1)
-def test_a_privilege_on_another_path_is_none(users: Users) -> None:
-    before = facts(users.root)
+def test_privilege_on_another_path_does_not_grant_access(users: Users) -> None:
+    before = visible_state(users.root)
     named = {privilege.name for privilege in PATH_PRIVILEGES}
     user = users.make("elsewhere", *sorted(named), on="root.authority")
     for row in [*required_privileges.STATEMENTS, *required_privileges.RPCS]:
         if named & set(row.needs):
             assert code_of(user, row) == (0 if row.empty else 602), row.name
     users.root.execute("DROP USER elsewhere")
-    assert facts(users.root) == before
+    assert visible_state(users.root) == before
 
 
 @pytest.mark.slow(seconds=1)
-def test_a_dropped_users_session_may_do_nothing(users: Users) -> None:
+def test_session_of_a_dropped_user_is_no_longer_logged_in(users: Users) -> None:
     user = users.make("dropped", "ALL")
     assert code_of(user, next(row for row in required_privileges.STATEMENTS if row.name == "Query")) == 200
     users.root.execute("DROP USER dropped")
@@ -254,7 +256,7 @@ def test_a_dropped_users_session_may_do_nothing(users: Users) -> None:
 
 
 @pytest.mark.slow(seconds=5)
-def test_who_has_just_the_privilege_is_not_refused(users: Users) -> None:
+def test_required_privilege_grants_access_until_it_is_revoked(users: Users) -> None:
     """The privilege is granted through a role, and applies on all nodes as soon as node 1 responds."""
     needs = sorted(
         {name for row in required_privileges.STATEMENTS for name in row.needs} - {"everybody", "administrator"}

@@ -80,14 +80,14 @@ class Reader:
     def __init__(self, workers: SlowWorkers, batches: int) -> None:
         self.workers = workers
         self.batches = batches
-        self.let_go: list[int] = []
+        self.workers_at_close: list[int] = []
 
     def read_device(self, *_: object) -> Iterator[RowBatch]:
-        for at in range(self.batches):
-            yield RowBatch(np.array([at], np.int64), [Column.of(DataType.INT64, [at])])
+        for time in range(self.batches):
+            yield RowBatch(np.array([time], np.int64), [Column.of(DataType.INT64, [time])])
 
     def close(self) -> None:
-        self.let_go.append(self.workers.running)
+        self.workers_at_close.append(self.workers.running)
 
 
 class Serving:
@@ -106,13 +106,13 @@ class Serving:
         )
         self.points = PointServing(self.node)
 
-    async def ask(self, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def send(self, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
         return await self.node.send(self.node.id, method, request, LIMIT_MS)
 
     async def read(
         self, method: PeerMethod[messages.ReadPoints, ResponseT], request: Request, client: str = "127.0.0.1:50000"
     ) -> ResponseT:
-        asked = messages.ReadPoints(
+        message = messages.ReadPoints(
             group=7,
             consistency="weak",
             database_id=1,
@@ -122,9 +122,9 @@ class Serving:
             client=client,
             buffers=[codec.encode_request(request)],
         )
-        return await self.ask(method, asked)
+        return await self.send(method, message)
 
-    async def opened(self, client: str = "127.0.0.1:50000") -> messages.CursorId:
+    async def open_cursor(self, client: str = "127.0.0.1:50000") -> messages.CursorId:
         return await self.read(
             messages.SCAN_OPEN, Scan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10), client
         )
@@ -134,50 +134,50 @@ class Serving:
 def test_a_cursor_that_ends_while_a_worker_reads_stays_pinned_until_the_worker_is_done(how: str) -> None:
     async def main() -> None:
         serving = Serving(1.0)
-        cursor = await serving.opened()
-        pull = asyncio.create_task(serving.ask(messages.SCAN_PULL, cursor))
+        cursor = await serving.open_cursor()
+        pull = asyncio.create_task(serving.send(messages.SCAN_PULL, cursor))
         await asyncio.sleep(0.1)
         if how != "closed":
             pull.cancel()
         if how != "cancelled":
-            await serving.ask(messages.SCAN_CLOSE, messages.CursorIds([cursor.cursor]))
+            await serving.send(messages.SCAN_CLOSE, messages.CursorIds([cursor.cursor]))
         await asyncio.sleep(0.1)
         assert serving.workers.running == 1
-        assert not serving.reader.let_go
+        assert not serving.reader.workers_at_close
         assert serving.points.open_cursors == (how == "cancelled")
         await asyncio.gather(pull, return_exceptions=True)
         assert serving.points.open_cursors == 0
-        assert serving.reader.let_go == [0]
+        assert serving.reader.workers_at_close == [0]
         with pytest.raises(CallerError, match="run the query again"):
-            await serving.ask(messages.SCAN_PULL, cursor)
+            await serving.send(messages.SCAN_PULL, cursor)
 
     run_virtual(main)
 
 
-def test_a_cursor_is_read_to_its_end_and_lets_go_once() -> None:
+def test_exhausted_cursor_closes_its_reader_once() -> None:
     async def main() -> None:
         serving = Serving(0.001)
-        cursor = await serving.opened()
+        cursor = await serving.open_cursor()
         for _ in range(4):
             assert serving.points.open_cursors == 1
-            await serving.ask(messages.SCAN_PULL, cursor)
+            await serving.send(messages.SCAN_PULL, cursor)
         assert serving.points.open_cursors == 0
-        assert serving.reader.let_go == [0]
+        assert serving.reader.workers_at_close == [0]
 
     run_virtual(main)
 
 
-def test_idle_cursors_end_behind_a_busy_one() -> None:
+def test_idle_cursor_expires_while_an_older_cursor_is_busy() -> None:
     async def main() -> None:
         serving = Serving(2 * CURSOR_IDLE_MS_MAX / 1000)
-        busy, idle = await serving.opened(), await serving.opened()
-        pull = asyncio.create_task(serving.ask(messages.SCAN_PULL, busy))
+        busy, idle = await serving.open_cursor(), await serving.open_cursor()
+        pull = asyncio.create_task(serving.send(messages.SCAN_PULL, busy))
         await asyncio.sleep(CURSOR_IDLE_MS_MAX / 1000 + 1)
         serving.points.expire()
         assert serving.points.open_cursors == 1
-        assert serving.reader.let_go == [1], "that of the idle one, while the other is read"
+        assert serving.reader.workers_at_close == [1], "that of the idle one, while the other is read"
         with pytest.raises(CallerError, match="idle too long"):
-            await serving.ask(messages.SCAN_PULL, idle)
+            await serving.send(messages.SCAN_PULL, idle)
         await pull
         assert serving.points.open_cursors == 1
 
@@ -187,7 +187,7 @@ def test_idle_cursors_end_behind_a_busy_one() -> None:
 def test_idle_cursors_end_early_while_query_memory_is_scarce() -> None:
     async def main() -> None:
         serving = Serving(0.001)
-        await serving.opened()
+        await serving.open_cursor()
         await asyncio.sleep(10)
         serving.points.expire()
         assert serving.points.open_cursors == 1
@@ -199,23 +199,23 @@ def test_idle_cursors_end_early_while_query_memory_is_scarce() -> None:
     run_virtual(main)
 
 
-def test_a_client_that_leaves_results_open_ends_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cursor_limit_evicts_cursors_of_the_client_with_the_most_open_results(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cluster.serving.points.CURSORS_MAX", 10)
 
     async def main() -> None:
         serving = Serving(0.001)
-        reader = await serving.opened("reader")
-        leaky = [await serving.opened("leaky") for _ in range(30)]
+        reader = await serving.open_cursor("reader")
+        leaky = [await serving.open_cursor("leaky") for _ in range(30)]
         assert serving.points.open_cursors == 10
-        await serving.ask(messages.SCAN_PULL, reader)
-        await serving.ask(messages.SCAN_PULL, leaky[-9])
+        await serving.send(messages.SCAN_PULL, reader)
+        await serving.send(messages.SCAN_PULL, leaky[-9])
         with pytest.raises(CallerError, match="left too many results open"):
-            await serving.ask(messages.SCAN_PULL, leaky[-10])
+            await serving.send(messages.SCAN_PULL, leaky[-10])
 
     run_virtual(main)
 
 
-def test_an_aggregation_that_is_cancelled_keeps_its_pins_until_the_worker_is_done() -> None:
+def test_cancelled_aggregation_keeps_its_reader_open_until_the_worker_finishes() -> None:
     async def main() -> None:
         serving = Serving(1.0)
         reading = serving.read(
@@ -225,7 +225,7 @@ def test_an_aggregation_that_is_cancelled_keeps_its_pins_until_the_worker_is_don
         await asyncio.sleep(0.1)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-        assert serving.reader.let_go == [0]
+        assert serving.reader.workers_at_close == [0]
 
     run_virtual(main)
 
@@ -282,7 +282,7 @@ def test_a_time_out_waits_for_the_worker_before_it_closes_the_generator() -> Non
     run_virtual(main)
 
 
-def test_a_client_that_goes_cancels_only_after_the_worker() -> None:
+def test_cancelled_query_waits_for_its_worker_before_closing() -> None:
     async def main() -> None:
         world, workers = slow_world(0.3)
         closed: list[int] = []
@@ -313,7 +313,7 @@ def reader_of(*paths: str) -> AuthState:
     return auth
 
 
-def asks(*read: str) -> Steps[str]:
+def read_steps(*read: str) -> Steps[str]:
     yield MatchSeries(("root.sg.d1",))
     if read:
         yield Scan(scan_parts(list(map(series, read))), ((0, 9),), batch_rows=10)
@@ -330,12 +330,12 @@ def asks(*read: str) -> Steps[str]:
         ("count timeseries root.sg.d1", [], True),
     ],
 )
-def test_a_user_reads_what_is_granted_and_no_more(text: str, read: list[str], allowed: bool) -> None:
+def test_query_can_read_only_series_granted_to_the_user(text: str, read: list[str], allowed: bool) -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
         matched = ("root.sg.d1.s1",) if "by device" in text else ("root.sg.d1.s1", "root.sg.d1.s2")
         reads = FakeReads(reader_of("root.sg.d1.s1"), matched)
-        running = runner(world, reads, text, "user").run(asks(*read))
+        running = runner(world, reads, text, "user").run(read_steps(*read))
         if allowed:
             assert await running == "done"
             return
@@ -355,10 +355,10 @@ def test_a_killed_query_ends_at_its_next_step() -> None:
         assert queries.kill(8) == 0
         assert queries.kill(None) == 1
         statement = parse("select s1 from root.sg.d1", ParseContext())
-        one = QueryStepRunner(
+        step_runner = QueryStepRunner(
             world, FakeReads(), entry, statement, Deadline(world, 500), MemoryAccount(NodeBudget(), LIMITS)
         )  # type: ignore[arg-type]
         with pytest.raises(CallerError, match="killed"):
-            await one.run(asks("root.sg.d1.s1"))
+            await step_runner.run(read_steps("root.sg.d1.s1"))
 
     run_virtual(main)

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=34)
 
@@ -23,18 +23,18 @@ SQL = f"SELECT s0, s1 FROM {', '.join(DEVICES)}"
 
 
 @pytest.fixture
-def peers(cluster: Processes) -> Iterator[list[Peer]]:
+def peers(cluster: Processes) -> Iterator[list[TranscriptSession]]:
     cluster.launch(*[number for number in (1, 2, 3) if cluster.pid(number) is None])
     cluster.wait()
-    made = [Peer(HOST, port, {}) for port in cluster.ports]
-    yield made
-    for one in made:
-        one.transport.close()
+    sessions = [TranscriptSession(HOST, port, {}) for port in cluster.ports]
+    yield sessions
+    for session in sessions:
+        session.transport.close()
 
 
-def fill(peer: Peer) -> None:
-    for at in range(0, ROWS, 10_000):
-        times = np.arange(at, at + 10_000)
+def fill(peer: TranscriptSession) -> None:
+    for index in range(0, ROWS, 10_000):
+        times = np.arange(index, index + 10_000)
         values = np.tile(times.astype(">f8"), 2).tobytes()
         for device in DEVICES:
             request = peer.types.TSInsertTabletReq(
@@ -44,18 +44,18 @@ def fill(peer: Peer) -> None:
             assert status.code == 200, status
 
 
-def begin(peer: Peer, sql: str = SQL) -> Any:
+def begin(peer: TranscriptSession, sql: str = SQL) -> Any:
     types = peer.types
-    answer = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, BLOCK))
-    assert answer.status.code == 200, answer.status
-    return answer
+    response = peer.client.executeStatement(types.TSExecuteStatementReq(peer.session, sql, peer.statement, BLOCK))
+    assert response.status.code == 200, response.status
+    return response
 
 
-def rest(peer: Peer, answer: Any, seen: int, pause_s: float = 0) -> tuple[int, str]:
+def fetch_remaining(peer: TranscriptSession, response: Any, seen: int, pause_s: float = 0) -> tuple[int, str]:
     """Fetch the rest of a result, and return the total row count and the error message, if any."""
     while True:
         time.sleep(pause_s)
-        more = peer.client.fetchResults(peer.types.TSFetchResultsReq(peer.session, SQL, BLOCK, answer.queryId, True))
+        more = peer.client.fetchResults(peer.types.TSFetchResultsReq(peer.session, SQL, BLOCK, response.queryId, True))
         if more.status.code != 200:
             return seen, f"{more.status.code}: {more.status.message}"
         if not more.hasResultSet:
@@ -64,13 +64,13 @@ def rest(peer: Peer, answer: Any, seen: int, pause_s: float = 0) -> tuple[int, s
 
 
 @pytest.mark.parametrize("victim", [2, 3])
-def test_a_query_survives_the_death_of_a_node(cluster: Processes, peers: list[Peer], victim: int) -> None:
+def test_a_query_survives_the_death_of_a_node(cluster: Processes, peers: list[TranscriptSession], victim: int) -> None:
     fill(peers[0])
-    answer = begin(peers[0])
+    response = begin(peers[0])
     cluster.kill(victim)
-    assert rest(peers[0], answer, len(answer.queryDataSet.time) // 8) == (ROWS, "")
+    assert fetch_remaining(peers[0], response, len(response.queryDataSet.time) // 8) == (ROWS, "")
     again = begin(peers[0])
-    assert rest(peers[0], again, len(again.queryDataSet.time) // 8) == (ROWS, "")
+    assert fetch_remaining(peers[0], again, len(again.queryDataSet.time) // 8) == (ROWS, "")
     count = begin(peers[0], f"SELECT count(s0), sum(s1), last_value(s1) FROM {DEVICES[0]}")
     values = [
         np.frombuffer(values, kind)[0]
@@ -82,14 +82,15 @@ def test_a_query_survives_the_death_of_a_node(cluster: Processes, peers: list[Pe
 
 def test_a_query_survives_the_removal_of_a_node(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=4, replication=2) as cluster:
-        through, leaving = (Peer(HOST, cluster.ports[at], {}) for at in (0, 3))
+        through, leaving = (TranscriptSession(HOST, cluster.ports[index], {}) for index in (0, 3))
         fill(through)
-        answer, its_own = begin(through), begin(leaving)
+        response, leaving_response = begin(through), begin(leaving)
         with ThreadPoolExecutor(1) as threads:
             removal = threads.submit(cluster.remove, 4, through=1)
-            assert rest(leaving, its_own, BLOCK, pause_s=0.2) == (ROWS, "")  # takes longer than the removal
+            # takes longer than the removal
+            assert fetch_remaining(leaving, leaving_response, BLOCK, pause_s=0.2) == (ROWS, "")
             assert not removal.done()
             assert removal.result().returncode == 0
-        assert rest(through, answer, BLOCK) == (ROWS, "")
+        assert fetch_remaining(through, response, BLOCK) == (ROWS, "")
         for peer in (through, leaving):
             peer.transport.close()

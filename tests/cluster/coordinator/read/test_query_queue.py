@@ -60,7 +60,7 @@ def simulated(test):
 
 
 @simulated
-async def test_one_client_leaves_a_share_for_another():
+async def test_query_queue_reserves_memory_for_a_second_client():
     node = Node()
     for user in ("anna", "anna", "anna", "ben"):
         await node.start(user, minimum_mb=48)
@@ -68,7 +68,7 @@ async def test_one_client_leaves_a_share_for_another():
 
 
 @simulated
-async def test_a_new_query_preempts_a_long_one_in_the_reserve():
+async def test_new_query_preempts_a_long_query_that_runs_in_reserve_memory():
     node = Node()
     queries = [await node.start() for _ in range(7)]
     await asyncio.sleep(1)
@@ -80,7 +80,7 @@ async def test_a_new_query_preempts_a_long_one_in_the_reserve():
 
 
 @simulated
-async def test_smaller_requests_do_not_overtake_a_large_one():
+async def test_small_memory_requests_do_not_overtake_a_queued_large_one():
     node = Node()
     first = await node.start("anna")
     await node.start("ben", minimum_mb=240)
@@ -111,7 +111,7 @@ async def test_a_full_queue_rejects_the_client_with_the_most_queries(monkeypatch
 
 
 @simulated
-async def test_the_largest_query_is_cancelled_before_the_limit():
+async def test_largest_query_is_cancelled_when_the_node_nears_its_memory_limit():
     node = Node()
     node.resident_mb = 700
     queries = [await node.start(used_mb=size) for size in (10, 40, 20)]
@@ -129,7 +129,7 @@ async def test_small_queries_run_on_a_node_that_is_full_for_other_reasons():
 
 
 @simulated
-async def test_unreserved_growth_is_limited_on_a_large_machine_but_memtables_do_not_count():
+async def test_memory_watch_limits_unreserved_growth_excluding_memtables():
     node = Node()
     node.world.usable_bytes = 64 * GIB
     query = await node.start()

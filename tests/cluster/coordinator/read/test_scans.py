@@ -81,41 +81,41 @@ class Cluster(SchemaCatalog):
 
     def scan(self, ascending: bool, low: int, high: int) -> RemoteCursor:
         """Create a cursor over the shards that group 1 owns."""
-        units = tuple((partition, partition, 1) for partition, owner in self.owner.items() if owner == 1)
+        shards = tuple((partition, partition, 1) for partition, owner in self.owner.items() if owner == 1)
         context = ScanContext(context_of(world_of(1), calls=self), self, self, Counter())  # type: ignore[arg-type]
         return RemoteCursor(
             context,
-            OwnedShards(GROUP, 1, 1, units),
+            OwnedShards(GROUP, 1, 1, shards),
             requests.Scan((), ((low, high),), batch_rows=3, ascending=ascending),
         )
 
 
 async def rows_of(scan: RemoteCursor) -> list[int]:
-    found: list[int] = []
+    times: list[int] = []
     while (rows := await scan.pull()) is not None:
-        found += rows.times.tolist()
-    return found
+        times += rows.times.tolist()
+    return times
 
 
 @pytest.mark.parametrize("ascending", [True, False])
 @pytest.mark.parametrize("seed", range(20))
-def test_every_row_comes_once_in_order(seed: int, ascending: bool) -> None:
+def test_scan_returns_each_row_once_in_order_despite_lost_cursors(seed: int, ascending: bool) -> None:
     async def main() -> None:
         cluster = Cluster(seed, partitions=12, losses=0.3)
         low, high = PARTITION // 2, 11 * PARTITION
-        wanted = [
+        expected = [
             time
             for partition, owner in cluster.owner.items()
             if owner == 1
             for time in cluster.times[partition]
             if low <= time <= high
         ]
-        assert await rows_of(cluster.scan(ascending, low, high)) == sorted(wanted, reverse=not ascending)
+        assert await rows_of(cluster.scan(ascending, low, high)) == sorted(expected, reverse=not ascending)
 
     run_virtual(main)
 
 
-def test_a_scan_that_is_lost_again_and_again_is_given_up() -> None:
+def test_scan_fails_after_repeatedly_losing_its_cursor() -> None:
     async def main() -> None:
         with pytest.raises(QueryInterrupted, match="run the query again"):
             await Cluster(1, partitions=5, losses=1.0).scan(True, 0, 500).pull()
@@ -123,7 +123,7 @@ def test_a_scan_that_is_lost_again_and_again_is_given_up() -> None:
     run_virtual(main)
 
 
-def test_other_failures_are_told_as_they_are() -> None:
+def test_scan_propagates_errors_that_are_not_retryable() -> None:
     async def main() -> None:
         cluster = Cluster(1, partitions=5, losses=0.0)
         cluster.cursors = {number: [] for number in range(10)}
@@ -142,10 +142,10 @@ def test_other_failures_are_told_as_they_are() -> None:
 
 def test_a_node_that_is_down_does_not_keep_others_from_closing_their_cursors() -> None:
     class Peers:
-        asked: list[tuple[int, str]] = []  # noqa: RUF012
+        calls: list[tuple[int, str]] = []  # noqa: RUF012
 
         async def call(self, node: int, _channel: Any, method: str, *_: object) -> memoryview:
-            self.asked.append((node, method))
+            self.calls.append((node, method))
             if node == 1:
                 raise CallerError(Status.NO_CONNECTION, "down")
             return memoryview(pack(None))
@@ -156,6 +156,6 @@ def test_a_node_that_is_down_does_not_keep_others_from_closing_their_cursors() -
         for scan, cursor in zip(scans, ((1, 10), (2, 20), (2, 30), None), strict=True):
             scan.cursor = cursor
         await close_scans(context_of(world_of(1), calls=Calls(9, peers)), scans)  # type: ignore[arg-type]
-        assert peers.asked == [(1, "scan close"), (2, "scan close")]
+        assert peers.calls == [(1, "scan close"), (2, "scan close")]
 
     run_virtual(main)

@@ -62,33 +62,33 @@ class Fakes(SchemaCatalog):
         return {"series": [None]}
 
 
-def test_a_column_named_by_its_alias_is_that_of_its_series_and_the_last_name_counts() -> None:
+def test_alias_resolves_to_its_series_and_the_last_duplicate_column_wins() -> None:
     types = {"root.sg.d": {"a": int(DataType.INT32), "s": int(DataType.INT32), "t": int(DataType.INT32)}}
-    known = SchemaLookup(4, types, {}, {"root.sg.d": {"a": "s"}})
-    exact = known.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
+    lookup = SchemaLookup(4, types, {}, {"root.sg.d": {"a": "s"}})
+    exact = lookup.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
 
     def resolve(*names: str) -> tuple[Any, ...]:
-        found = known.resolve(exact, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)), WriteOptions())
-        return found.kept, found.names, found.error
+        resolved = lookup.resolve(exact, "root.sg.d", shape_of(names, (DataType.INT32,) * len(names)), WriteOptions())
+        return resolved.kept, resolved.names, resolved.error
 
     assert resolve("s", "t") == (None, None, None)
     assert resolve("a", "t") == ((0, 1), ("s", "t"), None)
     assert resolve("s", "t", "a") == ((2, 1), ("s", "t"), None)
 
 
-def test_what_a_backup_holds_goes_back_unchanged() -> None:
+def test_legacy_writes_to_blob_and_timestamp_series_are_not_cast() -> None:
     """A restore writes like a 0.12 client, also into series of the newer types."""
-    known = SchemaLookup(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
+    lookup = SchemaLookup(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
-    exact = known.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
-    before = known.resolve(exact, "root.sg.d", shape, WriteOptions())
-    assert (before.kept, before.casts, before.error, before.legacy_only) == (None, None, None, True)
-    later = known.resolve(exact, "root.sg.d", shape, WriteOptions(V1_0))
-    assert (later.kept, later.casts) == ((0, 1), (ClientType.BLOB, ClientType.TIMESTAMP))
+    exact = lookup.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")
+    legacy = lookup.resolve(exact, "root.sg.d", shape, WriteOptions())
+    assert (legacy.kept, legacy.casts, legacy.error, legacy.legacy_only) == (None, None, None, True)
+    modern = lookup.resolve(exact, "root.sg.d", shape, WriteOptions(V1_0))
+    assert (modern.kept, modern.casts) == ((0, 1), (ClientType.BLOB, ClientType.TIMESTAMP))
 
 
 @pytest.mark.parametrize("old_group", [True, False])
-def test_a_series_is_created_in_the_storage_group_that_is_there_now(old_group: bool) -> None:
+def test_series_creation_retries_after_the_database_is_recreated_or_its_slot_moves(old_group: bool) -> None:
     async def main() -> None:
         fakes = Fakes()
         if not old_group:
@@ -104,16 +104,16 @@ def test_a_series_is_created_in_the_storage_group_that_is_there_now(old_group: b
 
 
 @pytest.mark.parametrize("consistency", ["strong", "mid", "weak"])
-def test_mid_reads_what_a_member_has_where_no_leader_answers(consistency: str) -> None:
+def test_only_mid_and_weak_reads_succeed_without_a_quorum(consistency: str) -> None:
     async def main() -> None:
         world = world_of(1)
         leaders = Leaders(world, lambda _: 0, lambda _: [1, 2])
         settings = SimpleNamespace(consistency=consistency)
         owners = GroupReader(context_of(world, leaders=leaders, settings=settings), Deadline(world, 4_000), "")
-        asked: list[str] = []
+        levels: list[str] = []
 
         async def attempt(_node: int, _within: Deadline, level: str) -> str:
-            asked.append(level)
+            levels.append(level)
             await asyncio.sleep(0.01)
             if level == "strong":
                 raise CallerError(Status.CONSISTENCY_FAILURE, "no majority")
@@ -122,11 +122,11 @@ def test_mid_reads_what_a_member_has_where_no_leader_answers(consistency: str) -
         if consistency == "strong":
             with pytest.raises(CallerError, match="no majority"):
                 await owners.read(7, attempt)
-            assert set(asked) == {"strong"}
+            assert set(levels) == {"strong"}
         else:
             assert await owners.read(7, attempt) == consistency
             assert asyncio.get_running_loop().time() < 1.5
-            assert ("strong" in asked) == (consistency == "mid")
+            assert ("strong" in levels) == (consistency == "mid")
 
     run_virtual(main)
 
@@ -177,7 +177,7 @@ def _group(name: str) -> Any:
         ),
     ],
 )
-def test_a_delete_in_several_storage_groups_tells_every_failure(
+def test_delete_across_databases_reports_every_failure(
     failures: dict[str, CallerError], wanted: tuple[Status, str]
 ) -> None:
     async def main() -> None:

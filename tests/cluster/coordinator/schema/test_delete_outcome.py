@@ -38,7 +38,7 @@ class OneGroup:
 @pytest.mark.parametrize(
     "lost", [NotLeader(0, "no leader"), CallerError(Status.NO_CONNECTION, "gone"), CallerError(Status.TIME_OUT, "late")]
 )
-def test_a_leader_that_is_lost_after_the_intent(lost: CallerError) -> None:
+def test_delete_reports_a_timeout_if_the_leader_is_lost_after_logging_the_intent(lost: CallerError) -> None:
 
     async def main() -> object:
         world = world_of(1)

@@ -26,7 +26,7 @@ ENCODED = bytes.fromhex(
 )
 
 
-def test_bytes_are_stable_and_decode_to_the_same_rows() -> None:
+def test_block_encoding_is_stable_and_round_trips() -> None:
     column = Column(DataType.INT32, np.array([4, 0, 6], ">i4"), np.array([True, False, True]))
     devices = Devices(["a", "b"], np.array([1, 0, 1], np.int32))
     blocks = [
@@ -57,7 +57,7 @@ def test_bytes_are_stable_and_decode_to_the_same_rows() -> None:
         ("0c 0000 0000 00000003", "2c 0000 0000 00000003"),  # an unknown flag
     ],
 )
-def test_invalid_devices_are_refused(valid: str, invalid: str) -> None:
+def test_block_decoder_rejects_invalid_device_lists(valid: str, invalid: str) -> None:
     assert ENCODED.count(bytes.fromhex(valid)) == 1
     with pytest.raises(CorruptData):
         decode_blocks(ENCODED.replace(bytes.fromhex(valid), bytes.fromhex(invalid)), 0, strict=True)
@@ -72,7 +72,7 @@ MIXED = bytes.fromhex(
 )
 
 
-def test_packed_rows_keep_their_nulls_and_texts() -> None:
+def test_packed_rows_preserve_nulls_and_strings() -> None:
     (rows,) = decode_blocks(MIXED, 0, strict=True)
     expected = [["é".encode(), None], [True, None], [b"x", b"yz"]]
     assert [column.tolist() for column in rows.to_tablet().columns] == expected
@@ -105,7 +105,7 @@ def test_invalid_packed_cells_are_refused(valid: str, invalid: str) -> None:
 
 
 @pytest.mark.parametrize("entry", [ENCODED, MIXED], ids=["devices", "nulls_and_texts"])
-def test_every_truncation_is_refused(entry: bytes) -> None:
+def test_block_decoder_rejects_every_truncated_entry(entry: bytes) -> None:
     for length in range(len(entry)):
         with pytest.raises(CorruptData):
             decode_blocks(entry[:length], 0, strict=False)

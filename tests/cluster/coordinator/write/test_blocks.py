@@ -51,7 +51,7 @@ class Item:
     codes: list[int]
     times: list[int]
     rows: list[list[Any]]
-    damage: Callable[[bytes], bytes] | None = None
+    corrupt: Callable[[bytes], bytes] | None = None
 
 
 def value(rng: random.Random, code: int) -> Any:
@@ -90,9 +90,9 @@ def random_items(rng: random.Random, models: list[dict[str, int]], tablets: bool
         names = [f"`{name}`" if rng.random() < disorder / 5 else name for name in names]
         item = Item(device, names, codes, [8 + rng.randrange(times) for _ in rows], rows)
         if rng.random() < disorder:
-            item.damage = rng.choice([lambda data: data[:-1], lambda data: data + b"\7", lambda _: b""])
+            item.corrupt = rng.choice([lambda data: data[:-1], lambda data: data + b"\7", lambda _: b""])
         elif rng.random() < disorder and TEXT in codes:
-            rows[0][codes.index(TEXT)], item.damage = b"\xc3", lambda data: data
+            rows[0][codes.index(TEXT)], item.corrupt = b"\xc3", lambda data: data
         items.append(item)
     return items
 
@@ -115,7 +115,7 @@ def tablet_bytes(item: Item) -> bytes:
 
 
 def frame_of(wire: Wire, items: Sequence[Item], tablets: bool) -> tuple[str, bytes]:
-    values = [(item.damage or bytes)((tablet_bytes if tablets else record_bytes)(item)) for item in items]
+    values = [(item.corrupt or bytes)((tablet_bytes if tablets else record_bytes)(item)) for item in items]
     lists = [item.device for item in items], [item.names for item in items], values
     idl = client()
     if not tablets:
@@ -209,15 +209,15 @@ class Log(FakeProposals):
         if self.rng.random() < self.refusals:
             return self.rng.choice([Moved("moved"), StaleSchema("stale")])
         kind, header = decode_header(payload)
-        for unit, blocks in zip(
+        for shard, blocks in zip(
             shard_headers(kind, header, payload), decode_points(kind, payload, strict=True), strict=True
         ):
             for block in blocks:
                 self.blocks += 1
                 tablet = block.to_tablet() if isinstance(block, RowBlock) else block
                 names, numbers = device_numbers(tablet)
-                assert {GROUPS[name.split(".")[1]].id for name in names} == {unit.database_id}
-                assert set((tablet.times // INTERVAL).tolist()) == {unit.shard_key}
+                assert {GROUPS[name.split(".")[1]].id for name in names} == {shard.database_id}
+                assert set((tablet.times // INTERVAL).tolist()) == {shard.shard_key}
                 for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
                     for number, time, content in zip(numbers, tablet.times.tolist(), column.tolist(), strict=True):
                         if content is not None:
@@ -270,7 +270,7 @@ def random_models(rng: random.Random) -> list[dict[str, int]]:
 
 @pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("first_seed", range(0, 120, 40))
-def test_calls_store_and_fail_like_their_rows_one_by_one(first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bulk_inserts_match_a_row_by_row_model(first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(seed: int) -> None:
         rng = random.Random(seed)
         entry_bytes = rng.choice([5_000, 1 << 22])
@@ -295,7 +295,7 @@ def test_calls_store_and_fail_like_their_rows_one_by_one(first_seed: int, monkey
             insert, errors = await pipeline.insert(wire, items, tablets)
             invalid, expected = {}, {}
             for number, item in enumerate(items):
-                if item.damage is not None:
+                if item.corrupt is not None:
                     alone = InsertDecoder().decode(wire, *frame_of(wire, [item], tablets), 0)
                     if alone.errors:
                         invalid[number] = alone.errors[0].message
@@ -324,7 +324,7 @@ def fleet_tick(rng: random.Random, time: int, missing: float) -> list[Item]:
 
 @pytest.mark.parametrize("tablets", [False, True])
 @pytest.mark.parametrize("wire", [BINARY, COMPACT], ids=["binary", "compact"])
-def test_rows_that_lack_cells_share_a_block_per_model_and_need_no_lookup(wire: Wire, tablets: bool) -> None:
+def test_sparse_rows_share_one_block_per_device_model_without_extra_schema_lookups(wire: Wire, tablets: bool) -> None:
     async def run() -> None:
         rng = random.Random(1)
         pipeline = Pipeline(rng)
@@ -337,7 +337,7 @@ def test_rows_that_lack_cells_share_a_block_per_model_and_need_no_lookup(wire: W
     run_virtual(run)
 
 
-def test_narrow_records_do_not_get_the_nulls_of_much_wider_ones() -> None:
+def test_narrow_records_are_not_padded_to_the_width_of_much_wider_ones() -> None:
     widths, idl = [4] * 2_000 + [8, 16, 32, 64, 128, 256, 512, 1_024], client()
     request = idl.TSInsertRecordsReq(
         1,

@@ -53,7 +53,7 @@ def content(connection: ServerConnection, path: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("aligned", [False, True])
-def test_mixed_rows_have_the_outcomes_of_single_rows(target: Target, aligned: bool) -> None:
+def test_rows_with_different_columns_give_the_same_result_batched_or_one_by_one(target: Target, aligned: bool) -> None:
     rng = random.Random(aligned)
     together, singly = (f"root.{unique('bulk')}" for _ in range(2))
     prepare(target, together)

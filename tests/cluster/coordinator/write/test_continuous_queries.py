@@ -17,7 +17,7 @@ from tests.support.write_interfaces import Target, connect, rows_of, until
 ROWS = 200_000
 
 
-def test_only_rejections_are_permanent() -> None:
+def test_continuous_query_treats_only_rejections_as_permanent_errors() -> None:
     assert is_permanent(CallerError(Status.OUT_OF_TTL, "expired"))
     for error in (
         QueryInterrupted("node lost"),
@@ -28,7 +28,7 @@ def test_only_rejections_are_permanent() -> None:
 
 
 @pytest.mark.slow(seconds=8)
-def test_a_window_over_the_memory_limit_waits_until_the_limit_is_raised(target: Target) -> None:
+def test_continuous_query_over_the_memory_limit_retries_until_the_limit_is_raised(target: Target) -> None:
     values, times = np.random.default_rng(1).random(ROWS), np.arange(ROWS)
     values[-2:] = 7.5
     columns = values.astype(">f8").tobytes(), times.astype(">i8").tobytes()

@@ -62,7 +62,7 @@ def series_of(target: Target, pattern: str) -> dict[str, str]:
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_all_ten_types_keep_their_values(interface: type[Interface], target: Target) -> None:
+def test_values_of_all_ten_data_types_round_trip(interface: type[Interface], target: Target) -> None:
     device = f"{database(target)}.d"
     kinds = [kind for kind in TEN_TYPES if interface.has_current_types or kind not in ("DATE", "BLOB")]
     target.run(*(f"CREATE TIMESERIES {device}.a_{kind} {kind}" for kind in kinds))
@@ -73,7 +73,7 @@ def test_all_ten_types_keep_their_values(interface: type[Interface], target: Tar
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_large_integers_are_exact(interface: type[Interface], target: Target) -> None:
+def test_large_integers_are_stored_exactly(interface: type[Interface], target: Target) -> None:
     device = f"{database(target)}.d"
     target.run(f"CREATE TIMESERIES {device}.counter INT64")
     points = [Point(device, T0 + row, value, "counter", "INT64") for row, value in enumerate([2**53 + 1, -(2**63)])]
@@ -85,7 +85,7 @@ def test_large_integers_are_exact(interface: type[Interface], target: Target) ->
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_quoted_names_mean_what_they_mean_in_sql(interface: type[Interface], target: Target) -> None:
+def test_every_write_interface_parses_quoted_names_like_sql(interface: type[Interface], target: Target) -> None:
     path = database(target)
     names = [("`web-1`", "`p99.9`"), ("`a.b`.`1`", "`°C`"), ("`it``s`", "v"), ("plain", "`cpu total`")]
     points = [Point(f"{path}.{device}", T0 + row, 1.5, name) for row, (device, name) in enumerate(names)]
@@ -99,7 +99,7 @@ def test_quoted_names_mean_what_they_mean_in_sql(interface: type[Interface], tar
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_an_expired_row_costs_only_itself(interface: type[Interface], target: Target) -> None:
+def test_expired_row_is_rejected_and_the_other_rows_are_stored(interface: type[Interface], target: Target) -> None:
     path, now = database(target), int(time.time() * 1000) - 60_000
     target.run(f"SET TTL TO {path} 3600000")
     good = [Point(f"{path}.{device}", now + row, 1.5 + row) for row, device in enumerate("abab")]
@@ -110,7 +110,9 @@ def test_an_expired_row_costs_only_itself(interface: type[Interface], target: Ta
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("interface", [each for each in INTERFACES if not each.copies], ids=lambda each: each.__name__)
 @pytest.mark.parametrize("fault", ["value", "path", "malformed path"])
-def test_an_invalid_row_costs_only_itself(interface: type[Interface], fault: str, target: Target) -> None:
+def test_invalid_row_is_rejected_and_the_other_rows_are_stored(
+    interface: type[Interface], fault: str, target: Target
+) -> None:
     path = database(target)
     target.run(f"CREATE TIMESERIES {path}.d.v DOUBLE")
     good = [Point(f"{path}.d", T0 + row, 1.5 + row) for row in range(4)]
@@ -131,7 +133,7 @@ def test_an_invalid_row_costs_only_itself(interface: type[Interface], fault: str
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_nothing_is_acknowledged_in_read_only_mode(interface: type[Interface], target: Target) -> None:
+def test_no_write_is_acknowledged_in_read_only_mode(interface: type[Interface], target: Target) -> None:
     points = [Point(f"{database(target)}.d", T0, 1.5)]
     with closing(interface(target, points)) as request:
         target.run("SET SYSTEM TO READONLY")
@@ -149,7 +151,7 @@ def test_nothing_is_acknowledged_in_read_only_mode(interface: type[Interface], t
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_without_write_data_nothing_is_stored(interface: type[Interface], target: Target) -> None:
+def test_insert_without_the_write_data_privilege_stores_nothing(interface: type[Interface], target: Target) -> None:
     path = database(target)
     target.run(f"CREATE TIMESERIES {path}.d.v DOUBLE")
     user, points = target.user(f"READ, WRITE_SCHEMA ON {path}.**"), [Point(f"{path}.d", T0, 1.5)]
@@ -160,7 +162,9 @@ def test_without_write_data_nothing_is_stored(interface: type[Interface], target
 @pytest.mark.slow(seconds=3)
 @every_interface
 @pytest.mark.parametrize("needs", ["series", "database", "template device", "template column"])
-def test_creating_schema_needs_its_privilege(interface: type[Interface], needs: str, target: Target) -> None:
+def test_schema_auto_creation_requires_the_matching_privilege(
+    interface: type[Interface], needs: str, target: Target
+) -> None:
     path = f"root.{unique('db')}" if needs == "database" else database(target)
     has, missing = {
         "series": ("WRITE_DATA", f"WRITE_SCHEMA ON {path}.**"),
@@ -188,7 +192,7 @@ def test_creating_schema_needs_its_privilege(interface: type[Interface], needs: 
 
 @pytest.mark.slow(seconds=3)
 @every_interface
-def test_a_grant_on_one_series_is_enough(interface: type[Interface], target: Target) -> None:
+def test_grant_on_a_single_series_allows_writing_to_it(interface: type[Interface], target: Target) -> None:
     points = [Point(f"{database(target)}.d", T0, 1.5)]
     target.run(f"CREATE TIMESERIES {points[0].path} DOUBLE")
     assert send(interface, target, points, target.user(f"WRITE_DATA ON {points[0].path}")) is Reply.STORED
@@ -216,7 +220,7 @@ _PICKS_A_TYPE = re.compile(
 )
 
 
-def test_every_module_that_writes_belongs_to_an_interface() -> None:
+def test_contract_tests_cover_every_module_that_writes_points() -> None:
     package = ROOT / "iotdb_cluster"
     sources = {str(path.relative_to(package)): path.read_text() for path in package.rglob("*.py")}
     writers = {name for name, text in sources.items() if _WRITES.search(text) and not name.startswith("simulation/")}

@@ -109,7 +109,7 @@ def test_aliases_are_quoted_as_the_client_would_write_them(
 
 
 @pytest.mark.parametrize("dialect", [V0_12, V0_13, V1_0])
-def test_the_response_says_that_lossy_compression_has_no_effect(target: Target, dialect: Dialect) -> None:
+def test_create_timeseries_warns_that_lossy_compression_is_not_supported(target: Target, dialect: Dialect) -> None:
     device = f"{new_database(target)}.d"
     with closing(connect(target.port, dialect=dialect)) as connection:
 
@@ -128,7 +128,7 @@ def test_the_response_says_that_lossy_compression_has_no_effect(target: Target, 
     assert text_rows(target.admin, f"SELECT count(lossy) FROM {device}") == [(5,)]
 
 
-def test_float_is_inferred_for_current_clients_only_on_request(target: Target) -> None:
+def test_float_is_inferred_for_modern_clients_only_with_exact_infer_types(target: Target) -> None:
     def inferred() -> list[str]:
         device = f"{new_database(target)}.d"
         target.run("LOAD CONFIGURATION", f"INSERT INTO {device}(time, a, b) VALUES (1, 1, 1.5)")

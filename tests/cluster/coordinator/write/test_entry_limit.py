@@ -16,7 +16,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, limit_exceeded, outcome_of, outcome_of_code
 from iotdb_cluster.rpc.clients.replies import status_of
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=11)
 
@@ -25,20 +25,20 @@ CELLS = ENTRY_BYTES_MAX // 16  # a time and a DOUBLE each
 
 
 @pytest.fixture(scope="module")
-def peer(cluster: Processes) -> Iterator[Peer]:
-    one = Peer("127.0.0.1", cluster.ports[0], {})
-    yield one
-    one.close()
+def peer(cluster: Processes) -> Iterator[TranscriptSession]:
+    session = TranscriptSession("127.0.0.1", cluster.ports[0], {})
+    yield session
+    session.close()
 
 
-def insert(peer: Peer, device: str, kinds: list[int], times: bytes, values: bytes, rows: int) -> Any:
-    names = [f"s{place}" for place in range(len(kinds))]
+def insert(peer: TranscriptSession, device: str, kinds: list[int], times: bytes, values: bytes, rows: int) -> Any:
+    names = [f"s{position}" for position in range(len(kinds))]
     request = peer.types.TSInsertTabletReq(peer.session, device, names, values, times, kinds, rows)
     return peer.client.insertTablet(request)
 
 
 @pytest.mark.parametrize("rows", [CELLS - 64, *range(CELLS - 12, CELLS + 3), CELLS + 64, 2 * CELLS + 1])
-def test_a_tablet_near_the_limit_is_there_whole(peer: Peer, rows: int) -> None:
+def test_tablet_near_the_entry_size_limit_is_stored_in_full(peer: TranscriptSession, rows: int) -> None:
     device = f"root.limit.d{rows}"
     times = np.arange(rows, dtype=">i8")
     values = times.astype(">f8") / 2
@@ -50,30 +50,30 @@ def test_a_tablet_near_the_limit_is_there_whole(peer: Peer, rows: int) -> None:
 
 
 @pytest.mark.parametrize("over", [-200, -1, 0, 1, 200, MIB])
-def test_texts_near_the_limit_are_there_whole(peer: Peer, over: int) -> None:
+def test_strings_near_the_entry_size_limit_are_stored_in_full(peer: TranscriptSession, over: int) -> None:
     """Four rows have 1 MB each, and a fifth brings the total to the limit."""
     device = f"root.limit.t{over + 1000}"
     sizes = [MIB - 100] * 4 + [max(1, 400 + over)]
-    texts = [bytes([97 + place]) * size for place, size in enumerate(sizes)]
-    values = b"".join(struct.pack(">i", len(text)) + text for text in texts)
-    times = np.arange(len(texts), dtype=">i8").tobytes()
-    status = insert(peer, device, [TEXT], times, values, len(texts))
+    strings = [bytes([97 + position]) * size for position, size in enumerate(sizes)]
+    values = b"".join(struct.pack(">i", len(text)) + text for text in strings)
+    times = np.arange(len(strings), dtype=">i8").tobytes()
+    status = insert(peer, device, [TEXT], times, values, len(strings))
     assert status.code == 200, status.message
-    told = peer.answer(f"SELECT s0 FROM {device}")[1:]
-    assert [len(line.partition(" | ")[2]) - len("''") for line in told] == sizes  # shown in quotes
+    lines = peer.answer(f"SELECT s0 FROM {device}")[1:]
+    assert [len(line.partition(" | ")[2]) - len("''") for line in lines] == sizes  # shown in quotes
 
 
-def test_a_row_that_no_entry_can_hold_is_refused_and_nothing_of_it_is_there(peer: Peer) -> None:
+def test_row_larger_than_a_log_entry_is_rejected_and_not_stored(peer: TranscriptSession) -> None:
     device, columns = "root.limit.wide", 5
-    texts = [b"x" * MIB] * columns
-    values = b"".join(struct.pack(">i", len(text)) + text for text in texts)
+    strings = [b"x" * MIB] * columns
+    values = b"".join(struct.pack(">i", len(text)) + text for text in strings)
     status = insert(peer, device, [TEXT] * columns, np.zeros(1, ">i8").tobytes(), values, 1)
     assert status.code == 413
     assert f"a row of {device} has" in status.message
     assert len(peer.answer(f"SELECT * FROM {device}")) <= 1
 
 
-def test_an_oversized_row_does_not_affect_the_other_rows(peer: Peer) -> None:
+def test_an_oversized_row_does_not_affect_the_other_rows(peer: TranscriptSession) -> None:
     values = b"".join(struct.pack(">i", len(text)) + text for text in (b"a", b"x" * 5 * MIB, b"b"))
     status = insert(peer, "root.limit.mixed", [TEXT], np.array([1, 1, 2], ">i8").tobytes(), values, 3)
     outcomes = [outcome_of_code(part.code, DEFAULT_DIALECT, part.message) for part in status.subStatus]
@@ -82,7 +82,7 @@ def test_an_oversized_row_does_not_affect_the_other_rows(peer: Peer) -> None:
 
 
 @pytest.mark.parametrize(("dialect", "code"), [(DEFAULT_DIALECT, 413), (CURRENT_DIALECT, 606)])
-def test_limits_are_final_and_overload_is_retryable(dialect: Dialect, code: int) -> None:
+def test_size_limit_errors_are_final_and_overload_errors_are_retryable(dialect: Dialect, code: int) -> None:
     overload = CallerError(Status.WRITE_PROCESS_REJECT, "busy")
     for error, outcome in (limit_exceeded("too large"), WriteOutcome.REJECTED), (overload, WriteOutcome.RETRYABLE):
         forwarded = error_of(failure_of(error))

@@ -30,7 +30,7 @@ T0 = 1_700_000_000_000
 
 
 @pytest.mark.parametrize("interface", [Records, Tablets, StringRecords, OldStringRecords, SqlInsert, Rest, Import])
-def test_one_invalid_device_among_many_fails_alone(interface: type, target: Target) -> None:
+def test_invalid_device_does_not_fail_the_other_devices_of_an_insert(interface: type, target: Target) -> None:
     path = f"root.{unique('fleet')}"
     target.run(f"CREATE TIMESERIES {path}.d7.v BOOLEAN")
     points = [Point(f"{path}.d{number}", T0 + number, number + 0.5) for number in range(12)]

@@ -62,7 +62,7 @@ def test_inserts_do_not_wake_the_reconcilers(trial: Trial, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
-def test_a_power_cut_during_rounds_loses_no_acknowledged_row(trial: Trial, victim: int) -> None:
+def test_power_cut_during_group_commit_loses_no_acknowledged_row(trial: Trial, victim: int) -> None:
     before = trial.written.count()
     writing = trial.simulation.spawn(write_concurrently(trial, 20, may_fail=True))
     trial.until(lambda: trial.written.count() >= before + 5 * CLIENTS + victim)

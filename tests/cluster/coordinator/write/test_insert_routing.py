@@ -49,7 +49,7 @@ class FakeCatalog(SchemaCatalog):
         self.epoch = 1
         self.types: dict[str, int] = {"s1": int(DataType.INT64), "s2": int(DataType.INT64)}
         self.refreshed = 0
-        self.asked = 0  # the number of schema lookups
+        self.lookups = 0  # the number of schema lookups
         self.broken: dict[str, CallerError] = {}
 
     def partition_location(self, _: DatabaseRef, partition: int) -> SlotLocation:
@@ -77,7 +77,7 @@ class FakeCatalog(SchemaCatalog):
     async def look_up(
         self, database: DatabaseRef, devices: Mapping[str, Iterable[str]], _: Deadline, **_options: bool
     ) -> SchemaLookup:
-        self.asked += 1
+        self.lookups += 1
         await asyncio.sleep(0)
         if database.path in self.broken:
             raise self.broken[database.path]
@@ -91,7 +91,7 @@ class FakeProposals:
         self.written: list[int] = []
         self.opened: list[int] = []  # partitions
         self.entries: list[tuple[EntryKind, int]] = []  # each entry's kind and shard count
-        self.at_once = self.most = self.calls_together = 0
+        self.bytes_in_flight = self.peak_bytes = self.calls_together = 0
 
     async def propose_once(self, _group: Callable[[], int], wanted: ProposedEntry, _deadline: Deadline) -> Any:
         entry = wanted.payload(RequestId(1, 1, self.sequence + 1, 1))
@@ -99,17 +99,17 @@ class FakeProposals:
         if kind not in INSERTS:
             return await self.propose_when_ready(_group, entry, _deadline)
         self.sequence += 1
-        units = shard_headers(kind, header, entry)
-        self.entries.append((kind, len(units)))
-        self.at_once += len(entry)
-        self.most = max(self.most, self.at_once)
+        shards = shard_headers(kind, header, entry)
+        self.entries.append((kind, len(shards)))
+        self.bytes_in_flight += len(entry)
+        self.peak_bytes = max(self.peak_bytes, self.bytes_in_flight)
         await asyncio.sleep(0.001)
-        self.at_once -= len(entry)
+        self.bytes_in_flight -= len(entry)
         points = [
             [time for block in blocks for time in times_of(block).tolist()] for blocks in decode_points(kind, entry)
         ]
-        for unit, times in zip(units, points, strict=True):
-            error = self.refuse(unit, times)
+        for shard, times in zip(shards, points, strict=True):
+            error = self.refuse(shard, times)
             if error is not None:
                 raise error
         self.written += [time for times in points for time in times]
@@ -127,8 +127,8 @@ class FakeProposals:
         self, group: Callable[[], int], wanted: Sequence[ProposedEntry], deadline: Deadline
     ) -> list[Any]:
         self.calls_together += wanted[0].blocks is not None
-        each = (self.propose_once(group, one, deadline) for one in wanted)
-        return await asyncio.gather(*each, return_exceptions=True)
+        proposals = (self.propose_once(group, entry, deadline) for entry in wanted)
+        return await asyncio.gather(*proposals, return_exceptions=True)
 
 
 def tablet(times: list[int], device: str = "root.sg.d1", names: tuple[str, ...] = ("s1",)) -> Tablet:
@@ -168,25 +168,25 @@ def entry_per_shard(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def times_of_failures(failures: list[WriteFailure], blocks: list[Tablet]) -> dict[int, Status]:
-    found: dict[int, Status] = {}
+    codes: dict[int, Status] = {}
     for failure in failures:
         times = blocks[failure.origin].times
         for time in times if failure.rows is None else times[failure.rows]:
-            found[int(time)] = failure.error.code
-    return found
+            codes[int(time)] = failure.error.code
+    return codes
 
 
 @pytest.mark.parametrize("outdated", [Moved("m"), StaleSchema("s"), CallerError(Status.STORAGE_GROUP_NOT_EXIST, "g")])
 @pytest.mark.usefixtures("entry_per_shard")
-def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(outdated: CallerError) -> None:
+def test_stale_insert_is_replanned_and_failures_identify_the_original_rows(outdated: CallerError) -> None:
     catalog = FakeCatalog()
     blocks = [tablet([250, 10, 120, 20, 130]), tablet([140, 30], "root.sg.d2")]
-    met: set[int] = set()
+    seen: set[int] = set()
 
     def refuse(header: EntryHeader, _: list[int]) -> CallerError | None:
-        if header.shard_key == 1 and header.request.sequence not in met and len(met) < 2:
-            met.add(header.request.sequence)
-            if len(met) == 2:
+        if header.shard_key == 1 and header.request.sequence not in seen and len(seen) < 2:
+            seen.add(header.request.sequence)
+            if len(seen) == 2:
                 return CallerError(Status.WRITE_PROCESS_REJECT, "full")
             catalog.epoch = 9
             return outdated
@@ -199,7 +199,9 @@ def test_what_is_outdated_is_cut_anew_and_failures_name_the_rows_of_the_call(out
 
 
 @pytest.mark.parametrize(("outdated", "lookups"), [(Moved("m"), 1), (StaleSchema("s"), 2)], ids=["moved", "stale"])
-def test_a_slot_that_moves_takes_series_and_open_units_along(outdated: CallerError, lookups: int) -> None:
+def test_insert_repeats_the_schema_lookup_after_a_stale_schema_but_not_after_a_slot_move(
+    outdated: CallerError, lookups: int
+) -> None:
     """The schema slot may be fenced for its own move, so another lookup would make the insert wait for both moves."""
     catalog, refused = FakeCatalog(), []
 
@@ -209,10 +211,10 @@ def test_a_slot_that_moves_takes_series_and_open_units_along(outdated: CallerErr
 
     failures, proposals = insert([tablet([1, 2])], catalog, refuse)
     assert not failures
-    assert (catalog.asked, len(proposals.opened), len(refused)) == (lookups, lookups, 2)
+    assert (catalog.lookups, len(proposals.opened), len(refused)) == (lookups, lookups, 2)
 
 
-def test_what_stays_outdated_fails_at_the_deadline_and_is_not_tried_in_a_hot_loop() -> None:
+def test_persistently_stale_insert_retries_with_backoff_until_the_deadline() -> None:
     catalog = FakeCatalog()
     failures, proposals = insert([tablet([1])], catalog, lambda *_: StaleSchema("always"))
     assert [failure.error.code for failure in failures] == [Status.METADATA_ERROR]
@@ -220,7 +222,7 @@ def test_what_stays_outdated_fails_at_the_deadline_and_is_not_tried_in_a_hot_loo
 
 
 @pytest.mark.usefixtures("entry_per_shard")
-def test_rows_outside_the_ttl_do_not_shift_the_others() -> None:
+def test_expired_rows_do_not_shift_the_row_indexes_of_other_failures() -> None:
     catalog = FakeCatalog()
     catalog.group = catalog.group._replace(ttl_ms=1_000)
     blocks = [tablet([50, 4_900, 60, 4_110, 4_910, 4_120])]
@@ -242,7 +244,7 @@ def test_a_column_of_another_type_fails_and_the_others_are_written() -> None:
     assert sorted(proposals.written) == [1, 2]
 
 
-def test_a_storage_group_that_cannot_be_asked_fails_alone() -> None:
+def test_unavailable_database_does_not_fail_rows_for_other_databases() -> None:
     catalog = FakeCatalog()
     catalog.broken["root.other"] = CallerError(Status.NO_LEADER, "no leader")
     blocks = [tablet([1]), tablet([2], "root.other.d"), tablet([3], "root.sg.d3")]
@@ -251,7 +253,7 @@ def test_a_storage_group_that_cannot_be_asked_fails_alone() -> None:
     assert sorted(proposals.written) == [1, 3]
 
 
-def test_a_huge_call_has_few_bytes_under_way_at_once() -> None:
+def test_large_insert_limits_its_bytes_in_flight() -> None:
     times = np.arange(3_000_000, dtype=np.int64)
     block = Tablet("root.sg.d1", shape_of(("s1",), (DataType.INT64,)), times, [Column(DataType.INT64, times)])
     proposals = FakeProposals(lambda *_: None)
@@ -265,10 +267,10 @@ def test_a_huge_call_has_few_bytes_under_way_at_once() -> None:
 
     assert not run_virtual(main)
     assert proposals.sequence > 10
-    assert proposals.most <= WAVE_BYTES
+    assert proposals.peak_bytes <= WAVE_BYTES
 
 
-def test_parts_of_one_data_group_are_one_entry() -> None:
+def test_shards_of_one_data_group_share_one_log_entry() -> None:
     times = [partition * INTERVAL for partition in range(14)]  # all their slots belong to one group
     failures, proposals = insert([tablet(times)], FakeCatalog())
     assert not failures
@@ -277,7 +279,7 @@ def test_parts_of_one_data_group_are_one_entry() -> None:
 
 
 @pytest.mark.parametrize("outdated", [Moved("m"), StaleSchema("s"), CallerError(Status.STORAGE_GROUP_NOT_EXIST, "g")])
-def test_one_outdated_unit_neither_delays_nor_fails_the_others(outdated: CallerError) -> None:
+def test_stale_shard_neither_delays_nor_fails_writes_to_other_shards(outdated: CallerError) -> None:
     catalog = FakeCatalog()
     written_then: list[int] = []
 
@@ -286,7 +288,7 @@ def test_one_outdated_unit_neither_delays_nor_fails_the_others(outdated: CallerE
         raise CallerError(Status.TIME_OUT, "the slot is still moving")
 
     catalog.wait_for_newer_slots = catalog.refresh = wait  # type: ignore[method-assign]
-    proposals = FakeProposals(lambda unit, _: outdated if unit.shard_key == 1 else None)
+    proposals = FakeProposals(lambda shard, _: outdated if shard.shard_key == 1 else None)
 
     async def main() -> list[WriteFailure]:
         world = world_of(3)
@@ -298,7 +300,7 @@ def test_one_outdated_unit_neither_delays_nor_fails_the_others(outdated: CallerE
 
 
 @pytest.mark.parametrize("against", ["", "another leader", "a move that lags", "no memory", "a delete", "a lost lead"])
-def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_it(against: str) -> None:
+def test_insert_is_proposed_locally_only_if_the_node_leads_and_all_checks_pass(against: str) -> None:
     """A result of None makes the caller fall back to the regular request path."""
 
     def unless(reason: str) -> Any:
@@ -331,7 +333,7 @@ def test_inserts_of_a_nodes_own_groups_need_no_call_unless_something_is_against_
 
 
 @pytest.mark.parametrize("change", ["none", "leadership", "a delete"])
-def test_an_insert_is_checked_after_it_has_waited_for_its_round(change: str) -> None:
+def test_insert_is_validated_after_waiting_for_group_commit(change: str) -> None:
     async def main() -> None:
         appended: list[bytes] = []
         committed = asyncio.get_running_loop().create_future()

@@ -41,7 +41,7 @@ def paths(target: Target, pattern: str) -> list[str]:
     return [row[0].decode() for row in rows_of(target.admin, f"SHOW TIMESERIES {pattern}")]
 
 
-def test_typed_calls_read_backquotes(target: Target, session: ServerConnection) -> None:
+def test_typed_calls_accept_backquoted_names(target: Target, session: ServerConnection) -> None:
     idl, path, number = client(), f"root.`{unique('ty-')}`", session.session
 
     def call(method: str, *arguments: Any) -> None:
@@ -84,7 +84,7 @@ def test_a_delete_with_misplaced_backquotes_is_an_error(session: ServerConnectio
         ("`a``b`", '"a`b"', '"a`b"'),
     ],
 )
-def test_measurement_names(name: str, optional: str, legacy: str) -> None:
+def test_measurement_names_are_normalized_according_to_the_quoting_mode(name: str, optional: str, legacy: str) -> None:
     assert parse_measurements([name], NameQuoting.OPTIONAL) == (optional,)
     assert parse_measurements([name], NameQuoting.LEGACY) == (legacy,)
 
@@ -103,7 +103,7 @@ def insert(session: ServerConnection, device: str, name: str, kind: int, value: 
     )
 
 
-def test_only_failing_requests_change_for_a_client_without_version(target: Target) -> None:
+def test_client_without_version_keeps_legacy_names_and_timestamps_until_it_uses_a_v2_call(target: Target) -> None:
     device = f"root.{unique('go')}.d"
     with closing(connect(target.port, dialect=None)) as go, closing(connect(target.port, "root", V0_12)) as old:
         assert insert(go, device, "v", DOUBLE, 1.5) == 200
@@ -121,7 +121,7 @@ def test_only_failing_requests_change_for_a_client_without_version(target: Targe
     assert target.stored([Point(device, 1, 2.5, "`p99.9`")])
 
 
-def test_a_spelling_names_one_series_in_all_calls_of_a_client_without_version(target: Target) -> None:
+def test_backquoted_name_resolves_consistently_for_a_client_without_version(target: Target) -> None:
     device = f"root.{unique('go')}.d"
     path = f"{device}.`a.b`"
     with closing(connect(target.port, dialect=None)) as go:
@@ -169,7 +169,7 @@ FINAL = {299, 300, 303, 304, 305, 313, 315, 318, 319, 401, 411, 602}
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_only_listed_errors_are_final(dialect: Dialect) -> None:
+def test_only_the_listed_status_codes_are_classified_as_not_retryable(dialect: Dialect) -> None:
     for code in set(Status) - {Status.SUCCESS, Status.EXECUTE_STATEMENT_ERROR, Status.UNDEFINED_TEMPLATE}:
         error = CallerError(code, "any")
         assert outcome_of(error).is_final is (code in FINAL), code
@@ -178,13 +178,13 @@ def test_only_listed_errors_are_final(dialect: Dialect) -> None:
     assert outcome_of_code(9_999, dialect) is WriteOutcome.UNKNOWN
 
 
-def test_errors_that_share_a_code_with_a_rejection_are_not_final() -> None:
+def test_transient_errors_are_retryable_even_if_they_share_a_code_with_a_rejection() -> None:
     read_only = CallerError(Status.QUERY_PROCESS_ERROR, READ_ONLY_MESSAGE)
     for error in (read_only, StaleSchema("stale"), CreationDenied("denied")):
         assert outcome_of(error) is WriteOutcome.RETRYABLE
 
 
-def test_a_timeout_is_reported_before_a_rejection() -> None:
+def test_timeout_takes_precedence_over_a_rejection_in_the_insert_status() -> None:
     invalid, timeout = CallerError(Status.STORAGE_ENGINE_ERROR, "type"), OutcomeUnknown("timeout")
     assert most_severe([None, invalid, timeout, invalid]) is timeout
     failures = [WriteFailure(0, None, invalid), WriteFailure(0, None, timeout)]

@@ -23,7 +23,7 @@ from tests.cluster.coordinator.write.test_insert_routing import (
 from tests.support.raft_drivers import run_virtual, world_of
 
 
-class Watched(FakeProposals):
+class RecordingProposals(FakeProposals):
     """Fake proposals that record unbatched entries and reject the partitions in `refused` within a batch."""
 
     def __init__(self, refused: dict[int, CallerError]) -> None:
@@ -48,12 +48,12 @@ class Watched(FakeProposals):
             if kind not in (EntryKind.LIST_PARTITION, EntryKind.OPEN_SHARD):
                 return await super().propose_together(group, wanted, deadline)
             refusal = self.refused.get(header.shard_key)
-            found = refusal or await super().propose_when_ready(group, payload, deadline)
-            outcomes.append(found)
+            outcome = refusal or await super().propose_when_ready(group, payload, deadline)
+            outcomes.append(outcome)
         return outcomes
 
 
-def insert(times: list[int], proposals: Watched) -> list[WriteFailure]:
+def insert(times: list[int], proposals: RecordingProposals) -> list[WriteFailure]:
     async def main() -> list[WriteFailure]:
         world = world_of(3)
         return await writer_with(world, FakeCatalog(), proposals).insert(
@@ -63,20 +63,20 @@ def insert(times: list[int], proposals: Watched) -> list[WriteFailure]:
     return run_virtual(main)
 
 
-def test_many_new_partitions_are_opened_by_few_calls() -> None:
+def test_new_partitions_are_opened_in_batches() -> None:
     partitions = list(range(3 * SHARDS_PER_CALL_MAX))
-    proposals = Watched({})
-    assert not insert([at * INTERVAL for at in partitions], proposals)
+    proposals = RecordingProposals({})
+    assert not insert([partition * INTERVAL for partition in partitions], proposals)
     assert not proposals.alone
     assert sorted(proposals.opened) == partitions
     assert proposals.calls == 3 + 3 + 1  # lists, opens, and the rows
 
 
-def test_a_partition_that_is_refused_among_others_is_opened_alone() -> None:
-    proposals = Watched({2: Moved("its schema slot"), 4: CallerError(Status.PARTITION_NOT_READY, "not yet")})
-    assert not insert([at * INTERVAL for at in range(6)], proposals)
+def test_partition_rejected_in_a_batch_is_opened_separately() -> None:
+    proposals = RecordingProposals({2: Moved("its schema slot"), 4: CallerError(Status.PARTITION_NOT_READY, "not yet")})
+    assert not insert([partition * INTERVAL for partition in range(6)], proposals)
     assert sorted(proposals.alone) == sorted(
-        (kind, at) for kind in (EntryKind.LIST_PARTITION, EntryKind.OPEN_SHARD) for at in (2, 4)
+        (kind, partition) for kind in (EntryKind.LIST_PARTITION, EntryKind.OPEN_SHARD) for partition in (2, 4)
     )
     assert sorted(proposals.opened) == list(range(6))
-    assert sorted(proposals.written) == [at * INTERVAL for at in range(6)]
+    assert sorted(proposals.written) == [partition * INTERVAL for partition in range(6)]

@@ -60,7 +60,9 @@ def test_a_grant_on_a_path_does_not_cover_what_is_below_it(
     assert count(target, path) == 4
 
 
-def test_a_ttl_needs_the_series_that_it_expires(target: Target, login: Callable[..., ServerConnection]) -> None:
+def test_set_ttl_requires_write_privilege_on_the_affected_series(
+    target: Target, login: Callable[..., ServerConnection]
+) -> None:
     path = filled(target)
     user = login(V1_0, f"WRITE ON {path}, {path}.open")
     assert [code_of(user, f"SET TTL TO {where} 1") for where in (path, f"{path}.open")] == [803, 803]
@@ -112,12 +114,14 @@ def test_only_root_sets_the_password_of_root(
 
 
 @pytest.mark.parametrize("statement", ["FLUSH", "CLEAR CACHE", "SHOW QUERIES", "SHOW CLUSTER", "SHOW DATA REGIONS"])
-def test_maintain_allows_operating_the_cluster(login: Callable[..., ServerConnection], statement: str) -> None:
+def test_maintain_privilege_allows_cluster_operations(login: Callable[..., ServerConnection], statement: str) -> None:
     assert code_of(login(V1_0, "WRITE ON root.**"), statement) == 803
     assert code_of(login(V1_0, "MAINTAIN ON root.**"), statement) == 200
 
 
-def test_templates_are_listed_only_with_extend_template(target: Target, login: Callable[..., ServerConnection]) -> None:
+def test_listing_templates_requires_the_extend_template_privilege(
+    target: Target, login: Callable[..., ServerConnection]
+) -> None:
     name = unique("template")
     target.run(f"CREATE DEVICE TEMPLATE {name} (v DOUBLE)")
     statements = ["SHOW DEVICE TEMPLATES", f"SHOW PATHS SET DEVICE TEMPLATE {name}"]
@@ -168,7 +172,9 @@ def test_0_12_listings_leave_out_what_the_user_may_not_read(
     assert "secret" not in user.call("fetchMetadata", request(user.session, "METADATA_IN_JSON")).metadataInJson
 
 
-def test_create_cq_does_not_name_hidden_series(target: Target, login: Callable[..., ServerConnection]) -> None:
+def test_create_continuous_query_error_does_not_reveal_unreadable_series(
+    target: Target, login: Callable[..., ServerConnection]
+) -> None:
     path, name = filled(target), unique("cq")
     target.run(f"CREATE TIMESERIES {path}.secret.recipe TEXT")
     planner = login(V1_0, "USE_CQ ON root.**", f"READ ON {path}.open.**")

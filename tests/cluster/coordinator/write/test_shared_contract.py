@@ -136,11 +136,11 @@ def together(trial: Trial, *requests: Awaitable[object]) -> list:
 def among_neighbours(interface: Records, time: int, *requests: Awaitable[object]) -> list:
     """Return the outcomes of requests that arrive among valid ones, which must be stored and planned together."""
     first, *others = [interface.write(device, time, device + 0.5) for device in range(NEIGHBOURS)]
-    with patch.object(ShardOpener, "locate", autospec=True, side_effect=ShardOpener.locate) as place:
+    with patch.object(ShardOpener, "locate", autospec=True, side_effect=ShardOpener.locate) as locate:
         outcomes = together(interface.trial, first, *requests, *others)
     assert [outcomes[0], *outcomes[1 + len(requests) :]] == [None] * NEIGHBOURS
     assert interface.stored(time) == [device + 0.5 for device in range(NEIGHBOURS)]
-    assert place.call_count <= 4 + len(requests)
+    assert locate.call_count <= 4 + len(requests)
     return outcomes[1 : 1 + len(requests)]
 
 
@@ -151,7 +151,7 @@ def test_new_series_share_a_lookup_and_known_ones_need_none(interface: Records) 
         assert look_up.call_count <= lookups_max
 
 
-def test_malformed_and_oversized_requests_fail_alone(interface: Records) -> None:
+def test_malformed_and_oversized_requests_do_not_fail_the_rest_of_their_batch(interface: Records) -> None:
     for time in 1, 2:  # the neighbours' series are new, then known
         requests = interface.write(0, 9, "text"), interface.write(0, 9, "x" * ENTRY_BYTES_MAX, "s")
         malformed, oversized = among_neighbours(interface, time, *requests)
@@ -188,7 +188,7 @@ def test_a_cancelled_request_does_not_cancel_others(interface: Records) -> None:
 
 
 @pytest.mark.parametrize("kind", [Records, Tablets, Mqtt])
-def test_a_row_of_a_joined_block_gets_the_error_that_it_would_get_alone(trial: Trial, kind: type[Records]) -> None:
+def test_batched_row_gets_the_same_error_as_an_unbatched_row(trial: Trial, kind: type[Records]) -> None:
     interface = kind(trial)
     interface.sql(f"CREATE TIMESERIES root.{interface.name}.d9.v BOOLEAN")
     (error,) = among_neighbours(interface, 1, interface.write(9, 1, 0.5))
@@ -224,7 +224,7 @@ def test_a_stuck_delete_delays_only_writes_to_its_series(trial: Trial, kind: typ
     assert interface.stored(1) == [device + 0.5 for device in range(NEIGHBOURS)]
 
 
-def test_published_rows_of_cached_series_keep_their_values_and_errors(trial: Trial) -> None:
+def test_mqtt_rows_for_cached_series_keep_their_values_and_per_row_errors(trial: Trial) -> None:
     interface = Mqtt(trial)
     path, sql = f"root.{interface.name}", interface.sql
 
@@ -253,7 +253,7 @@ def test_untyped_values_get_the_type_of_a_recreated_series(trial: Trial) -> None
     assert interface.stored(1) == [0.5]
 
 
-def test_lines_keep_their_numbers_and_their_quotes(trial: Trial) -> None:
+def test_batched_line_protocol_requests_have_independent_line_numbers_and_quoting(trial: Trial) -> None:
     assert send(trial, 1, 'a,id=0 v=0,s="" 0\nb,id=0 v=0 0') == []
     bodies = [
         "a,id=1 v=1 0",
@@ -280,7 +280,7 @@ def test_truncated_timestamps_collide_within_and_across_batches(trial: Trial) ->
     assert sql("SELECT count(*), sum(v) FROM fine WHERE time > 0") == [(18, 3)]
 
 
-def test_requests_that_are_parsed_together_get_their_own_collisions(trial: Trial) -> None:
+def test_timestamp_collisions_in_a_batch_are_reported_to_the_right_request(trial: Trial) -> None:
     sql, devices = SqlSession(trial), range(12)
     assert send(trial, 1, "\n".join(f"parsed,id={device} v=0 1" for device in devices)) == []
     lines = [f"parsed,id={device} v=1 {2 if device in (4, 9, 11) else 1}" for device in devices]

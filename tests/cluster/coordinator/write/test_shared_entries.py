@@ -57,7 +57,7 @@ def clients(*calls: Sequence[int]) -> Inserts:
     return work
 
 
-def test_who_comes_while_an_entry_is_under_way_shares_the_next_one() -> None:
+def test_inserts_that_arrive_while_an_entry_is_in_flight_share_the_next_entry() -> None:
     failures, proposals = run(clients([1], [2], [101], [3, 4], [202]))
     assert failures == [[]] * 5
     assert proposals.entries == [(EntryKind.INSERT, 1), (EntryKind.INSERT_SHARDS, 3)]
@@ -71,28 +71,32 @@ def test_calls_that_span_partitions_share_entries_with_each_other() -> None:
     assert sorted(proposals.written) == [1, 2, 3, 101, 102, 203]
 
 
-def test_rows_of_one_unit_are_an_ordinary_insert() -> None:
+def test_rows_for_a_single_shard_use_the_plain_insert_entry() -> None:
     _, proposals = run(clients([1], [2], [3]))
     assert proposals.entries == [(EntryKind.INSERT, 1)] * 2
 
 
 @pytest.mark.parametrize("stale", [StaleSchema("s"), CallerError(Status.EXECUTE_STATEMENT_ERROR, "a broken text")])
-def test_what_one_call_has_done_wrong_is_not_told_to_the_others(stale: CallerError) -> None:
+def test_error_of_one_insert_does_not_fail_others_in_the_shared_entry(stale: CallerError) -> None:
     def refuse(_: object, times: list[int]) -> CallerError | None:
         return stale if 3 in times else None
 
     failures, proposals = run(clients([1], [2], [3], [4]), refuse)
-    assert [[one.error.code for one in some] for some in failures] == [[], [], [stale.code], []]
+    assert [[outcome.error.code for outcome in outcomes] for outcomes in failures] == [[], [], [stale.code], []]
     assert sorted(proposals.written) == [1, 2, 4]
 
 
-def test_whether_a_shared_entry_took_effect_can_be_unknown_to_all() -> None:
+def test_unknown_outcome_of_a_shared_entry_is_reported_to_all_its_callers() -> None:
     failures, proposals = run(clients([1], [2], [3]), lambda _, times: OutcomeUnknown("?") if 3 in times else None)
-    assert [[one.error.code for one in some] for some in failures] == [[], [Status.TIME_OUT], [Status.TIME_OUT]]
+    assert [[outcome.error.code for outcome in outcomes] for outcomes in failures] == [
+        [],
+        [Status.TIME_OUT],
+        [Status.TIME_OUT],
+    ]
     assert proposals.written == [1]
 
 
-def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
+def test_stalled_entry_delays_later_inserts_only_briefly() -> None:
     class Stuck(FakeProposals):
         async def propose_together(self, group: Any, wanted: Any, deadline: Deadline) -> list[Any]:
             if not self.calls_together:
@@ -117,16 +121,16 @@ def test_a_group_that_does_not_answer_holds_up_nobody_who_comes_later() -> None:
     assert run_virtual(main) == pytest.approx(WAIT_MS_MIN, abs=3)
 
 
-def test_a_call_with_many_rows_does_not_wait() -> None:
+def test_large_insert_does_not_wait_for_batching() -> None:
     """A small insert waits for the first entry, but not for the large one."""
     many = list(range(INTERVAL)) * (WAITING_BYTES_MAX // (16 * INTERVAL) + 1)
     _, proposals = run(clients([1], many, [2]))
-    assert proposals.most > 16 * len(many)
+    assert proposals.peak_bytes > 16 * len(many)
     assert proposals.entries == [(EntryKind.INSERT, 1)] * 3
     assert proposals.written[-1] == 2
 
 
-def test_what_no_code_expects_reaches_each_caller() -> None:
+def test_unexpected_exception_reaches_every_caller_of_a_shared_entry() -> None:
     def refuse(_: object, times: list[int]) -> CallerError | None:
         if 2 in times:
             raise InvariantViolation("a bug")
@@ -134,11 +138,11 @@ def test_what_no_code_expects_reaches_each_caller() -> None:
 
     class Raising(FakeProposals):
         async def propose_together(self, group: Any, wanted: Any, deadline: Deadline) -> list[Any]:
-            found = await super().propose_together(group, wanted, deadline)
-            for one in found:
-                if isinstance(one, InvariantViolation):
-                    raise one
-            return found
+            outcomes = await super().propose_together(group, wanted, deadline)
+            for outcome in outcomes:
+                if isinstance(outcome, InvariantViolation):
+                    raise outcome
+            return outcomes
 
     async def main() -> list[Any]:
         world = world_of(3)
@@ -148,4 +152,4 @@ def test_what_no_code_expects_reaches_each_caller() -> None:
 
     first, *others = run_virtual(main)
     assert first == []
-    assert [type(one) for one in others] == [InvariantViolation] * 2
+    assert [type(outcome) for outcome in others] == [InvariantViolation] * 2

@@ -8,22 +8,22 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 pytestmark = pytest.mark.slow(seconds=5)
 
 pytest.importorskip("iotdb.thrift.rpc.TSIService")
 
 INTO = "INSERT INTO root.ins.d"
-Ask = Callable[[str], list[str]]
+Execute = Callable[[str], list[str]]
 
 
 @pytest.fixture(scope="module")
-def execute(cluster: Processes) -> Iterator[Ask]:
+def execute(cluster: Processes) -> Iterator[Execute]:
     """A function that runs statements on the nodes in turn. SELECT, SHOW and CREATE use a 0.12 session."""
     pytest.importorskip("thrift")
-    later = [Peer("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
-    early = Peer("127.0.0.1", cluster.ports[0], {})
+    later = [TranscriptSession("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
+    early = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     turns = itertools.cycle(later)
 
     def answer(statement: str) -> list[str]:
@@ -36,11 +36,11 @@ def execute(cluster: Processes) -> Iterator[Ask]:
         peer.close()
 
 
-def code(answer: list[str]) -> str:
-    return answer[0]
+def code(result: list[str]) -> str:
+    return result[0]
 
 
-def test_types_of_new_series(execute: Ask) -> None:
+def test_insert_infers_the_types_of_new_series_from_literals(execute: Execute) -> None:
     text = "(time, a, b, c, d, e, f, g) VALUES (1, 1, 1.5, true, 'x', 10000000000, 1e2, 2024-01-01)"
     assert execute(f"INSERT INTO root.ins.new{text}") == ["ok"]
     shown = [line.split(" | ") for line in execute("SHOW TIMESERIES root.ins.new")[1:]]
@@ -55,7 +55,7 @@ def test_types_of_new_series(execute: Ask) -> None:
     ]
 
 
-def test_values_that_are_none_of_the_type(execute: Ask) -> None:
+def test_insert_rejects_values_of_the_wrong_type_and_stores_the_others(execute: Execute) -> None:
     for name, kind in (("i", "INT32"), ("l", "INT64"), ("d", "DOUBLE"), ("b", "BOOLEAN"), ("t", "TEXT")):
         assert execute(f"CREATE TIMESERIES root.ins.d.{name} WITH DATATYPE={kind}, ENCODING=PLAIN") == ["ok"]
     assert execute(f"{INTO}(time, i, l, t) VALUES (1, 1.5, 2.5, 3), (2, 1, 2.5, 4), (3, 1, 2, 5)") == [
@@ -78,7 +78,7 @@ def test_values_that_are_none_of_the_type(execute: Ask) -> None:
     ]
 
 
-def test_null_is_no_value(execute: Ask) -> None:
+def test_inserting_null_stores_no_point_and_creates_no_series(execute: Execute) -> None:
     assert execute("INSERT INTO root.ins.n(time, a, b) VALUES (1, null, 1), (2, 5, null), (3, null, null)") == ["ok"]
     assert execute("INSERT INTO root.ins.n(time, a) VALUES (1, null)") == ["ok"]
     assert execute("INSERT INTO root.ins.n(time, a, c) VALUES (4, 6, null)") == [
@@ -93,7 +93,7 @@ def test_null_is_no_value(execute: Ask) -> None:
     ]
 
 
-def test_the_earliest_value_decides_the_type(execute: Ask) -> None:
+def test_value_with_the_earliest_timestamp_decides_the_series_type(execute: Execute) -> None:
     assert execute("INSERT INTO root.ins.first(time, a, b) VALUES (3, 1, 'x'), (1, 'y', null), (2, 2, 5)") == [
         "error 507",
         "# Fail to insert measurements [b] caused by [data type is not consistent, input 'x', registered DOUBLE]",
@@ -106,13 +106,13 @@ def test_the_earliest_value_decides_the_type(execute: Ask) -> None:
     ]
 
 
-def test_times_that_are_no_milliseconds(execute: Ask) -> None:
+def test_insert_rejects_timestamps_too_large_for_millisecond_precision(execute: Execute) -> None:
     assert execute("INSERT INTO root.ins.t(time, a) VALUES (10000000000000, 1)") == ["ok"]
     assert code(execute("INSERT INTO root.ins.t(time, a) VALUES (1, 1), (10000000000001, 1)")) == "error 701"
     assert execute("SELECT a FROM root.ins.t")[1:] == ["10000000000000 | 1.0"]
 
 
-def test_thousands_of_rows(execute: Ask) -> None:
+def test_insert_with_thousands_of_rows_is_stored_in_full(execute: Execute) -> None:
     """The statement is too long to parse on the event loop, and spans several time partitions."""
     rows = ", ".join(f"({i * 3_600_000}, {i / 7}, 'text {i}', {i})" for i in range(8_000))
     assert execute(f"INSERT INTO root.ins.many(time, a, b, c) VALUES {rows}") == ["ok"]
@@ -121,14 +121,14 @@ def test_thousands_of_rows(execute: Ask) -> None:
     ]
 
 
-def test_a_batch_is_written_in_order(cluster: Processes, execute: Ask) -> None:
-    peer = Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
-    texts = [
+def test_a_batch_is_written_in_order(cluster: Processes, execute: Execute) -> None:
+    peer = TranscriptSession("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
+    statements = [
         "INSERT INTO root.ins.batch(time, a) VALUES (1, 1)",
         "INSERT INTO root.ins.batch(time, a) VALUES (2, 'x')",
         "INSERT INTO root.ins.batch(time, a) VALUES (1, 3), (3, 4)",
     ]
-    status = peer.client.executeBatchStatement(peer.types.TSExecuteBatchStatementReq(peer.session, texts))
+    status = peer.client.executeBatchStatement(peer.types.TSExecuteBatchStatementReq(peer.session, statements))
     peer.close()
     assert [part.code for part in status.subStatus] == [200, 507, 200]
     assert execute("SELECT a FROM root.ins.batch")[1:] == ["1 | 3.0", "3 | 4.0"]

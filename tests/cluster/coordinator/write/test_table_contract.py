@@ -29,7 +29,7 @@ def table(target: Target, properties: str = "") -> str:
     return f"root.{database}.t"
 
 
-def test_values_are_exact(interface: type[Interface], target: Target) -> None:
+def test_table_writes_store_values_exactly(interface: type[Interface], target: Target) -> None:
     device = table(target)
     points = [Point(device, T0 + row, value, "n", "INT64") for row, value in enumerate([2**53 + 1, -(2**63)])]
     points += [Point(device, T0, 52.5200066), Point(device, T0, True, "flag", "BOOLEAN")]
@@ -38,7 +38,9 @@ def test_values_are_exact(interface: type[Interface], target: Target) -> None:
 
 
 @pytest.mark.parametrize("fault", ["expired", "type"])
-def test_a_bad_row_costs_only_itself(interface: type[Interface], fault: str, target: Target) -> None:
+def test_invalid_table_row_is_rejected_and_the_other_rows_are_stored(
+    interface: type[Interface], fault: str, target: Target
+) -> None:
     device, now = table(target, "WITH (ttl=3600000)"), int(time.time() * 1000) - 60_000
     good = [Point(device, now + row, 1.5 + row) for row in range(4)]
     bad = Point(device, T0, 9.5) if fault == "expired" else Point(device, now + 9, True, type="BOOLEAN")
@@ -46,7 +48,7 @@ def test_a_bad_row_costs_only_itself(interface: type[Interface], fault: str, tar
     assert stored(target, [*good, bad]) == good
 
 
-def test_nothing_is_acknowledged_in_read_only_mode(interface: type[Interface], target: Target) -> None:
+def test_no_table_write_is_acknowledged_in_read_only_mode(interface: type[Interface], target: Target) -> None:
     points = [Point(table(target), T0, 1.5)]
     with closing(interface(target, points)) as request:
         target.run("SET SYSTEM TO READONLY")

@@ -12,7 +12,7 @@ from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.codec.idl import client as idl
 from tests.support.processes import Processes
-from tests.support.replay import Peer
+from tests.support.replay import TranscriptSession
 
 VALUES: dict[str, tuple[str, Any]] = {
     "BOOLEAN": ("?", True),
@@ -27,7 +27,7 @@ VALUES: dict[str, tuple[str, Any]] = {
     "STRING": ("", b"str"),
 }
 # The value types that a series of each type accepts, besides its own.
-TAKES = {
+COMPATIBLE_TYPES = {
     "INT64": "INT32 TIMESTAMP",
     "FLOAT": "INT32",
     "DOUBLE": "INT32 INT64 FLOAT TIMESTAMP",
@@ -72,32 +72,32 @@ class Client(ServerConnection):
 
 @pytest.fixture(scope="module")
 def clients(cluster: Processes) -> Iterator[list[Client]]:
-    made = [Client("127.0.0.1", port).log_in() for port in cluster.ports]
-    yield made
-    for client in made:
+    sessions = [Client("127.0.0.1", port).log_in() for port in cluster.ports]
+    yield sessions
+    for client in sessions:
         client.close()
 
 
 @pytest.fixture(scope="module")
 def execute(cluster: Processes) -> Iterator[Any]:
     pytest.importorskip("iotdb.thrift.rpc.TSIService")
-    peer = Peer("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
+    peer = TranscriptSession("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
     yield peer.answer
     peer.close()
 
 
 @pytest.mark.parametrize("call", ["record", "tablet"])
-def test_which_types_a_series_takes(clients: list[Client], call: str) -> None:
+def test_series_accepts_only_compatible_value_types(clients: list[Client], call: str) -> None:
     first, device = clients[0], f"root.takes.{call}"
     assert set(first.run(*(f"CREATE TIMESERIES {device}.{kind.lower()}x {kind}" for kind in VALUES))) == {200}
-    for at, kind in enumerate(VALUES):
+    for index, kind in enumerate(VALUES):
         for written in VALUES:
-            code = getattr(clients[at % 3], call)(device, [f"{kind.lower()}x"], [written]).code
-            taken = written == kind or written in TAKES.get(kind, "").split()
+            code = getattr(clients[index % 3], call)(device, [f"{kind.lower()}x"], [written]).code
+            taken = written == kind or written in COMPATIBLE_TYPES.get(kind, "").split()
             assert code == (200 if taken else 507), (kind, written)
 
 
-def test_values_are_those_of_the_series(clients: list[Client], execute: Any) -> None:
+def test_inserted_values_are_converted_to_the_series_type(clients: list[Client], execute: Any) -> None:
     device = "root.widen.d"
     assert set(clients[0].run(*(f"CREATE TIMESERIES {device}.{kind.lower()}x {kind}" for kind in VALUES))) == {200}
     names = ["int64x", "floatx", "doublex", "textx", "timestampx", "datex", "stringx"]
@@ -119,8 +119,8 @@ def test_new_series_have_the_types_that_the_client_names(clients: list[Client], 
     kinds = list(VALUES)
     assert clients[0].tablet("root.fresh.d", [f"{kind.lower()}x" for kind in kinds], kinds).code == 200
     shown = [line.split(" | ") for line in execute("SHOW TIMESERIES root.fresh.d.*")[1:]]
-    found = {row[0].strip('"').rsplit(".", 1)[1]: (row[3], row[4], row[5]) for row in shown}
-    assert found == {
+    definitions = {row[0].strip('"').rsplit(".", 1)[1]: (row[3], row[4], row[5]) for row in shown}
+    assert definitions == {
         f"{kind.lower()}x": (f'"{kind}"', f'"{encoding}"', '"LZ4"')
         for kind, encoding in (
             *((kind, "TS_2DIFF") for kind in ("INT32", "INT64", "TIMESTAMP", "DATE")),
@@ -131,23 +131,25 @@ def test_new_series_have_the_types_that_the_client_names(clients: list[Client], 
     }
 
 
-def test_bytes_come_back(clients: list[Client], cluster: Processes) -> None:
+def test_blob_reads_back_as_blob_for_modern_clients_and_as_text_for_older_ones(
+    clients: list[Client], cluster: Processes
+) -> None:
     client = clients[2]
     assert client.record("root.blob.d", ["b"], ["BLOB"]).code == 200
-    before = Client("127.0.0.1", cluster.ports[1]).log_in("V_0_13")
-    for reader, kind, cell in ((client, "BLOB", b"\x01\xff"), (before, "TEXT", "\x01\xff".encode())):
+    legacy = Client("127.0.0.1", cluster.ports[1]).log_in("V_0_13")
+    for reader, kind, cell in ((client, "BLOB", b"\x01\xff"), (legacy, "TEXT", "\x01\xff".encode())):
         request = idl().TSExecuteStatementReq(reader.session, "SELECT b FROM root.blob.d", 0, 10)
-        answer = reader.call("executeQueryStatement", request)
-        assert answer.dataTypeList == [kind]
-        assert answer.queryDataSet.valueList == [struct.pack(">i", len(cell)) + cell]
-    before.close()
+        response = reader.call("executeQueryStatement", request)
+        assert response.dataTypeList == [kind]
+        assert response.queryDataSet.valueList == [struct.pack(">i", len(cell)) + cell]
+    legacy.close()
 
 
-def test_aligned_devices(clients: list[Client], execute: Any) -> None:
-    one, two, _ = clients
-    assert one.record("root.align.a", ["x"], ["DOUBLE"], aligned=True).code == 200
-    assert two.tablet("root.align.p", ["x"], ["DOUBLE"]).code == 200
-    assert two.tablet("root.align.a", ["x"], ["DOUBLE"], 2).code == 200, "what exists can be written either way"
+def test_new_series_must_match_the_alignment_of_their_device(clients: list[Client], execute: Any) -> None:
+    first, second, _ = clients
+    assert first.record("root.align.a", ["x"], ["DOUBLE"], aligned=True).code == 200
+    assert second.tablet("root.align.p", ["x"], ["DOUBLE"]).code == 200
+    assert second.tablet("root.align.a", ["x"], ["DOUBLE"], 2).code == 200, "what exists can be written either way"
     for client in clients:
         assert client.record("root.align.a", ["y"], ["DOUBLE"]).code == 609
         assert client.tablet("root.align.p", ["y"], ["DOUBLE"], aligned=True).code == 609
@@ -157,15 +159,15 @@ def test_aligned_devices(clients: list[Client], execute: Any) -> None:
     ]
 
     def create(device: str, names: list[str], kinds: list[int], encodings: list[int]) -> int:
-        request = idl().TSCreateAlignedTimeseriesReq(one.session, device, names, kinds, encodings, [8] * len(names))
-        return int(one.call("createAlignedTimeseries", request).code)
+        request = idl().TSCreateAlignedTimeseriesReq(first.session, device, names, kinds, encodings, [8] * len(names))
+        return int(first.call("createAlignedTimeseries", request).code)
 
     assert create("root.align.c", ["a", "b"], [1, 8], [4, 9]) == 200
     assert create("root.align.c", ["a", "z"], [1, 8], [4, 9]) == 503
     assert create("root.align.e", ["a", "z"], [1, 5], [4, 9]) == 507
     assert create("root.align.f", ["a", "a"], [1, 1], [4, 4]) == 701
     assert create("root.align.p", ["a"], [1], [4]) == 609
-    assert one.run("CREATE TIMESERIES root.align.c.plain INT32") == [609]
+    assert first.run("CREATE TIMESERIES root.align.c.plain INT32") == [609]
     shown = execute("SHOW TIMESERIES root.align.c.*")[1:]
     assert [line.split(" | ")[3:6] for line in shown] == [
         ['"INT32"', '"TS_2DIFF"', '"ZSTD"'],
@@ -173,27 +175,27 @@ def test_aligned_devices(clients: list[Client], execute: Any) -> None:
     ]
 
 
-def test_clients_of_0_12_see_series_as_they_know_them(clients: list[Client], cluster: Processes) -> None:
+def test_0_12_clients_see_newer_data_types_as_legacy_types(clients: list[Client], cluster: Processes) -> None:
     assert clients[0].record("root.old.a", ["x", "y"], ["TIMESTAMP", "STRING"], aligned=True).code == 200
-    before = Client("127.0.0.1", cluster.ports[1]).log_in("")
-    shown = before.call("fetchMetadata", idl().TSFetchMetadataReq(before.session, "METADATA_IN_JSON"))
+    legacy = Client("127.0.0.1", cluster.ports[1]).log_in("")
+    shown = legacy.call("fetchMetadata", idl().TSFetchMetadataReq(legacy.session, "METADATA_IN_JSON"))
     assert "$" not in shown.metadataInJson
     assert '"args":"{}"' in shown.metadataInJson.replace(" ", "")
-    request = idl().TSExecuteStatementReq(before.session, "SELECT x, y FROM root.old.a", 0, 10)
-    assert before.call("executeQueryStatement", request).dataTypeList == ["INT64", "TEXT"]
-    assert before.record("root.old.a", ["x", "z"], ["INT64", "INT32"]).code == 200
-    before.close()
+    request = idl().TSExecuteStatementReq(legacy.session, "SELECT x, y FROM root.old.a", 0, 10)
+    assert legacy.call("executeQueryStatement", request).dataTypeList == ["INT64", "TEXT"]
+    assert legacy.record("root.old.a", ["x", "z"], ["INT64", "INT32"]).code == 200
+    legacy.close()
     assert clients[1].record("root.old.a", ["w"], ["INT32"]).code == 609, "what they add is aligned, too"
 
 
-def test_clients_of_0_13_must_say_what_a_device_is(clients: list[Client], cluster: Processes) -> None:
+def test_0_13_inserts_must_match_the_alignment_of_the_device(clients: list[Client], cluster: Processes) -> None:
     assert clients[0].record("root.align13.a", ["x"], ["DOUBLE"], aligned=True).code == 200
-    before = Client("127.0.0.1", cluster.ports[1]).log_in("V_0_13")
-    assert before.record("root.align13.a", ["x"], ["DOUBLE"]).code == 303
-    assert before.record("root.align13.a", ["x"], ["DOUBLE"], aligned=True).code == 200
-    assert before.record("root.align13.a", ["x"], ["DOUBLE"]).code == 303, "also once the node knows the series"
-    assert before.run("CREATE TIMESERIES root.align13.a.y WITH DATATYPE=INT32") == [319]
-    before.close()
+    legacy = Client("127.0.0.1", cluster.ports[1]).log_in("V_0_13")
+    assert legacy.record("root.align13.a", ["x"], ["DOUBLE"]).code == 303
+    assert legacy.record("root.align13.a", ["x"], ["DOUBLE"], aligned=True).code == 200
+    assert legacy.record("root.align13.a", ["x"], ["DOUBLE"]).code == 303, "also once the node knows the series"
+    assert legacy.run("CREATE TIMESERIES root.align13.a.y WITH DATATYPE=INT32") == [319]
+    legacy.close()
 
 
 @pytest.mark.parametrize(
@@ -209,17 +211,19 @@ def test_clients_of_0_13_must_say_what_a_device_is(clients: list[Client], cluste
         (["`a.b`"], 1, 200),
     ],
 )
-def test_names_and_times(clients: list[Client], names: list[str], time: int, code: int) -> None:
+def test_insert_validates_measurement_names_and_timestamps(
+    clients: list[Client], names: list[str], time: int, code: int
+) -> None:
     for call in (clients[0].record, clients[1].tablet):
         assert call("root.named.d", names, ["INT32"] * len(names), time).code == code
 
 
-def test_no_series_lies_below_another(clients: list[Client]) -> None:
+def test_insert_cannot_create_a_series_below_another_series(clients: list[Client]) -> None:
     assert clients[0].record("root.below.d", ["s"], ["INT32"]).code == 200
     assert clients[1].record("root.below.d.s", ["x"], ["INT32"]).code == 507
 
 
-def test_the_first_failure_is_the_answer(clients: list[Client]) -> None:
+def test_insert_records_returns_only_the_first_failure(clients: list[Client]) -> None:
     client = clients[1]
     assert client.run("CREATE TIMESERIES root.first.d.i INT32") == [200]
     cells = [bytes([ClientType[kind]]) + cell(kind) for kind in ("INT32", "TEXT", "BOOLEAN")]
@@ -229,10 +233,12 @@ def test_the_first_failure_is_the_answer(clients: list[Client]) -> None:
     assert "inserting type TEXT" in status.message
 
 
-def test_texts_get_the_types_of_statements(clients: list[Client], execute: Any) -> None:
+def test_string_records_infer_types_like_sql_literals(clients: list[Client], execute: Any) -> None:
     client = clients[0]
-    texts = {"a": "1", "b": "true", "c": "abc", "d": "'x'", "e": "X'0a'", "f": "null", "g": "2024-01-01"}
-    request = idl().TSInsertStringRecordReq(client.session, "root.words.d", list(texts), list(texts.values()), 1, True)
+    strings = {"a": "1", "b": "true", "c": "abc", "d": "'x'", "e": "X'0a'", "f": "null", "g": "2024-01-01"}
+    request = idl().TSInsertStringRecordReq(
+        client.session, "root.words.d", list(strings), list(strings.values()), 1, True
+    )
     assert client.call("insertStringRecord", request).code == 507, "null alone makes no series"
     shown = [line.split(" | ") for line in execute("SHOW TIMESERIES root.words.d.*")[1:]]
     assert [row[3].strip('"') for row in shown] == ["DOUBLE", "BOOLEAN", "TEXT", "TEXT", "BLOB", "TEXT"]
