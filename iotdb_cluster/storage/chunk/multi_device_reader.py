@@ -97,12 +97,12 @@ class MultiDeviceGroup:
             raise CorruptData(f"{pages.path}: the devices of table group {number} do not have {record.rows} rows")
 
     @contextmanager
-    def sequential(self, *, cached: bool) -> Iterator[None]:
+    def sequential(self, *, cached: bool, single_read: bool = False) -> Iterator[None]:
         """Keep each column's last page within the `with` block, so a scan in row order decodes every page once.
 
-        `cached` enables the page cache.
+        `cached` enables the page cache. A `single_read` keeps no pages, so it may decode just a part of them.
         """
-        self._last_pages, self._cached = {}, cached
+        self._last_pages, self._cached = None if single_read else {}, cached
         try:
             yield
         finally:
@@ -163,9 +163,10 @@ class MultiDeviceGroup:
         for (page, size, part), count in zip(plan, counts, strict=True):
             interruption_point()
             begin, end = end, end + count
-            if count == size and not self._cached and (record := self._records(number, page)[0])[3] == size:
+            is_kept = self._cached or (count < size and self._last_pages is not None)
+            if not is_kept and isinstance(part, slice) and (record := self._records(number, page)[0])[3] == size:
                 self._count_page(number)
-                self.pages.numbers_into(record, values[begin:end])
+                self.pages.numbers_into(record, part, values[begin:end])
                 continue
             cells = self.page_cells(kind, number, page, size) or Column.nulls(kind, size)
             if isinstance(part, slice):

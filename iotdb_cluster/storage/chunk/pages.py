@@ -15,7 +15,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
-from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_into, decode_ranges
+from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges, decode_slice
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
@@ -136,12 +136,12 @@ class PageReader:
         valid.flags.writeable = False
         return Column(kind, spread(values, valid, rows), valid)
 
-    def numbers_into(self, record: PageRecord, out: Array) -> None:
-        """Decode the values of a page into `out`, bypassing the cache."""
-        offset, length, crc, _, codec, version, _ = record
+    def numbers_into(self, record: PageRecord, rows: slice, out: Array) -> None:
+        """Decode consecutive rows of a numeric page without nulls into `out`, bypassing the cache."""
+        offset, length, crc, count, codec, version, _ = record
         data = self.read(offset, length, crc, "a page")
         try:
-            decode_into(codec, version, data, out)
+            decode_slice(codec, version, data, count, rows, out)
         except CorruptData as error:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
 

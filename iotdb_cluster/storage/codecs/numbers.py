@@ -477,23 +477,42 @@ def decode_ranges(
         else:
             out[:] = np.add.outer(begins, steps).reshape(-1)[: len(out)]
         return
-    needed = ranges.stop
-    if version == CODEC_VERSION and codec == Codec.DECIMAL and dtype.kind == "f" and len(data) > _DECIMAL.size:
-        exponent, width, exceptions = _DECIMAL.unpack_from(data)
-        if exponent <= EXPONENT_MAX and width in (4, 8) and not exceptions:
-            inner_codec, inner_version, inner, end = take_nested(data, _DECIMAL.size)
-            if end == len(data):
-                integers = _decode_first(np.dtype(f"i{width}"), inner_codec, inner_version, inner, count, needed)
-                if dtype.itemsize == width:
-                    ranges.pick(integers, out.view(integers.dtype))
-                    np.divide(out.view(integers.dtype), 10.0**exponent, out=out, casting="same_kind")
-                else:
-                    picked = np.empty(len(out), integers.dtype)
-                    ranges.pick(integers, picked)
-                    out[:] = np.divide(picked, 10.0**exponent)
-                return
-    values = _decode_first(dtype, codec, version, data, count, needed)
-    ranges.pick(values, out)
+    if not (scaled := _first_scaled(dtype, codec, version, data, count, ranges.stop)):
+        ranges.pick(_decode_first(dtype, codec, version, data, count, ranges.stop), out)
+        return
+    integers, power = scaled
+    picked = out.view(integers.dtype) if dtype.itemsize == integers.itemsize else np.empty(len(out), integers.dtype)
+    ranges.pick(integers, picked)
+    np.divide(picked, power, out=out)
+
+
+def decode_slice(codec: int, version: int, data: bytes, count: int, rows: slice, out: Array) -> None:
+    """Decode consecutive rows of a page of `count` numbers into `out`, skipping what the codec allows of the rest."""
+    if len(out) == count:
+        decode_into(codec, version, data, out)
+    elif scaled := _first_scaled(out.dtype, codec, version, data, count, rows.stop):
+        integers, power = scaled
+        np.divide(integers[rows], power, out=out)
+    else:
+        out[:] = _decode_first(out.dtype, codec, version, data, count, rows.stop)[rows]
+
+
+def _first_scaled(
+    dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, needed: int
+) -> tuple[Array, float] | None:
+    """Return at least the first `needed` integers of a DECIMAL page, and their divisor.
+
+    Return None if the page has exceptions, a malformed header or another codec.
+    """
+    if version != CODEC_VERSION or codec != Codec.DECIMAL or dtype.kind != "f" or len(data) <= _DECIMAL.size:
+        return None
+    exponent, width, exceptions = _DECIMAL.unpack_from(data)
+    if exponent > EXPONENT_MAX or width not in (4, 8) or exceptions:
+        return None
+    codec, version, inner, end = take_nested(data, _DECIMAL.size)
+    if end != len(data):
+        return None
+    return _decode_first(np.dtype(f"i{width}"), codec, version, inner, count, needed), 10.0**exponent
 
 
 def _decode_first(dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, needed: int) -> Array:

@@ -109,6 +109,16 @@ def scan_cost(readers: Sequence[SnapshotReader], devices: Sequence[str], low: in
     return cost
 
 
+def _edge_cells(scan: MultiDeviceScan) -> int:
+    """Estimate the cells of other devices in the first and last pages that a scan reads: one page per group."""
+    rows = sum(
+        source.device_set.head.page_starts[1]
+        for source, _, indexes in scan.located
+        if isinstance(source.device_set, MultiDeviceGroup) and len(indexes) < len(source.device_set.devices)
+    )
+    return rows * (1 + len(scan.wanted) - len(scan.presence_only))
+
+
 class _ShardScan:
     def __init__(self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
         self._skipper, self._summarizer = skipper, summarizer
@@ -132,7 +142,7 @@ class _ShardScan:
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
             # A scan that exceeds the page cache would only evict the pages of other queries.
             total = int(cells.sum())
-            cached = 8 * total * len(batches) <= PAGE_CACHE_BYTES
+            cached = 8 * (total + _edge_cells(scan)) * len(batches) <= PAGE_CACHE_BYTES
             for overlap_group in (
                 [OverlapGroup([], list(located))] if self._merges_all(located, total) else overlap_groups(located)
             ):
@@ -160,16 +170,12 @@ class _ShardScan:
             for part in remaining:
                 if self._summarizer is not None and (totals := self._summarizer.compute(part)) is not None:
                     yield totals
-                    continue
-                device_set = part.source.device_set
-                with (
-                    device_set.sequential(cached=cached) if isinstance(device_set, MultiDeviceGroup) else nullcontext()
-                ):
-                    yield from self._read_independent(scan, part)
+                else:
+                    yield from self._read_independent(scan, part, cached)
         for piece in scan_pieces(scan._replace(located=overlapping)) if overlapping else ():
             yield from self._emit(piece)
 
-    def _read_independent(self, scan: MultiDeviceScan, located: LocatedDevices) -> Iterator[DeviceRows]:
+    def _read_independent(self, scan: MultiDeviceScan, located: LocatedDevices, cached: bool) -> Iterator[DeviceRows]:
         """Yield the rows of one source that need no merge.
 
         A file is read in its own order of devices, which may differ from the scan's.
@@ -183,15 +189,22 @@ class _ShardScan:
             positions, indexes = positions[order], indexes[order]
         cells, end = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)]))), 0
         with_times = self._with_times or cells.item(-1) < SMALL_PIECE_CELLS  # small pieces are combined by time
-        while (begin := end) < len(indexes):
-            interruption_point()
-            end = int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1
-            selected = positions[begin:end], indexes[begin:end]
-            piece = source.read(*selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times)
-            if piece is not None and is_shuffled:
-                piece = in_device_order([piece])
-            if piece is not None:
-                yield from self._emit(piece) if with_times else (DeviceRows.of(piece, scan.wanted),)
+        with (
+            source.device_set.sequential(cached=cached, single_read=cells.item(-1) <= self._slice_cells)
+            if isinstance(source.device_set, MultiDeviceGroup)
+            else nullcontext()
+        ):
+            while (begin := end) < len(indexes):
+                interruption_point()
+                end = int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1
+                selected = positions[begin:end], indexes[begin:end]
+                piece = source.read(
+                    *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times
+                )
+                if piece is not None and is_shuffled:
+                    piece = in_device_order([piece])
+                if piece is not None:
+                    yield from self._emit(piece) if with_times else (DeviceRows.of(piece, scan.wanted),)
 
     def _emit(self, piece: ScanPiece) -> Iterator[DeviceRows]:
         """Yield a piece, or hold it back to combine it with other small ones."""
