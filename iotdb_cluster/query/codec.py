@@ -52,7 +52,9 @@ def unpack_windows(buffers: Buffers) -> list[Int64Array]:
 
 def encode_request(request: PointRequest) -> bytes:
     windows = (request.starts, request.ends) if isinstance(request, Aggregate) else ()
-    return join(_REQUEST_ENCODER.encode(request), pack_windows(windows))
+    # The last field of a scan, `shards_max`, is only used for routing and is not sent.
+    header = ("scan", *msgspec.structs.astuple(request)[:-1]) if isinstance(request, Scan) else request
+    return join(_REQUEST_ENCODER.encode(header), pack_windows(windows))
 
 
 def decode_request(data: bytes | memoryview) -> PointRequest:

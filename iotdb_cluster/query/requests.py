@@ -375,7 +375,7 @@ class Scan(_PointRequestBase, frozen=True):
     batch_rows: int = 0
     ascending: bool = True
     fragment: bytes = b""
-    shards_max: int | None = None
+    shards_max: int | None = None  # must remain the last field; see `encode_request`
 
     @property
     def span(self) -> tuple[int, int]:
