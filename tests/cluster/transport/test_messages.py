@@ -1,6 +1,6 @@
-"""Peer messages stay compatible with the first release, because releases are mixed during an upgrade.
+"""Peer messages stay compatible with earlier releases, because releases are mixed during an upgrade.
 
-The tables below hold that release's encodings and must not change.
+The tables below hold each message as it was first encoded, and must not change.
 """
 
 from __future__ import annotations
@@ -62,6 +62,19 @@ READ_POINTS = m.ReadPoints(
 REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
+    ("insert compared", b"entry", b"entry"),
+    ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
+    ("shard devices", '{"group":3,"storage_group":7,"shard":9}', m.ShardRequest(3, 7, 9)),
+    ("digest page", '{"group":3,"storage_group":7,"shard":9,"after":"d"}', m.ReadDigestPage(3, 7, 9, "d")),
+    ("deletions", '{"group":3}', m.GroupRequest(3)),
+    ("empty shards", '{"group":3,"storage_group":7,"shards":[[9,5,1]]}', m.ShardsRequest(3, 7, [(9, 5, 1)])),
+    ("live hashes", '{"group":3,"storage_group":7,"shards":[[9,5,1]]}', m.ShardsRequest(3, 7, [(9, 5, 1)])),
+    (
+        "live devices",
+        '{"group":3,"storage_group":7,"shards":[],"consistency":"mid","low":1,"high":2,"prefixes":["p"],'
+        '"after":"d","enough":null}',
+        m.FindLiveDevices(3, 7, [], "mid", 1, 2, ("p",), "d", None),
+    ),
     (
         "propose together",
         b"\x00\x00\x00\x03\x01\x00\x00\x00\x04null\x00\x00\x00\x02e1\x00\x00\x00\x02e2",
@@ -224,6 +237,16 @@ WITHOUT_RESPONSE = (
 RESPONSES: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_RESPONSE),
     ("purge columns", "null", None),
+    *((name, "[4,9]", [4, 9]) for name in ("insert compared", "shard devices", "empty shards")),
+    (
+        "shard survey",
+        '{"units":{"9":[1,2]},"listed":[9],"layouts":{"0":[4,1]},"roster":"YQ=="}',
+        m.ShardSurvey({9: [1, 2]}, [9], {0: (4, 1)}, b"a"),
+    ),
+    ("digest page", '{"records":[["d","YQ=="]],"more":true}', m.DigestPage([("d", b"a")], True)),
+    ("deletions", '{"term":2,"indexes":{"7":40}}', m.LastDeletions(2, {7: 40})),
+    ("live hashes", b"hashes", b"hashes"),
+    ("live devices", '{"lines":["d"],"more":false,"has_enough":false}', m.DevicePage(["d"], False)),
     ("propose", "null", None),
     ("propose", '{"epoch":2,"series":[4,[300,"there"]]}', {"series": [4, [300, "there"]], "epoch": 2}),
     (
