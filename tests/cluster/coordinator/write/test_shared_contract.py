@@ -280,6 +280,15 @@ def test_truncated_timestamps_collide_within_and_across_batches(trial: Trial) ->
     assert sql("SELECT count(*), sum(v) FROM fine WHERE time > 0") == [(18, 3)]
 
 
+def test_joined_single_line_requests_do_not_overwrite_each_other(trial: Trial) -> None:
+    sql = SqlSession(trial)
+    assert send(trial, 1, "single,id=0 v=0 1") == []
+    # The parser and the writer each pass one request on without waiting. The others are joined.
+    bodies = ["single,id=0 v=0 1"] * 2 + [f"single,id=0 v={number} {10**6 + number}" for number in (1, 2, 3)]
+    assert together(trial, *(rejected_lines(sql, body) for body in bodies)) == [[], [], [], [1], [1]]
+    assert sql("SELECT v FROM single WHERE time > 0") == [(1,)]
+
+
 def test_timestamp_collisions_in_a_batch_are_reported_to_the_right_request(trial: Trial) -> None:
     sql, devices = SqlSession(trial), range(12)
     assert send(trial, 1, "\n".join(f"parsed,id={device} v=0 1" for device in devices)) == []
