@@ -17,9 +17,9 @@ def test_superscript_is_not_a_client_port() -> None:
         cli_command.parse_arguments(["-p", "²"])
 
 
-def test_superscript_is_not_a_meta_port() -> None:
-    with pytest.raises(BadConfiguration, match="specify the node"):
-        remove._parse(["127.0.0.1", "²"])
+def test_superscript_is_not_a_meta_port(capsys: pytest.CaptureFixture[str]) -> None:
+    assert remove.main(["127.0.0.1", "²"]) == remove.BAD_ARGUMENTS
+    assert "specify the node" in capsys.readouterr().err
 
 
 def test_superscript_is_not_a_node_id() -> None:

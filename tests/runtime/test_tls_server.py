@@ -27,5 +27,5 @@ async def test_close_releases_a_connection_whose_handshake_has_not_started() -> 
         with socket.create_connection(address):
             server._accept()
             await server.close()
-            await asyncio.wait(server._handshakes)
+            await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
             assert [connection.fileno() for connection in accepted] == [-1]

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from iotdb_cluster.server.http.rest.bodies import HttpError
-from iotdb_cluster.server.http.rest.logins import _parse_basic
+from iotdb_cluster.server.http.rest.logins import login
 
 
 @pytest.mark.parametrize("credentials", ["é", "\udce9", "!", "/zo=", "cm9vdA=="])
-def test_malformed_credentials_are_a_client_error(credentials: str) -> None:
+async def test_malformed_credentials_are_a_client_error(credentials: str) -> None:
     with pytest.raises(HttpError, match="Illegal format"):
-        _parse_basic(f"Basic {credentials}")
+        await login(None, f"Basic {credentials}", "127.0.0.1:1", "Z")
