@@ -23,7 +23,6 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnkn
 from iotdb_cluster.dialects.write_outcomes import is_transient
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import run_by_cost
-from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
@@ -174,7 +173,7 @@ class TableWriter:
             stored = np.ones(len(tablet), np.bool_)
             for failure in failures:
                 stored[slice(None) if failure.rows is None else failure.rows] = False
-            values = await run_by_cost(workers, cost, plan.attribute_values, rows, tablet, stored, pool=Pool.UPKEEP)
+            values = await run_by_cost(workers, cost, plan.attribute_values, rows, tablet, stored)
             try:
                 if any(values.values()):
                     await self._attributes.write(self._catalog.table_storage(plan.table.storage_path), values, deadline)
