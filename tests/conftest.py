@@ -111,9 +111,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 
 @pytest.fixture
 def new_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., Processes]]:
-    """A factory for clusters that are stopped after the test. It takes the parameters of `Processes` and does not start
-    them.
-    """
+    """A factory for unstarted clusters, with the parameters of `Processes`. They are stopped after the test."""
     clusters: list[Processes] = []
 
     def make(**parameters: Any) -> Processes:

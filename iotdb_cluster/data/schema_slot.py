@@ -152,7 +152,7 @@ def list_partition(state: DatabaseState, header: EntryHeader, body: ListPartitio
 
     In a partition with several buckets, the shard's "slot" is added. For bucket 0 there is also the layout, "buckets"
     and "fill", and if the entry has devices the "roster" in hex. Other buckets get the layout as the pair "layout".
-    After a database's first cleanup, "generation" and "cleanup" are added; see `OpenUnit`.
+    After a database's first cleanup, "generation" and "cleanup" are added; see `OpenShard`.
     """
     key, sharding = header.shard_key, state.sharding
     check_listing(state, header)

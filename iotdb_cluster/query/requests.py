@@ -345,9 +345,7 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _PointRequestBase(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str.lower):
-    """A request for points. Values are rounded to `MeasurementInfo.decimals`; points before `visible_from` are
-    hidden.
-    """
+    """A request for points, rounded to `MeasurementInfo.decimals`. Points before `visible_from` are hidden."""
 
     parts: tuple[DevicePart, ...]
 
@@ -420,9 +418,7 @@ PointRequest: TypeAlias = Scan | Aggregate | Latest
 
 @dataclass(frozen=True, slots=True)
 class ReadCounters:
-    """Requests what the statement has read and skipped so far. Response: a Counter with keys such as
-    `pages_skipped`.
-    """
+    """Requests what the statement has read and skipped so far. Response: a Counter with keys like `pages_skipped`."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -512,7 +512,7 @@ class RawNode:
 
     @property
     def has_output(self) -> bool:
-        """Whether messages wait, or role or leader changed: then there is a `Ready`."""
+        """Whether a `Ready` is due because messages wait to be sent, or the role or leader has changed."""
         raft = self.core
         return bool(raft.messages or raft.after_append) or raft.leader != self._leader or raft.role is not self._role
 

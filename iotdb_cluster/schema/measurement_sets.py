@@ -125,7 +125,7 @@ class InternTable(Generic[M]):
         self._generation += 1
 
     def apply_changes(self, old: M, changes: Mapping[str, Any], users: int = 1) -> M:
-        """Apply changes on behalf of `users` devices that refer to `old`, and return their new interned map."""
+        """Return the interned map for `old` with `changes` applied, and move `users` device references to it."""
         if not changes:
             return old
         in_place = old.users == users and old.generation == self._generation

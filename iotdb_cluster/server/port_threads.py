@@ -127,9 +127,7 @@ class PortThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     async def serve(self, on_listening: Callable[[], None], stop: asyncio.Event) -> None:
-        """Serve until `stop` is set, calling `on_listening` once clients can connect. Raises OSError if binding
-        fails.
-        """
+        """Serve until `stop` is set; call `on_listening` once clients can connect. Raises OSError if binding fails."""
         raise NotImplementedError
 
     def start(self) -> None:

@@ -103,9 +103,7 @@ class _Stream(asyncio.Protocol):
 
 
 class SimulatedClient:
-    """A client session with one node. A failed connection raises OutcomeUnknown, or NO_CONNECTION if nothing was
-    sent.
-    """
+    """A session with one node. A failed connection raises OutcomeUnknown, or NO_CONNECTION if nothing was sent."""
 
     def __init__(
         self,

@@ -132,9 +132,7 @@ class RegisterClients:
         registers: Sequence[Register],
         should_stop: Callable[[], bool],
     ) -> None:
-        """Provoke stale reads: keep reading through one node while writing through the others, until
-        `should_stop()`.
-        """
+        """Provoke stale reads: read through one node while writing through the others, until `should_stop()`."""
         interval_s = rng.choice((0.05, 0.1, 0.15))
 
         def done() -> bool:

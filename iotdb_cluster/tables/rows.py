@@ -26,7 +26,7 @@ _STRINGS = (ClientType.STRING, ClientType.TEXT)
 class TableRows:
     """Rows to write to a table, in any order. For equal tags and time, each field's last non-null value wins.
 
-    `shape` (see `common.columns.client_shape`) has the names and types of `columns`, without the time. Case is ignored
+    `shape` (see `common.blocks.client_shape`) has the names and types of `columns`, without the time. Case is ignored
     in column names; `table` must be in lower case. `tables.arrays.from_arrow` makes columns from Arrow arrays.
     With `remainders`, the nanoseconds cut off `times`, a row fails if it would overwrite a value of another timestamp.
     """

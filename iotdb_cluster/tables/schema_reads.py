@@ -102,9 +102,7 @@ def _attribute_chars(labels: LabelSet) -> int:
 
 
 def _deduplicate_attributes(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
-    """Deduplicate the devices' attributes. Return each device's index (empty if all are equal) and the distinct
-    ones.
-    """
+    """Deduplicate device attributes. Return each device's index (empty if all are equal) and the distinct ones."""
     distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
     number_of: Memo[LabelSet, int] = Memo(lambda label_set: distinct[_attributes(label_set)])
     numbers = list(map(number_of.__getitem__, labels))

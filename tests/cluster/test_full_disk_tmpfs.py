@@ -75,9 +75,7 @@ class Tablets:
         return refused
 
     def write_until_taken(self) -> None:
-        """Insert until every device accepts a tablet in succession, because each leader detects free space
-        separately.
-        """
+        """Insert until all devices accept a tablet in succession, since each leader detects free space separately."""
         began = time.monotonic()
         taken = 0
         while taken < DEVICES:

@@ -1,4 +1,4 @@
-"""What a new user does first: the examples, and a look at the cluster with nodetool, against real processes."""
+"""A new user's first steps on real processes: running the examples and inspecting the cluster with nodetool."""
 
 import json
 import re

@@ -633,9 +633,7 @@ def without(part: str) -> Iterator[dict[str, bool]]:
 
 
 def run_schedules(first: int, count: int, part: str = "", stop_at: int = 0) -> list[tuple[int, str]]:
-    """Run `count` seeds and return (seed, violation) for each failure. Stop after `stop_at` failures, unless it is
-    0.
-    """
+    """Run `count` seeds and return (seed, violation) for each failure. Stop after `stop_at` failures (0: never)."""
     failures: list[tuple[int, str]] = []
     with without(part) as switches:
         for seed in range(first, first + count):

@@ -373,9 +373,7 @@ def test_newer_slot_epoch_in_meta_rejects_reads_but_not_logged_inserts(log: Log)
 
 
 def test_write_is_rejected_as_moved_only_after_the_log_records_the_move(log: Log) -> None:
-    """After `Moved`, a coordinator retries under a new request id, so a pending earlier attempt must not be applied
-    too.
-    """
+    """After `Moved`, a coordinator retries with a new request id, so a pending earlier attempt must not also apply."""
     log.create("s")
     log.open()
     insert = log.insert([1], [2])

@@ -27,9 +27,7 @@ def meta() -> Meta:
 
 
 def test_legacy_ttl_in_a_microsecond_cluster_is_inactive_until_set_again() -> None:
-    """Release 0.1 treated microsecond timestamps as milliseconds, and its clusters store no unit for their
-    intervals.
-    """
+    """Release 0.1 treated microsecond timestamps as milliseconds, and its clusters store no interval unit."""
     meta, hour = MetaState(), 3_600_000
     meta.cluster.settings = {"timestamp_precision": "us"}
     assert (meta.ttl_as_set(hour), meta.effective_ttl(hour)) == (hour, None)

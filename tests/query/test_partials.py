@@ -71,9 +71,7 @@ def expected(function: str, cells: list[tuple[int, Any]]) -> Any:
 
 
 def is_sum_of(total: float, values: list[Any]) -> bool:
-    """Return whether `total` is the sum of `values` within the error of a double-double, which can decide a near
-    tie.
-    """
+    """Return whether `total` is the sum of `values` within a double-double's error, which can decide a near tie."""
     exact, error = sum(map(Fraction, values)), sum(abs(Fraction(value)) for value in values) / 10**28
     return float(exact - error) <= total <= float(exact + error)
 

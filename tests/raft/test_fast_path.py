@@ -191,9 +191,7 @@ class Replica:
 
 
 class Twins:
-    """A regular and a fast replica of one member. Both get the same inputs; only the regular one's messages are
-    sent.
-    """
+    """A regular and a fast replica of one member, with the same inputs. Only the regular one's messages are sent."""
 
     def __init__(self, number: int, seed: int, window: int) -> None:
         self.number = number

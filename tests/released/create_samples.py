@@ -5,7 +5,7 @@
     git worktree remove /tmp/release
 
 This creates `tests/released/COMMIT/` with `data.tar.xz` (the stopped nodes' directories and the queries) and
-`results.csv` (the results). `test_samples.py` tests every such directory. If a new release stores something new, first
+`answers.csv` (the results). `test_samples.py` tests every such directory. If a new release stores something new, first
 add it to this file and to `questions.sql`. Never regenerate an earlier release's directory, because it represents the
 data of that release's users. A wrong result is corrected by hand (d08a80a rounded 2.55 to 2.5, whereas Apache IoTDB
 returns 2.6).

@@ -1,6 +1,4 @@
-"""Thrift decoding returns a value or raises `MalformedMessage` for any input, quickly and without reading past the
-frame.
-"""
+"""Thrift decoding of any input quickly returns a value or raises `MalformedMessage`, and stays within the frame."""
 
 from __future__ import annotations
 

@@ -41,9 +41,7 @@ def until(condition: Callable[[], object], describe: Callable[[], str]) -> None:
 
 
 class Machine:
-    """One machine of a test cluster, with its own loopback address, configuration and supervisor. `index` starts at
-    1.
-    """
+    """One machine of a test cluster, with its own loopback address, settings and supervisor. `index` starts at 1."""
 
     def __init__(self, directory: Path, offset: int, index: int) -> None:
         self.home, self.host = directory / f"machine{index}", f"127.0.0.{index}"

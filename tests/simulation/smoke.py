@@ -77,9 +77,7 @@ async def _write(world: World, rng: random.Random, history: _History, writer: in
 
 
 async def _inject_faults(simulation: Simulation, rng: random.Random, absence_ms: float = 0.0) -> int:
-    """Inject crashes and network faults, and return the number of crashes. One node is down for the first
-    `absence_ms`.
-    """
+    """Inject crashes and network faults, and return the crash count. One node is down for the first `absence_ms`."""
     crashes = 0
     back = simulation.now_ms + absence_ms
     end = back + FAULTS_MS

@@ -88,9 +88,7 @@ def test_linearizability_checker_matches_brute_force_on_arbitrary_histories(oper
 
 
 def atomic_history(rng: random.Random, count: int, width: int, known: float = 0.97) -> list[ClientOperation]:
-    """Return a linearizable history of five clients. `known` is the share of writes and deletes with a known
-    outcome.
-    """
+    """Return a linearizable history of five clients. `known` is the share of changes whose outcome is known."""
     state: CellValues = (None,) * width
     running: dict[str, tuple[int, Action | str, Action | None]] = {}
     history: list[ClientOperation] = []

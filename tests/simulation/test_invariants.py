@@ -231,9 +231,7 @@ def test_checker_detects_committed_entries_lost_in_a_restart() -> None:
 
 
 def _restart_and_catch_up(content: str) -> World:
-    """Let replica A apply `2 * DIGEST_ENTRIES` entries, then restart B at entry 3 with `content` and let it catch
-    up.
-    """
+    """Let replica A apply `2 * DIGEST_ENTRIES` entries; restart B at entry 3 with `content` and let it catch up."""
     world = World()
     run = entries(1, *[b"x"] * (2 * DIGEST_ENTRIES))
     world.a.machine.apply(run)

@@ -27,7 +27,7 @@ Cells = dict[tuple[int, int], list[Any]]  # by device position and time
 
 
 def cells_of(slices: Iterable[DeviceRows]) -> Cells:
-    """Collect slices, which must each be sorted and must have no row in common."""
+    """Return a scan's values by (device, time). Assert that each slice is sorted and that no row occurs twice."""
     cells: Cells = {}
     for rows in slices:
         assert (np.diff(rows.devices) > 0).all()

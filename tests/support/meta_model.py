@@ -58,9 +58,7 @@ class Meta:
         assert (caught.value.code, caught.value.message) == (code, message)
 
     def refuses(self, part: str, command: Callable[..., bytes], *fields: Any) -> None:
-        """Assert that a command is rejected with a message containing `part`, and leaves the cluster state
-        unchanged.
-        """
+        """Assert that a command is rejected with a message containing `part`, and changes no cluster state."""
         before = self.state.cluster.dump()
         with pytest.raises(CallerError) as caught:
             self.do(command, *fields)

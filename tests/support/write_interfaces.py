@@ -206,7 +206,7 @@ class Interface:
         raise NotImplementedError
 
     def close(self) -> None:
-        """Release what the request holds."""
+        """Release the resources used to send the write, such as its connection."""
 
 
 class Thrift(Interface):

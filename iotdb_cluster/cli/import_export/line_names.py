@@ -17,9 +17,7 @@ from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 
 
 class LineNames:
-    """The names and types for all line protocol files of an import. Attributes are keyed by the new measurement
-    name.
-    """
+    """The names and types for an import's line protocol files. Attributes are keyed by the new measurement name."""
 
     def __init__(self, survey: LineSurvey, options: Options) -> None:
         names_in_files = {*survey.keys, *(key.name for keys in survey.keys.values() for key in keys)}

@@ -82,9 +82,7 @@ class LineFile:
 
 
 class LineSurvey:
-    """Collects the measurements, types and repeated times of line protocol files. `close` removes its temporary
-    file.
-    """
+    """Collects measurements, types and repeated times of line protocol files. `close` removes its temporary file."""
 
     def __init__(self, options: Options) -> None:
         self._options = options

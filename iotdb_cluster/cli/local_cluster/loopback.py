@@ -415,9 +415,7 @@ class LoopbackCluster:
             )
 
     def _cluster_wide_keys(self, new: LoopbackNode) -> dict[str, str]:
-        """Return the cluster-wide settings of an existing node, which the user may have edited since the first
-        start.
-        """
+        """Return an existing node's cluster-wide settings, which the user may have edited since the first start."""
         return _shared_keys(next(member for member in self.current_members if member.number != new.number))
 
     def _configured_precision(self) -> str:

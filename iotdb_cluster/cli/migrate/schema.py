@@ -87,7 +87,7 @@ class SchemaCopier:
         self._source, self._reader, self._target, self._state = source, reader, target, state
 
     def run(self, databases: Sequence[str]) -> None:
-        """Copy the schema, and keep in the state table `series` only those that the target has with the same type."""
+        """Copy the schema to the target. Exclude from the migration any series that it lacks or types differently."""
         state, db = self._state, self._state.db
         self._create_databases(databases)
         list_target(self._reader, databases, state)

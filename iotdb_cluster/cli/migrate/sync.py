@@ -134,9 +134,7 @@ class PointSync:
         return Span(max(span.start, from_ms(oldest_ms, self._options.precision)), span.end)
 
     def _split_batch(self, batch: SyncBatch, error: RequestRefused) -> list[SyncBatch]:
-        """Halve a batch whose query was refused, to isolate the cause. For a single device, report the error
-        instead.
-        """
+        """Halve a batch whose query was refused, to isolate the cause. For one device, report the error instead."""
         count = len(batch.series_mask)
         if count == 1:
             for column in np.flatnonzero(batch.series_mask[0]).tolist():

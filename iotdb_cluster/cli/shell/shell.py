@@ -112,9 +112,7 @@ class Shell:
 
     @property
     def connection(self) -> ServerConnection:
-        """The connection to the server, reopened if it was lost. Opening can raise `Disconnected` or
-        `RequestRefused`.
-        """
+        """The connection to the server, reopened if lost. Opening can raise `Disconnected` or `RequestRefused`."""
         if self._connection is None:
             connection = self._connect(self.dialect)
             connection.fetch_rows = self._fetch_rows

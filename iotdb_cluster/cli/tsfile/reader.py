@@ -201,9 +201,7 @@ class TsFileReader:
     def _block(
         self, times: Int64Array, columns: list[tuple[_OpenChunk, Column]], time_chunk: _OpenChunk | None
     ) -> Iterator[TsFileBlock]:
-        """Apply the deletions to decoded columns and yield the remaining rows. Only a table keeps rows without
-        values.
-        """
+        """Apply deletions to decoded columns and yield the remaining rows. Only a table keeps rows without values."""
         fields = []
         for chunk, column in columns:
             if chunk.deleted:

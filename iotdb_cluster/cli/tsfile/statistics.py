@@ -60,9 +60,7 @@ def check_times(statistics: TsFileStatistics, times: Int64Array) -> None:
 
 
 def check_values(statistics: TsFileStatistics, values: Values, error: float = 0.0) -> None:
-    """Raise `TsFileError` if a page's values contradict its statistics. `error` is the tolerance for lossy
-    encodings.
-    """
+    """Raise `TsFileError` if a page's values contradict its statistics. `error` is a lossy encoding's tolerance."""
     if not values_match(statistics, values, error):
         raise _mismatch("values")
 

@@ -38,7 +38,7 @@ def non_null_points(times: Int64Array, column: Column) -> tuple[Int64Array, Colu
 
 
 class BufferedResult:
-    """A result set in memory (`rpc.ResultSet`)."""
+    """A result set in memory (`rpc.handler.ResultSet`)."""
 
     def __init__(self, header: ResultHeader, rows: RowBatch) -> None:
         self.header = header

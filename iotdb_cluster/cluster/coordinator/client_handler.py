@@ -53,7 +53,7 @@ from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session
 
 
 class CoordinatorHandler:
-    """The node's `rpc.ClientHandler`, which passes each client call to the component that executes it."""
+    """The node's `rpc.handler.ClientHandler`, which passes each client call to the component that executes it."""
 
     def __init__(
         self,

@@ -402,7 +402,7 @@ class ReplicaLog:
     def _slice_run(self, run: int, low: int, high: int, in_memory: bool) -> Entries | None:
         """Return the entries of a run that lie within [low, high).
 
-        If `in_memory_plan` is set and the run is not cached, start reading it on a worker and return None.
+        If `in_memory` is set and the run is not cached, start reading it on a worker and return None.
         """
         end = self._firsts[run + 1] if run + 1 < len(self._firsts) else self._last + 1
         position = self._positions[run]

@@ -71,7 +71,7 @@ class MetadataCleanup:
     async def resume(self) -> None:
         """Finish interrupted cleanups, until cancelled.
 
-        This runs independently of the searches, because writes may be waiting for the cleanup's locks.
+        This runs independently of the search for unused metadata, because writes may be waiting for a cleanup's locks.
         """
         while True:
             await asyncio.sleep(RESUME_MS / 1000)

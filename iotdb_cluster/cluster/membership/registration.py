@@ -139,9 +139,7 @@ class Registration:
         return address._replace(meta_port=PORT_MAX - own_id % PORT_MAX)
 
     def _compare_settings(self) -> None:
-        """Warn if the configured seeds or replication differ from the cluster's stored values, which take
-        precedence.
-        """
+        """Warn if the configured seeds or replication differ from the stored values, which take precedence."""
         state = self._node.meta.state
         members = sorted(node.address.name for node in state.nodes)
         unknown = sorted({seed.name for seed in self._node.settings.seeds} - set(members))

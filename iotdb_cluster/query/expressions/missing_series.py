@@ -19,9 +19,7 @@ ALWAYS = Constant(ConstantKind.BOOLEAN, "true")
 
 
 def simplify_condition(condition: Expression, exists: Callable[[str], bool]) -> Expression | None:
-    """Remove the tests of missing series from a condition. Return `ALWAYS` if it always holds, None if it never
-    does.
-    """
+    """Remove tests of missing series from a condition. Return `ALWAYS` if it always holds, None if it never does."""
     if isinstance(condition, Untyped):  # its tests of missing series compile to null
         return condition
     absent = frozenset(path for path in paths_of(condition) if not exists(path))

@@ -70,9 +70,7 @@ class TextPattern:
         return self._match_with_limits(self.compiled.fullmatch, text)
 
     def _match_with_limits(self, match: Callable[..., object], text: str) -> bool:
-        """Run a match within the time and memory limits, since it can be exponential. Raises CallerError beyond
-        them.
-        """
+        """Run a match, which can be exponential, within time and memory limits. Raises CallerError beyond them."""
         try:
             return match(text, timeout=REGEX_INLINE_SECONDS) is not None
         except TimeoutError:

@@ -74,9 +74,7 @@ class BatchSlicer:
         self._reservation = Reservation("a batch of rows")
 
     def pull(self, source: Operator, rows_max: int | Callable[[RowBatch], int]) -> Steps[RowBatch | None]:
-        """Return at most `rows_max` rows from the source. `rows_max` may be a function of the batch's remaining
-        rows.
-        """
+        """Return at most `rows_max` rows from the source. The limit may be a function of the batch's unread rows."""
         rows, self.rest = self.rest, None
         if rows is None and (rows := (yield from source.pull())) is None:
             return None

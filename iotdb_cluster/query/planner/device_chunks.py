@@ -75,9 +75,7 @@ class RowDemand:
 
 
 class DeviceChunks(Operator):
-    """Reads the rows of the matched devices in order, a chunk per request. `plans` has a plan for each non-empty
-    set.
-    """
+    """Reads the rows of the matched devices in order, a chunk per request. `plans` has one plan per non-empty set."""
 
     def __init__(
         self,

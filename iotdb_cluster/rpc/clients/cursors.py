@@ -27,9 +27,7 @@ T = TypeVar("T")
 
 
 def fetch_rows(requested: int | None) -> int:
-    """Return the rows per block: the requested number up to a limit, or the default if it is missing or not
-    positive.
-    """
+    """Return the rows per block: the requested number up to a limit, or the default if missing or not positive."""
     return FETCH_ROWS_DEFAULT if requested is None or requested <= 0 else min(requested, FETCH_ROWS_MAX)
 
 

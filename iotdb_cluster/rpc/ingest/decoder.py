@@ -70,9 +70,7 @@ class _Readers:
 
 
 def _flag_readers(number: int) -> dict[int, Reader]:
-    """Return readers for a boolean field that only 0.13+ clients send. In the compact protocol its type is its
-    value.
-    """
+    """Return readers for a boolean field that only 0.13+ clients send. In compact Thrift, its type is its value."""
     return {
         number << 8 | BOOL: lambda frame, offset: (frame[offset] == 1, offset + 1),
         number << 8 | TRUE_FIELD: lambda _, offset: (True, offset),

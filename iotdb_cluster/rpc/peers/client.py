@@ -255,9 +255,7 @@ class PeerClient:
     # connecting
 
     def _connect_if_due(self) -> asyncio.Task[_OutgoingConnection] | None:
-        """Return the current connection attempt, starting one if needed. Return None during the backoff or if
-        closed.
-        """
+        """Return the current connection attempt, starting one if needed; None during the backoff or if closed."""
         if self._closed:
             return None
         now_ms = self._world.clock.monotonic_ms()

@@ -388,7 +388,7 @@ class MqttConnection(asyncio.Protocol):
         return available
 
     async def _write(self, client: _Client, messages: Sequence[Publish]) -> Errors:
-        """Decode and write messages when it is the client's turn. Decoded, they need many times their size."""
+        """Decode and store published messages under a write permit, because decoding multiplies their size."""
         server, owner = self._server, self._quota_owner
         is_small = self._backlog_bytes <= SMALL_REQUEST_BYTES and len(messages) <= SMALL_WRITE_MESSAGES
         pool = server.small_writes if is_small else server.other_writes

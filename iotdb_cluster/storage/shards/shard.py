@@ -140,7 +140,7 @@ class Shard:
         self.is_new = False
 
     def sort_files(self) -> None:
-        """Restore the write order of the files after a change, and drop the survey results of removed files."""
+        """Sort the shard's files into write order, and drop the compaction estimates of removed files."""
         self.is_compacted = False
         self.files.sort(key=lambda file: file.info.high)
         self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}

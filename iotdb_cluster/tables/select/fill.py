@@ -141,9 +141,7 @@ def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> str
 
 
 def _convert_constant(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue | None:
-    """Convert a FILL constant to a column's type, or return None if impossible. Unlike CAST, this truncates
-    decimals.
-    """
+    """Convert a FILL constant to a column's type; return None if impossible. Unlike CAST, this truncates decimals."""
     source, number = value.type, value.constant
     if source is STRING and target in INTEGERS and re.fullmatch(INTEGER_TEXT, number) and len(number) <= 20:
         number = int(number)

@@ -70,9 +70,7 @@ class SparseWindowsError(Exception):
 
 @dataclass(eq=False, slots=True)
 class OpenInput:
-    """An open scan that supplies batches to DuckDB. `devices` and `rows` count what it has read, for EXPLAIN
-    ANALYZE.
-    """
+    """An open scan that supplies batches to DuckDB. `devices` and `rows` count what it read, for EXPLAIN ANALYZE."""
 
     plan: ScanPlan
     devices: int

@@ -149,9 +149,7 @@ class _Merger:
         return f"CAST(coalesce(sum({count}), 0) AS BIGINT)" if self._grouped else count
 
     def _end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> str | RowPick | None:
-        """Return an expression for `value` in the first or last row in which `by` is not null, or None if
-        unsupported.
-        """
+        """Return an expression for `value` in the first or last row with a non-null `by`, or None if unsupported."""
         if self._category(by) is Category.FIELD:
             time, key = self._column(f"{end}_time", by, Needs.ENDS), self._column(end, by, Needs.ENDS)
         elif self._category(by) is Category.TIME:

@@ -65,9 +65,7 @@ def test_forced_recovery_prefers_a_later_generation_over_a_higher_term() -> None
 
 
 def test_learner_still_being_filled_ranks_below_its_source_in_forced_recovery() -> None:
-    """Replica 2 entered generation 2 with only its committed prefix. Replica 1 won that generation but never began
-    it.
-    """
+    """Replica 2 entered generation 2 with only its committed prefix. Replica 1 won generation 2 but never began it."""
 
     async def main() -> None:
         logs = {1: (1, 100, ConfState((1, 2, 3, 4))), 2: (2, 60, ConfState((1,), (2,)))}

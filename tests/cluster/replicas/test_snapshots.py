@@ -48,9 +48,7 @@ class SnapshotTrial(Trial):
             self.until(lambda batches=batches: all(batch.done() for batch in batches))
 
     def fall_behind(self, away: int, meanwhile: Callable[[], None] = lambda: None) -> None:
-        """Crash a node, write until the others have compacted the entries it needs, and check that their logs stay
-        bounded.
-        """
+        """Crash a node, write until the entries it needs are compacted, and check that the other logs stay bounded."""
         before = {group.id: group.raw.last_index for group in self.nodes[away].replicas()}
         self.crash(away)
         here = tuple(number for number in self.numbers if number != away)

@@ -83,9 +83,7 @@ def tab(browser: Any, port: int) -> Iterator[Any]:
 
 @pytest.fixture
 def page(tab: Any) -> Iterator[Any]:
-    """Reset the tab to the start page. Fail the test on a script error or a dialog, which indicates script
-    injection.
-    """
+    """Reset the tab to the start page. Fail on a script error or on a dialog, which indicates script injection."""
     errors: list[str] = []
     tab.on("pageerror", lambda error: errors.append(str(error)))
     tab.on("dialog", lambda dialog: (errors.append(f"a dialog: {dialog.message}"), dialog.dismiss()))

@@ -60,9 +60,7 @@ def get(port: int, path: str, scheme: str = "http", **options: Any) -> bytes:
 def serve(
     port: int, node: Node, client: Callable[[], Any], meanwhile: Callable[[], None], tls: Tls | None = None
 ) -> Any:
-    """Start the web port and return the result of `client`, run on a thread while the node's loop repeats
-    `meanwhile`.
-    """
+    """Start the web port and return the result of `client`, run on a thread while the loop repeats `meanwhile`."""
 
     async def run() -> Any:
         web = start_web(real_world().network, ("127.0.0.1", port), node, DescriptorBudget(), tls)

@@ -32,9 +32,7 @@ Cell = tuple[str, int]  # device and time in ms
 
 
 class Race:
-    """Runs concurrent senders and records which lines were accepted. A sender's number is its value and its
-    nanoseconds.
-    """
+    """Runs concurrent senders and records the accepted lines. A sender's number is its value and its nanoseconds."""
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial

@@ -157,9 +157,7 @@ class ImportPlan:
         return display_path(name) if self.target_table is None else f"{self.target_table.database}.{name}"
 
     def _route(self, tags: TagKey, series_lookup: SeriesLookup) -> tuple[str, tuple[str, str] | None] | None:
-        """Return the device path for a row's tags and the exact and simplified measurement names, or None if
-        invalid.
-        """
+        """Return the device path for a row's tags, with exact and simplified measurement names; None if invalid."""
         devices, quantity = list(tags[: len(self.tags.devices)]), tags[len(self.tags.devices) :]
         if quantity and is_series_path(quantity[0]) and not devices:
             device, measurement = split_device(try_parse_path(quantity[0]) or "")

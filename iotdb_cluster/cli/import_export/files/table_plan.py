@@ -89,9 +89,7 @@ def column_names(
 def find_table_time_columns(
     layout: FileLayout, renamed: Mapping[int, str], existing: ColumnsByName, options: Options
 ) -> tuple[int, ...]:
-    """Return the indexes of the time columns, as detected for a new table unless the existing table contradicts
-    that.
-    """
+    """Return the indexes of the time columns: the detected ones, unless the existing table contradicts them."""
     names, time = [name.lower() for name in _header_names(layout, renamed)], time_name(existing)
     if options.time or not existing or time not in names:
         return find_time_columns(layout, classify_columns(layout), options)

@@ -73,9 +73,7 @@ class TagTypes:
         return {value_class for value_class, is_seen in seen.items() if is_seen}
 
     def stray_words(self, key: int) -> tuple[int, int, str] | None:
-        """Return (non-numeric cells, all cells, an example) if all but a few of a key's cells are numbers, else
-        None.
-        """
+        """Return (non-numeric cells, all cells, an example) if nearly all of a key's cells are numbers, else None."""
         cells, numbers = self._counts[[_CELLS, _NUMBERS], key].tolist()
         is_mostly_numbers = cells >= 5 and 0 < (cells - numbers) * 5 <= cells
         return (cells - numbers, cells, self._examples[key]) if is_mostly_numbers else None

@@ -35,9 +35,7 @@ class AuditLog:
             self._log("denied", session.user, session.client, call=method, reason=failures[0].message)
 
     async def run_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
-        """Await the execution of a statement and log its outcome, unless it inserts rows or creates or alters
-        series.
-        """
+        """Await a statement's execution and log its outcome, unless it inserts rows or creates or alters series."""
         if isinstance(statement, _UNAUDITED_STATEMENTS):
             return await work
         fields = {name: value for name, value in structs.asdict(statement).items() if name != "password"}

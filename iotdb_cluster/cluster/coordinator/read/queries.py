@@ -486,7 +486,7 @@ def _throw(steps: Steps[T], error: BaseException) -> tuple[bool, Any]:
 
 
 class QueryResult:
-    """The open result set of a query on the distributed path (`rpc.ResultSet`)."""
+    """The open result set of a query on the distributed path (`rpc.handler.ResultSet`)."""
 
     def __init__(
         self,

@@ -174,9 +174,7 @@ class QueryQueue:
     def _preempt_for(
         self, waiter: MemoryGrant, holders: Sequence[MemoryGrant], ranks: Mapping[MemoryGrant, int]
     ) -> None:
-        """Restart the query that has held a reserve grant longest, if its time is up. Older queries' time weighs
-        more.
-        """
+        """Restart the longest holder of a reserve grant, if its time is up. Older queries' time weighs more."""
         now_ms = self._node.world.clock.monotonic_ms()
         elapsed = {grant: now_ms - grant.since_ms for grant in holders}
         costs = {grant: ms * ranks[grant] for grant, ms in elapsed.items() if ms >= QUANTUM_MS}

@@ -66,9 +66,7 @@ Refusals: TypeAlias = dict[str, CallerError]  # by device
 
 
 class AutoCreation:
-    """Resolves the series of writes and creates missing ones. This is the only way in which a write changes the
-    schema.
-    """
+    """Resolves the series of writes and creates missing ones. A write changes the schema in no other way."""
 
     def __init__(self, node: NodeContext, catalog: SchemaCatalog, privileges: PrivilegeChecker) -> None:
         self._node = node

@@ -27,9 +27,7 @@ AttributeValues: TypeAlias = dict[str, dict[str, str | None]]  # by attribute ke
 
 @dataclass(slots=True)
 class _CachedAttributes:
-    """A table's attribute values as of a schema version. Other nodes may change them, so each write checks
-    `version`.
-    """
+    """A table's attribute values at a schema version. Other nodes may change them, so each write checks `version`."""
 
     version: str = ""
     values: dict[str, dict[str, bytes]] = field(default_factory=dict)

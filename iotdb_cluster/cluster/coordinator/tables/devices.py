@@ -154,9 +154,7 @@ class DeviceStatements:
 
     @asynccontextmanager
     async def _storage(self, table: Table) -> AsyncIterator[DatabaseRef]:
-        """Yield the hidden database of a table. If the body fails and the table was dropped, raise that error
-        instead.
-        """
+        """Yield a table's hidden database. If the body fails and the table was dropped, raise that error instead."""
         try:
             yield self._services.catalog.table_storage(table.storage_path)
         except CallerError as error:

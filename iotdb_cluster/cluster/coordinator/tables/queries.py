@@ -46,9 +46,7 @@ class TableQueries:
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
-        """Run a query or its EXPLAIN up to the first rows; see `TableQueryOptions` for `target_id`. Raises
-        CallerError.
-        """
+        """Run a query or EXPLAIN to its first rows; see `TableQueryOptions` for `target_id`. Raises CallerError."""
         start = partial(self._start, call, target_id)
         return await self._queries.execute_with(call, lambda runner: runner.with_timeout(partial(start, runner)))
 

@@ -62,7 +62,7 @@ class TableWriter:
     ) -> list[WriteFailure]:
         """Write rows to the table that they name, and return the failures of individual rows.
 
-        See `outcomes.outcome_of` for their meaning. Raises CallerError if the whole write fails.
+        See `write_outcomes.outcome_of` for their meaning. Raises CallerError if the whole write fails.
         """
         access = TableAccess(self._node, session)
         access.require(TablePrivilege.INSERT, rows.table)

@@ -56,9 +56,7 @@ class DestinationPredictor:
     def predict(
         self, batch: Batch, now_ms: int, options: WriteOptions
     ) -> tuple[WriteDestination, JoinableCall, WriteSize] | None:
-        """Return the destination, queue item and size for joining an insert, or None if it must be written
-        separately.
-        """
+        """Return the destination, queue item and size for joining an insert; None if it must be written by itself."""
         if not 0 < len(batch) <= CALL_BLOCKS_MAX:
             return None
         size, shards, databases = 0, list[Hashable](), set[int]()

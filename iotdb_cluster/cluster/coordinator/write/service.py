@@ -1,7 +1,7 @@
 """The write service. Thrift, SQL INSERT, REST, MQTT, import, SELECT INTO and continuous queries all write through it.
 
 It parses names, checks timestamps, privileges and read-only mode, and reports an error or None for every row.
-`outcomes.outcome_of` defines what such an error means for an acknowledgement. Types are inferred in `untyped_rows`, the
+`write_outcomes.outcome_of` decides whether such a row is acknowledged. Types are inferred in `untyped_rows`, the
 schema is changed in `auto_creation`, and `writer` replicates the result.
 """
 

@@ -31,9 +31,7 @@ OpenShardCallback: TypeAlias = Callable[[WritePart, Deadline], Awaitable[None]]
 
 
 class SharedEntries:
-    """Writes the parts of inserts to the data groups that own their slots, combining concurrent calls into one
-    entry.
-    """
+    """Writes the parts of inserts to the groups that own their slots, combining concurrent calls into one entry."""
 
     def __init__(self, node: NodeContext, open_shard: OpenShardCallback) -> None:
         """Create the writer. `open_shard(part, deadline)` is called if a group reports a part's shard as closed."""

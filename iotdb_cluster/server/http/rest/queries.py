@@ -37,9 +37,7 @@ class RestQuery:
 
 @dataclass(frozen=True, slots=True)
 class QueryCall:
-    """A route with a result set. `prepare` runs on the node's loop and turns the output of `read` into a
-    `RestQuery`.
-    """
+    """A route with a result set. On the node's loop, `prepare` turns the output of `read` into a `RestQuery`."""
 
     read: Callable[[bytes], Any]
     make_encoder: Callable[[ResultHeader], JsonEncoder]
