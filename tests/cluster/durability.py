@@ -150,7 +150,7 @@ class DurabilityTrial:
     def begin(self) -> None:
         peer = self.connect(self.cluster.ports[0])
         for writer in self.writers:
-            result = peer.answer(f"CREATE TIMESERIES {writer.written.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
+            result = peer.run_sql(f"CREATE TIMESERIES {writer.written.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
             if result != ["ok"]:
                 raise RuntimeError(f"{writer.written.device}: {result}")
         peer.close()
@@ -194,7 +194,7 @@ class DurabilityTrial:
 
         def flush() -> None:
             try:
-                peer.answer("FLUSH")
+                peer.run_sql("FLUSH")
             except Exception as ended:  # the node is killed, so any error is acceptable
                 print(f"FLUSH ended with {type(ended).__name__}", file=sys.stderr)
 
@@ -238,7 +238,7 @@ class DurabilityTrial:
         peer = self.connect(port)
         for writer in self.writers:
             written = writer.written
-            lines = peer.answer(f"SELECT v FROM {written.device}")
+            lines = peer.run_sql(f"SELECT v FROM {written.device}")
             if not written.acknowledged and lines[0].startswith("error"):
                 continue
             if lines[0] != f"Time:INT64 | {written.device}.v:DOUBLE":

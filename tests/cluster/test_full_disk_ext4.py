@@ -51,12 +51,12 @@ def test_a_node_starts_again_on_a_full_disk(small_disk: Path, new_cluster: Calla
     cluster.loopback.start()
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     for number in range(100):
-        assert peer.answer(f"INSERT INTO root.full.d(timestamp, s) VALUES ({number}, {number}.5)") == ["ok"]
+        assert peer.run_sql(f"INSERT INTO root.full.d(timestamp, s) VALUES ({number}, {number}.5)") == ["ok"]
     fill(small_disk)
     time.sleep(1)  # free space is checked twice a second
-    assert peer.answer("INSERT INTO root.full.d(timestamp, s) VALUES (100, 1.5)")[0] == "error 413"
-    assert peer.answer("FLUSH")[0] == "error 413"
-    assert peer.answer("SELECT count(s) FROM root.full.d")[1] == "100"
+    assert peer.run_sql("INSERT INTO root.full.d(timestamp, s) VALUES (100, 1.5)")[0] == "error 413"
+    assert peer.run_sql("FLUSH")[0] == "error 413"
+    assert peer.run_sql("SELECT count(s) FROM root.full.d")[1] == "100"
     for end in (lambda: cluster.kill(1), cluster.stop):
         peer.close()
         end()
@@ -64,10 +64,10 @@ def test_a_node_starts_again_on_a_full_disk(small_disk: Path, new_cluster: Calla
         cluster.launch(1)
         cluster.wait_for(1)
         peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-        assert peer.answer("SELECT count(s) FROM root.full.d")[1] == "100"
+        assert peer.run_sql("SELECT count(s) FROM root.full.d")[1] == "100"
     (small_disk / "others").unlink()
     time.sleep(1)
-    assert peer.answer("INSERT INTO root.full.d(timestamp, s) VALUES (100, 1.5)") == ["ok"]
-    assert peer.answer("FLUSH") == ["ok"]
+    assert peer.run_sql("INSERT INTO root.full.d(timestamp, s) VALUES (100, 1.5)") == ["ok"]
+    assert peer.run_sql("FLUSH") == ["ok"]
     peer.close()
     assert cluster.complaints() == []

@@ -86,10 +86,10 @@ class Tablets:
     def counts(self, node: int) -> dict[str, int]:
         """Return the row count of each device, queried through this node."""
         peer = self._peers[node - 1]
-        return {device: int(peer.answer(f"SELECT count(s0) FROM {device}")[1].split("|")[0]) for device in self.rows}
+        return {device: int(peer.run_sql(f"SELECT count(s0) FROM {device}")[1].split("|")[0]) for device in self.rows}
 
     def execute(self, sql: str) -> None:
-        assert self._peers[0].answer(sql) == ["ok"]
+        assert self._peers[0].run_sql(sql) == ["ok"]
 
     def close(self) -> None:
         for peer in self._peers:

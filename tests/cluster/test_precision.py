@@ -22,11 +22,11 @@ DAY = 86_400
 
 def ok(peer: TranscriptSession, *statements: str) -> None:
     for sql in statements:
-        assert peer.answer(sql) == ["ok"], sql
+        assert peer.run_sql(sql) == ["ok"], sql
 
 
 def times(peer: TranscriptSession, sql: str) -> list[int]:
-    return [int(line.split(" | ")[0]) for line in peer.answer(sql)[1:]]
+    return [int(line.split(" | ")[0]) for line in peer.run_sql(sql)[1:]]
 
 
 @pytest.fixture(params=["us", "ns"])
@@ -80,17 +80,17 @@ def check_ttl(node: Any) -> None:
     ok(node.peer, "SET TTL TO root.fading 3600000")
     assert times(node.peer, "SELECT a FROM root.fading.d") == [now * node.second]
     late = f"INSERT INTO root.fading.d(timestamp, a) VALUES({(now - 7_200) * node.second}, 1)"
-    assert node.peer.answer(late)[0] == "error 305"
+    assert node.peer.run_sql(late)[0] == "error 305"
 
 
 def check_windows(node: Any) -> None:
     ok(node.peer, "INSERT INTO root.months.d(timestamp, a) VALUES(2021-02-15T12:00:00.000001, 1)")
-    results = node.peer.answer("SELECT count(a) FROM root.months.d GROUP BY ([2021-01-01, 2021-04-01), 1mo)")[1:]
+    results = node.peer.run_sql("SELECT count(a) FROM root.months.d GROUP BY ([2021-01-01, 2021-04-01), 1mo)")[1:]
     starts = [(JANUARY_2021 + day * DAY) * node.second for day in (0, 31, 59)]
     assert results == [f"{start} | {count}" for start, count in zip(starts, (0, 1, 0), strict=True)]
     noon = (JANUARY_2021 + 45 * DAY + DAY // 2) * node.second
     window = f"[{noon}, {noon + 3 * node.second // 10**6}), 1us"
-    results = node.peer.answer(f"SELECT count(a) FROM root.months.d GROUP BY ({window})")[1:]
+    results = node.peer.run_sql(f"SELECT count(a) FROM root.months.d GROUP BY ({window})")[1:]
     assert [line.split(" | ")[1] for line in results] == ["0", "1", "0"]
 
 

@@ -41,8 +41,8 @@ def node_addresses(cluster: Processes) -> list[str]:
 def peer(cluster: Processes) -> Iterator[TranscriptSession]:
     """A session on a cluster that has the database root.tool."""
     session = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-    assert session.answer("SET STORAGE GROUP TO root.tool") == ["ok"]
-    assert session.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
+    assert session.run_sql("SET STORAGE GROUP TO root.tool") == ["ok"]
+    assert session.run_sql("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
     yield session
     session.close()
 
@@ -76,7 +76,7 @@ def test_the_first_insert_succeeds_within_five_seconds_of_the_start(new_cluster:
     began = time.monotonic()
     cluster.loopback.start()
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-    assert peer.answer("INSERT INTO root.first.d1(timestamp, s1) VALUES (1, 1)") == ["ok"]
+    assert peer.run_sql("INSERT INTO root.first.d1(timestamp, s1) VALUES (1, 1)") == ["ok"]
     seconds = time.monotonic() - began
     peer.close()
     print(f"first insert after {seconds:.1f} s")

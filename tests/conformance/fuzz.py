@@ -191,8 +191,8 @@ def check_health(port: int) -> str:
     try:
         peer = TranscriptSession(HOST, port, {})
         for text in ("SET SYSTEM TO WRITABLE", "DELETE STORAGE GROUP root.fz", *SCHEMA):
-            peer.answer(text)
-        result = peer.answer("SELECT count(s0) FROM root.fz.d0")
+            peer.run_sql(text)
+        result = peer.run_sql("SELECT count(s0) FROM root.fz.d0")
         peer.close()
     except Exception as error:
         return f"another session: {error!r}"

@@ -50,7 +50,7 @@ class Flusher:
         deadline = time.monotonic() + FLUSHED_S_MAX
         while True:  # a replica that lags behind its leader may apply something after its flush
             for statement in ("FLUSH", "MERGE"):
-                assert self._peer.answer(statement) == ["ok"], statement
+                assert self._peer.run_sql(statement) == ["ok"], statement
             left = [memtable_bytes(member.web_port) for member in self.cluster.members]
             if not any(left):
                 break

@@ -515,11 +515,11 @@ class History:
         if directory == replica.directory or source.random.random() < 0.3:
             copy.release()
             return
-        for one in copy.files:
-            path = f"{directory}/{one.path}"
+        for copied_file in copy.files:
+            path = f"{directory}/{copied_file.path}"
             parent = path.rpartition("/")[0]
             replica.files.make_directories(parent)
-            replica.write(path, one.read(source.files, 0, one.size))
+            replica.write(path, copied_file.read(source.files, 0, copied_file.size))
             while parent != "/":
                 replica.files.sync_directory(parent)
                 parent = parent.rpartition("/")[0] or "/"

@@ -617,7 +617,7 @@ PARTS: dict[str, Callable[[], Any]] = {
     "request-ids": lambda: mock.patch.object(RequestWindow, "record", _no_record),
     "intent-numbers": lambda: mock.patch.object(DataGroup, "delete_in_shard", _unnumbered),
     "retiring": lambda: mock.patch.object(DatabaseState, "check_not_retiring", _no_floor),
-    "units-first": lambda: mock.patch.object(DeleteProgress, "missing", _retire_at_once),
+    "shards-first": lambda: mock.patch.object(DeleteProgress, "missing", _retire_at_once),
 }
 SWITCHES = {"listing": {"unlisted": True}}
 

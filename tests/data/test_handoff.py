@@ -49,7 +49,7 @@ _check_slot = state_module.DataGroupState.check_slot
 PARTS: dict[str, Callable[[], AbstractContextManager[Any]]] = {
     "fence": lambda: mock.patch.object(state_module.DataGroupState, "check_slot", _check_slot_ignoring_fence),
     "applied ids": lambda: mock.patch.object(RequestWindow, "merge", _do_nothing),
-    "schema and units": lambda: mock.patch.object(Handoff, "take_over", _do_nothing),
+    "schema and shards": lambda: mock.patch.object(Handoff, "take_over", _do_nothing),
     "what was dropped meanwhile": lambda: mock.patch.object(Handoff, "drop_database", _drop_without_record),
     "empty before it is dissolved": lambda: mock.patch.object(Handoff, "check_dissolve", _do_nothing),
 }

@@ -19,7 +19,7 @@ def test_inserts_and_deletes_stay_consistent_under_random_message_schedules() ->
         ("request-ids", 70),
         ("intent-numbers", 490),
         ("retiring", 25),
-        ("units-first", 1),
+        ("shards-first", 1),
         ("listing", 1),
     ],
 )

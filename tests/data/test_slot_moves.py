@@ -336,7 +336,7 @@ def test_pending_deletes_move_with_the_schema_slot(source: Member, target: Membe
     assert [intent.number for intent in target.group.intents(DATABASE_ID)] == [1]
 
 
-@pytest.mark.parametrize("what", ["no stage", "not whole", "another checksum", "a unit is gone"])
+@pytest.mark.parametrize("what", ["no stage", "not whole", "another checksum", "a shard is missing"])
 def test_moved_shard_without_valid_staged_files_is_marked_corrupt(source: Member, target: Member, what: str) -> None:
     source.begin(1)
     source.put(source.insert(1, [1], 1))

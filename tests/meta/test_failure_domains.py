@@ -36,7 +36,7 @@ def test_zone_labels_survive_a_snapshot_and_start_no_rebalance() -> None:
     assert meta.state.change is None
 
 
-def test_late_initial_members_with_labels_start_one_rebalance() -> None:
+def test_rebalance_across_zones_starts_when_the_last_initial_member_registers() -> None:
     meta = formed(5, registered=3)
     register(meta, 4, Domain("", "z"))
     meta.reload()

@@ -142,7 +142,7 @@ class Server:
                 status = peer.client.insertRecords(peer.types.TSInsertRecordsReq(peer.session, *vars(change).values()))
                 if status.code != 200:
                     raise Disagreement(f"insertRecords: {status.code} {status.message}")
-            elif (result := peer.answer(change)) != ["ok"]:
+            elif (result := peer.run_sql(change)) != ["ok"]:
                 raise Disagreement(f"{change}: {result}")
 
     def apply(self, change: Change, index: int) -> None:
@@ -174,7 +174,7 @@ def on_each(servers: Sequence[Any], call: Callable[[Any], T]) -> list[T]:
 
 def query_all(peers: list[list[TranscriptSession]], text: str) -> list[list[str]]:
     """Run a statement in every session and return the results. `peers` are grouped by cluster."""
-    return [lines for cluster in on_each(peers, lambda own: [peer.answer(text) for peer in own]) for lines in cluster]
+    return [lines for cluster in on_each(peers, lambda own: [peer.run_sql(text) for peer in own]) for lines in cluster]
 
 
 def run_script(seed: int, clusters: list[list[int]], queries: int, every_port: bool, precision: str) -> int:

@@ -28,10 +28,10 @@ def batches(
     statement = parse(text, parsing, dialect)
     account = MemoryAccount(NodeBudget(), limits(query_mb))
     database.streams.clear()
-    plan = account.run(drive, prepare(statement, settings), database.answer)
-    while len(block := account.run(drive, plan.fetch(10_000), database.answer)):
+    plan = account.run(drive, prepare(statement, settings), database.respond)
+    while len(block := account.run(drive, plan.fetch(10_000), database.respond)):
         yield block
-    account.run(drive, plan.close(), database.answer)
+    account.run(drive, plan.close(), database.respond)
     assert not database.streams
 
 

@@ -19,8 +19,7 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import DataType, Encoding
-from iotdb_cluster.query import codec
-from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query import codec, requests
 from iotdb_cluster.query.aggregation.device_states import merge_responses
 from iotdb_cluster.query.devices.pages import merge_scans, parts_by_database
 from iotdb_cluster.query.devices.sets import DatabaseSets, fleet_of, select_sets
@@ -131,7 +130,7 @@ class FleetDatabase(NaiveDatabase):
         lowest = self.series[path].visible_from
         return {time: value for time, value in sorted(self.points.get(path, {}).items()) if time >= lowest}
 
-    def on_MatchSets(self, request: ask.MatchSets) -> Any:  # noqa: N802
+    def on_MatchSets(self, request: requests.MatchSets) -> Any:  # noqa: N802
         return fleet_of(
             [
                 DatabaseSets(path, number, select_sets(tree, request.groups, NO_FILTER, 2), oldest, list(TTL_RULES))
@@ -159,7 +158,7 @@ class FleetDatabase(NaiveDatabase):
                     responses.append((indexes, codec.decode_response(own, codec.encode_response(own, response))))
         return responses
 
-    def on_Scan(self, request: ask.Scan) -> Any:  # noqa: N802
+    def on_Scan(self, request: requests.Scan) -> Any:  # noqa: N802
         return super().on_Scan(request) if request.batch_rows else merge_scans(request, self._at_data_groups(request))
 
     def on_Aggregate(self, request: Any) -> Any:  # noqa: N802

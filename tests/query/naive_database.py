@@ -18,7 +18,7 @@ from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.query import QueryContext, QueryPlan, codec, drive, prepare
-from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query import requests as query_requests
 from iotdb_cluster.query.devices.series_reads import scan_parts, series_of_parts
 from iotdb_cluster.query.devices.sets import fleet_of_series
 from iotdb_cluster.query.requests import SeriesInfo
@@ -135,21 +135,23 @@ class NaiveDatabase:
         bounds = [(number * self.interval, (number + 1) * self.interval - 1) for number in sorted(numbers)]
         return [cursors.ReadableShard(NaiveReader(self.points, low, high), low, high) for low, high in bounds]
 
-    def answer(self, request: Any) -> Any:
+    def respond(self, request: Any) -> Any:
         self.requests.append(request)
-        if not self.wire or not isinstance(request, ask.PointRequest | ask.Pull):
+        if not self.wire or not isinstance(request, query_requests.PointRequest | query_requests.Pull):
             return getattr(self, "on_" + type(request).__name__)(request)
-        sent = request if isinstance(request, ask.Pull) else codec.decode_request(codec.encode_request(request))
+        sent = (
+            request if isinstance(request, query_requests.Pull) else codec.decode_request(codec.encode_request(request))
+        )
         response = getattr(self, "on_" + type(sent).__name__)(sent)
-        if isinstance(request, ask.Scan) and request.batch_rows:  # the response lists local cursors
+        if isinstance(request, query_requests.Scan) and request.batch_rows:  # the response lists local cursors
             return response
         return codec.decode_response(request, codec.encode_response(request, response))
 
-    def on_MatchSeries(self, request: ask.MatchSeries) -> Any:
+    def on_MatchSeries(self, request: query_requests.MatchSeries) -> Any:
         match = self.select if request.exact else self.match
         return [match(pattern)[: request.limit] for pattern in request.patterns]
 
-    def on_MatchSets(self, request: ask.MatchSets) -> Any:
+    def on_MatchSets(self, request: query_requests.MatchSets) -> Any:
         selected = {pattern: self.select(pattern) for pattern in request.patterns}
         matches = [
             (origin, number, series)
@@ -162,57 +164,57 @@ class NaiveDatabase:
         origins = np.array([first[device] for device in fleet.devices], np.int64)
         return dataclasses.replace(fleet, origins=origins, matched=frozenset(filter(selected.get, selected)))
 
-    def on_MatchDevices(self, request: ask.MatchDevices) -> Any:
+    def on_MatchDevices(self, request: query_requests.MatchDevices) -> Any:
         wanted = PathPattern.parse(request.pattern)
         matches = {info.device: info.database for info in self.series.values()}
         devices = [path for path in sorted(matches) if wanted.matches(split_path(path))]
-        return [ask.DeviceInfo(path, matches[path]) for path in devices][: request.limit]
+        return [query_requests.DeviceInfo(path, matches[path]) for path in devices][: request.limit]
 
-    def on_ListStorageGroups(self, request: ask.ListStorageGroups) -> Any:
+    def on_ListStorageGroups(self, request: query_requests.ListStorageGroups) -> Any:
         wanted = PathPattern.parse(request.pattern)
         matches = [path for path in sorted(self.groups) if wanted.matches(split_path(path))]
-        return [ask.DatabaseInfo(path, self.groups[path], list(self.groups).index(path)) for path in matches]
+        return [query_requests.DatabaseInfo(path, self.groups[path], list(self.groups).index(path)) for path in matches]
 
     def nodes(self) -> set[tuple[str, ...]]:
         paths = [split_path(path) for path in [*self.series, *self.groups, "root"]]
         return {nodes[:count] for nodes in paths for count in range(1, len(nodes) + 1)}
 
-    def on_MatchChildren(self, request: ask.MatchChildren) -> Any:
+    def on_MatchChildren(self, request: query_requests.MatchChildren) -> Any:
         wanted = PathPattern.parse(request.pattern)
         length = len(wanted.nodes)
         return sorted(".".join(node) for node in self.nodes() if len(node) == length + 1 and wanted.matches(node))
 
-    def on_CountSeries(self, request: ask.CountSeries) -> Any:
+    def on_CountSeries(self, request: query_requests.CountSeries) -> Any:
         wanted = PathPattern.parse(request.pattern, prefix_stars=False)
         nodes = wanted.nodes[: wanted.nodes.index("*")] if "*" in wanted.nodes else wanted.nodes
         if nodes not in self.nodes():
             return None
         return sum(wanted.matches(split_path(path)) for path in self.series)
 
-    def on_CountSeriesByLevel(self, request: ask.CountSeriesByLevel) -> Any:
+    def on_CountSeriesByLevel(self, request: query_requests.CountSeriesByLevel) -> Any:
         counts: dict[str, int] = {}
         for info in self.match(request.pattern):
             prefix = ".".join(split_path(info.path)[: request.level + 1])
             counts[prefix] = counts.get(prefix, 0) + 1
         return sorted(counts.items())
 
-    def on_CountNodes(self, request: ask.CountNodes) -> Any:
+    def on_CountNodes(self, request: query_requests.CountNodes) -> Any:
         wanted = PathPattern.parse(request.pattern)
         return sum(len(node) == request.level + 1 and wanted.matches(node) for node in self.nodes())
 
-    def on_IsTag(self, request: ask.IsTag) -> Any:
+    def on_IsTag(self, request: query_requests.IsTag) -> Any:
         return any(request.key == key for info in self.series.values() for key, _ in info.tags)
 
-    def on_FlushTasks(self, request: ask.FlushTasks) -> Any:
-        return ask.FlushTasksInfo(0, 0, 0)
+    def on_FlushTasks(self, request: query_requests.FlushTasks) -> Any:
+        return query_requests.FlushTasksInfo(0, 0, 0)
 
-    def on_MergeTasks(self, request: ask.MergeTasks) -> Any:
+    def on_MergeTasks(self, request: query_requests.MergeTasks) -> Any:
         return []
 
-    def on_ListQueries(self, request: ask.ListQueries) -> Any:
+    def on_ListQueries(self, request: query_requests.ListQueries) -> Any:
         return []
 
-    def on_Scan(self, request: ask.Scan) -> Any:
+    def on_Scan(self, request: query_requests.Scan) -> Any:
         if not request.batch_rows:
             return naive_points.scan(self.points, request)
         columns = series_of_parts(request.parts)
@@ -225,10 +227,10 @@ class NaiveDatabase:
             series = [columns[index] for index in where]
             own = replace(request, parts=scan_parts(series), batch_rows=min(request.batch_rows, self.batch_rows))
             self.streams[self.opened] = cursors.scan(self.shards(series), own)
-            out.append(ask.ScanStream(self.opened, tuple(where)))
+            out.append(query_requests.ScanStream(self.opened, tuple(where)))
         return out
 
-    def on_Pull(self, request: ask.Pull) -> Any:
+    def on_Pull(self, request: query_requests.Pull) -> Any:
         out = []
         for stream in request.streams:
             rows = next(self.streams[stream], None)
@@ -238,17 +240,17 @@ class NaiveDatabase:
             out.append(rows)
         return out
 
-    def on_CloseScan(self, request: ask.CloseScan) -> Any:
+    def on_CloseScan(self, request: query_requests.CloseScan) -> Any:
         for stream in request.streams:
             self.streams.pop(stream, None)
 
-    def on_Aggregate(self, request: ask.Aggregate) -> Any:
+    def on_Aggregate(self, request: query_requests.Aggregate) -> Any:
         return naive_points.aggregate(self.points, request)
 
-    def on_Latest(self, request: ask.Latest) -> Any:
+    def on_Latest(self, request: query_requests.Latest) -> Any:
         return naive_points.latest(self.points, request)
 
-    def on_ReadCounters(self, request: ask.ReadCounters) -> Any:
+    def on_ReadCounters(self, request: query_requests.ReadCounters) -> Any:
         return {}
 
     # --- statements
@@ -278,10 +280,10 @@ class NaiveDatabase:
         return parse(text, ParseContext(now_ms=self.now_ms))
 
     def prepare(self, text: str, **context: Any) -> QueryPlan:
-        return drive(prepare(self.parse(text), QueryContext(**context)), self.answer)
+        return drive(prepare(self.parse(text), QueryContext(**context)), self.respond)
 
     def fetch(self, plan: QueryPlan, rows: int) -> RowBatch:
-        return drive(plan.fetch(rows), self.answer)
+        return drive(plan.fetch(rows), self.respond)
 
     def query(self, text: str, fetch: int = 1000, **context: Any) -> tuple[QueryPlan, RowBatch]:
         """Run a query in fetches of `fetch` rows, and return its plan and all rows."""
@@ -290,7 +292,7 @@ class NaiveDatabase:
         while len(parts[-1]):
             assert len(parts[-1]) <= fetch
             parts.append(self.fetch(plan, fetch))
-        drive(plan.close(), self.answer)
+        drive(plan.close(), self.respond)
         assert not self.streams
         columns = [
             Column.of(kind, [cell for part in parts for cell in part.columns[index].tolist()])

@@ -51,7 +51,7 @@ def test_stored_select_into_needs_no_target_for_a_time_expression(database: Naiv
     def respond(request: Any) -> Any:
         if isinstance(request, Write):
             return written.extend(request.tablet.columns[0].tolist())
-        return database.answer(request)
+        return database.respond(request)
 
     drive(prepare(structs.replace(query, stored=True), QueryContext(dialect=V1_0)), respond)
     assert written == [7, 9]

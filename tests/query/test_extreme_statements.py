@@ -47,7 +47,7 @@ def test_conditions_with_thousands_of_terms_return_correct_rows(database: NaiveD
 def test_long_expressions_keep_their_column_name_and_value(database: NaiveDatabase) -> None:
     ors = " OR ".join(f"v = {number}" for number in range(100))
     statement = parse(f"SELECT {ors} FROM root.p.d", ParseContext(), CURRENT_DIALECT)
-    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.answer)
+    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.respond)
     assert plan.header.columns == (" | ".join(f"root.p.d.v = {number}" for number in range(100)),)
     assert table(database, f"SELECT {' + '.join('v' * 290)} FROM root.p.d LIMIT 1") == [(1, 290 * 7)]
 

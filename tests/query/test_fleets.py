@@ -12,8 +12,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.query import QueryContext, drive, prepare
-from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query import QueryContext, drive, prepare, requests
 from iotdb_cluster.query.devices.series_reads import read_states
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.planner import choice, compiler, device_chunks, last_rows, merged_states
@@ -116,7 +115,7 @@ def nested_database(tmp_path_factory: pytest.TempPathFactory) -> FleetDatabase:
 
 def header(database: FleetDatabase, text: str, **context: Any) -> Any:
     settings = QueryContext(dialect=V1_0, **context)
-    return drive(prepare(parse(text, ParseContext(), V1_0), settings), database.answer).header
+    return drive(prepare(parse(text, ParseContext(), V1_0), settings), database.respond).header
 
 
 def kinds_requested(database: FleetDatabase, text: str) -> tuple[list[tuple[Any, ...]], Counter[type]]:
@@ -143,8 +142,8 @@ def test_multi_device_plans_match_series_by_series_plans(
     assert header(database, text) == expected_header
     rows, requested = kinds_requested(database, text)
     assert_same(rows, expected, text)
-    assert requested[ask.MatchSets] + requested[ask.MatchSeries] == 1
-    assert requested.keys() & {ask.Scan, ask.Aggregate, ask.Latest} or "time < 20" in text
+    assert requested[requests.MatchSets] + requested[requests.MatchSeries] == 1
+    assert requested.keys() & {requests.Scan, requests.Aggregate, requests.Latest} or "time < 20" in text
     # Small responses and chunks: pages are cut, and one device has more rows than fit.
     monkeypatch.setattr(device_chunks, "SCAN_BATCH_BYTES", 1_000)
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
@@ -189,7 +188,7 @@ def test_value_filter_over_many_devices_uses_one_scan(database: FleetDatabase) -
         for time, value in points.items()
         if time > 9 and value > 4.5
     ]
-    assert requested == {ask.MatchSets: 1, ask.Scan: 1}
+    assert requested == {requests.MatchSets: 1, requests.Scan: 1}
 
 
 def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
@@ -200,7 +199,7 @@ def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
         for start in (0, 150)
     ]
     assert rows == [(start, device, math.fsum(values) if values else None) for start, device, values in windows]
-    assert requested == {ask.MatchSets: 1, ask.Aggregate: 1}
+    assert requested == {requests.MatchSets: 1, requests.Aggregate: 1}
 
 
 def test_last_and_count_over_all_series_match_the_stored_points(database: FleetDatabase) -> None:
@@ -223,7 +222,7 @@ def test_functions_of_whole_series_are_refused_in_where(database: FleetDatabase,
 
 def test_align_by_device_with_a_small_limit_scans_few_devices(database: FleetDatabase) -> None:
     rows, _ = kinds_requested(database, "SELECT * FROM root.** LIMIT 2 ALIGN BY DEVICE")
-    scans = [request for request in database.requests if isinstance(request, ask.Scan)]
+    scans = [request for request in database.requests if isinstance(request, requests.Scan)]
     assert len(rows) == 2
     assert sum(len(part.devices) for request in scans for part in request.parts) <= 10
 
@@ -243,16 +242,18 @@ def test_path_limits_count_result_columns_and_suggest_align_by_device(
         table(database, "SELECT * FROM root.**")
 
 
-@pytest.mark.parametrize("needs", [ask.Needs.COUNT, ask.Needs.SUM | ask.Needs.EXTREMES | ask.Needs.ENDS])
+@pytest.mark.parametrize(
+    "needs", [requests.Needs.COUNT, requests.Needs.SUM | requests.Needs.EXTREMES | requests.Needs.ENDS]
+)
 def test_aggregate_request_batches_devices_and_matches_the_naive_result(
-    database: FleetDatabase, needs: ask.Needs, monkeypatch: pytest.MonkeyPatch
+    database: FleetDatabase, needs: requests.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(aggregation, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
     series = [info for info in database.select("root.a.**") if info.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     arguments = series, [needs] * len(series), starts, ends
     expected = drive(read_states(*arguments), lambda request: naive_points.aggregate(database.points, request))
-    states = drive(read_states(*arguments), database.answer)
+    states = drive(read_states(*arguments), database.respond)
     assert len(database.requests[-1].parts) < len({info.device for info in series})
     for function in ("count", "max_time", *(("sum", "min_value", "last_value") if needs else ())):
         assert [AGGREGATES[function.upper()].finish(state).tolist() for state in states] == [

@@ -47,7 +47,7 @@ class Database(NaiveDatabase):
 
     def run(self, text: str, *, stored: bool = False) -> dict[str, dict[int, Any]]:
         query = structs.replace(parse(text, ParseContext(), CURRENT_DIALECT), stored=stored)
-        drive(prepare(query, QueryContext(dialect=V1_0)), self.answer)
+        drive(prepare(query, QueryContext(dialect=V1_0)), self.respond)
         return self.written
 
 

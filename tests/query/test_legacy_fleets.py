@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivile
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
-from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query import requests as query_requests
 from iotdb_cluster.query.devices.series_reads import scan_parts
 from iotdb_cluster.query.devices.sets import Fleet, is_empty_subtree
 from iotdb_cluster.query.planner import choice, last_rows
@@ -69,7 +69,7 @@ def test_multi_device_plans_match_series_by_series_plans_for_0_12_clients(
     monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
     database.requests.clear()
     assert result(database, text) == expected
-    assert {ask.Scan, ask.Aggregate, ask.Latest} & set(map(type, database.requests))
+    assert {query_requests.Scan, query_requests.Aggregate, query_requests.Latest} & set(map(type, database.requests))
 
 
 @pytest.mark.parametrize("chunk", [7, 1_000])
@@ -84,7 +84,7 @@ def test_last_query_reads_each_device_once_for_all_items(
     monkeypatch.setattr(last_rows, "SCAN_BATCH_ROWS", 4)
     database.requests.clear()
     assert result(database, text) == expected
-    requests = [request for request in database.requests if isinstance(request, ask.Latest)]
+    requests = [request for request in database.requests if isinstance(request, query_requests.Latest)]
     assert sum(len(part.devices) for request in requests for part in request.parts) == 30
 
 
@@ -137,7 +137,7 @@ def test_0_12_query_needs_the_read_privilege_on_every_matched_device(
     privileges = QueryPrivileges(auth, "user", V0_12, statement)
 
     def respond(request: Any) -> Any:
-        response = database.answer(request)
+        response = database.respond(request)
         for path in privileges.result_paths(request, response):
             privileges.require(path)
         return response
@@ -150,6 +150,6 @@ def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> No
     statement = parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext(), CURRENT_DIALECT)
     series = database.select("root.a.*.a")
     privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
-    assert privileges.request_paths(ask.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [
+    assert privileges.request_paths(query_requests.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [
         info.path for info in series
     ]

@@ -21,15 +21,15 @@ lists = some.lists(
 
 @settings(deadline=None)
 @given(lists, some.data())
-def test_text_column_indexing_and_equality_match_a_list(texts: list[bytes], draw: Any) -> None:
-    column = TextColumn.of([b"before", *texts, b"behind"])[1:-1]
-    indexes = draw.draw(some.lists(some.sampled_from(range(len(texts))), max_size=20)) if texts else []
-    kept = draw.draw(some.lists(some.booleans(), min_size=len(texts), max_size=len(texts)))
-    assert column[np.array(indexes, np.int64)].tolist() == [texts[index] for index in indexes]
-    assert column[np.array(kept, np.bool_)].tolist() == [cell for cell, keep in zip(texts, kept, strict=True) if keep]
-    assert column[::-1].tolist() == texts[::-1]
-    for text in [*texts[:3], b"", b"a" * (LONG_STRING_BYTES + 1)]:
-        assert column.equal_to(text).tolist() == [cell == text for cell in texts]
+def test_text_column_indexing_and_equality_match_a_list(strings: list[bytes], draw: Any) -> None:
+    column = TextColumn.of([b"before", *strings, b"behind"])[1:-1]
+    indexes = draw.draw(some.lists(some.sampled_from(range(len(strings))), max_size=20)) if strings else []
+    kept = draw.draw(some.lists(some.booleans(), min_size=len(strings), max_size=len(strings)))
+    assert column[np.array(indexes, np.int64)].tolist() == [strings[index] for index in indexes]
+    assert column[np.array(kept, np.bool_)].tolist() == [cell for cell, keep in zip(strings, kept, strict=True) if keep]
+    assert column[::-1].tolist() == strings[::-1]
+    for text in [*strings[:3], b"", b"a" * (LONG_STRING_BYTES + 1)]:
+        assert column.equal_to(text).tolist() == [cell == text for cell in strings]
 
 
 @settings(deadline=None, max_examples=40)
@@ -37,11 +37,11 @@ def test_text_column_indexing_and_equality_match_a_list(texts: list[bytes], draw
     some.lists(some.sampled_from([0, 1, 500_000, 3_000_000, 5_000_000]), min_size=1, max_size=12), some.integers(1, 5)
 )
 def test_split_batches_limits_bytes_per_batch_and_keeps_all_rows(sizes: list[int], batch_rows: int) -> None:
-    texts = [bytes([65 + index]) * size for index, size in enumerate(sizes)]
-    rows = RowBatch(np.arange(len(texts)), [Column(DataType.TEXT, TextColumn.of(texts))])
+    strings = [bytes([65 + index]) * size for index, size in enumerate(sizes)]
+    rows = RowBatch(np.arange(len(strings)), [Column(DataType.TEXT, TextColumn.of(strings))])
     parts = list(split_batches(rows, batch_rows))
     assert all(0 < len(part) <= batch_rows for part in parts)
-    assert [time for part in parts for time in part.times.tolist()] == list(range(len(texts)))
-    assert [text for part in parts for text in part.columns[0].tolist()] == texts
+    assert [time for part in parts for time in part.times.tolist()] == list(range(len(strings)))
+    assert [text for part in parts for text in part.columns[0].tolist()] == strings
     longest = max(sizes)
     assert all(part.nbytes <= SCAN_BATCH_BYTES + longest + 1_000 for part in parts)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import codec, drive, is_planned, prepare
-from iotdb_cluster.query import requests as ask
+from iotdb_cluster.query import requests as query_requests
 from iotdb_cluster.query.aggregation.windows import FixedWindows, MonthWindows, add_months
 from iotdb_cluster.query.devices.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.plan import QueryContext
@@ -126,21 +126,21 @@ def test_a_constant_column_repeats_its_text(filled: NaiveDatabase) -> None:
 
 def test_limit_and_offset_are_pushed_into_read_requests(filled: NaiveDatabase) -> None:
     filled.query("SELECT count(i) FROM root.sg.d1 GROUP BY ([0, 100000000000), 1ms) LIMIT 3 OFFSET 5")
-    (aggregate,) = [request for request in filled.requests if isinstance(request, ask.Aggregate)]
+    (aggregate,) = [request for request in filled.requests if isinstance(request, query_requests.Aggregate)]
     assert aggregate.starts.tolist() == [5, 6, 7]
     plan, rows = filled.query("SELECT i FROM root.sg.d1 WHERE time > 5 LIMIT 4")
     assert len(rows) == 4
     # With a value filter, four matching rows may be far apart.
     assert len(filled.query("SELECT i FROM root.sg.d1 WHERE i > 5 LIMIT 4")[1]) == 4
-    few, many = [request.batch_rows for request in filled.requests if isinstance(request, ask.Scan)]
+    few, many = [request.batch_rows for request in filled.requests if isinstance(request, query_requests.Scan)]
     assert (few, many) == (4, 10_000)
-    assert isinstance(filled.requests[-1], ask.CloseScan)
+    assert isinstance(filled.requests[-1], query_requests.CloseScan)
     assert plan.ended
 
 
 def test_conditions_on_time_bound_the_scan(filled: NaiveDatabase) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time >= 100 and (time < 200 or time > 900) and f > 3")
-    scans = [request for request in filled.requests if isinstance(request, ask.Scan)]
+    scans = [request for request in filled.requests if isinstance(request, query_requests.Scan)]
     assert [scan.span for scan in scans] == [(100, 199), (901, (1 << 63) - 1)]
     assert [item.name for item in scans[0].parts[0].measurements] == ["i", "f"]
 
@@ -148,7 +148,7 @@ def test_conditions_on_time_bound_the_scan(filled: NaiveDatabase) -> None:
 def test_impossible_conditions_read_nothing(filled: NaiveDatabase) -> None:
     filled.query("SELECT i FROM root.sg.d1 WHERE time > 5 and time < 3")
     filled.query("SELECT count(i) FROM root.sg.d1 WHERE time > 5 and time < 3")
-    assert {type(request) for request in filled.requests} == {ask.MatchSeries}
+    assert {type(request) for request in filled.requests} == {query_requests.MatchSeries}
 
 
 def test_failed_read_request_leaves_no_cursor_open(filled: NaiveDatabase) -> None:
@@ -158,14 +158,14 @@ def test_failed_read_request_leaves_no_cursor_open(filled: NaiveDatabase) -> Non
 
         def respond(request: Any) -> Any:
             nonlocal pulls
-            pulls += isinstance(request, ask.Pull)
-            if pulls == 3 and isinstance(request, ask.Pull):
+            pulls += isinstance(request, query_requests.Pull)
+            if pulls == 3 and isinstance(request, query_requests.Pull):
                 raise CallerError(411, "gone")  # type: ignore[arg-type]
-            return filled.answer(request)
+            return filled.respond(request)
 
         with pytest.raises(CallerError, match="gone"):
             drive(plan.fetch(1000), respond)
-        drive(plan.close(), filled.answer)
+        drive(plan.close(), filled.respond)
         assert not filled.streams
 
 
@@ -174,11 +174,11 @@ def test_closing_an_abandoned_query_closes_its_cursors(filled: NaiveDatabase) ->
         plan = filled.prepare(text)
         steps = plan.fetch(1000)
         request = next(steps)
-        while not isinstance(request, ask.Pull):
-            request = steps.send(filled.answer(request))
+        while not isinstance(request, query_requests.Pull):
+            request = steps.send(filled.respond(request))
         steps.close()
         assert filled.streams
-        drive(plan.close(), filled.answer)
+        drive(plan.close(), filled.respond)
         assert not filled.streams
         assert len(filled.fetch(plan, 5)) == 0
 
@@ -194,11 +194,11 @@ def test_look_ahead_detects_the_end_of_a_result_without_another_fetch(filled: Na
     ):
         plan = filled.prepare(text)
         head = filled.fetch(plan, fetched)
-        drive(plan.look_ahead(), filled.answer)
+        drive(plan.look_ahead(), filled.respond)
         assert plan.ended == ended, (text, fetched)
         rest = filled.fetch(plan, 1000)
         assert np.concatenate([head.times, rest.times]).tolist() == filled.query(text)[1].times.tolist()
-        drive(plan.close(), filled.answer)
+        drive(plan.close(), filled.respond)
         assert not filled.streams
 
 
@@ -231,7 +231,9 @@ def epoch_ms(*parts: int, zone: Any = UTC) -> int:
 def test_query_processlist_times_use_the_timestamp_precision() -> None:
     for precision, begun in (("ms", 5), ("us", 5_000), ("ns", 5_000_000)):
         context = QueryContext(precision=precision)
-        plan = drive(prepare(ShowSystem("query processlist"), context), lambda _: [ask.RunningQuery(5, 1, "SELECT")])
+        plan = drive(
+            prepare(ShowSystem("query processlist"), context), lambda _: [query_requests.RunningQuery(5, 1, "SELECT")]
+        )
         assert drive(plan.fetch(9), lambda _: None).times.tolist() == [begun]
 
 
@@ -271,11 +273,13 @@ def test_windows_over_the_full_int64_range_do_not_overflow() -> None:
 
 
 def test_corrupt_query_requests_and_responses_are_rejected(filled: NaiveDatabase) -> None:
-    (series,) = filled.answer(ask.MatchSeries(("root.sg.d1",)))
+    (series,) = filled.respond(query_requests.MatchSeries(("root.sg.d1",)))
     requests = [
-        ask.Aggregate(state_parts(series[:1], [ask.Needs.SUM]), True, np.array([0]), np.array([5])),
-        ask.Latest(state_parts(series), 5, 9, earliest=True),
-        ask.Scan(scan_parts(series), ((3, 9),), 1_000),
+        query_requests.Aggregate(
+            state_parts(series[:1], [query_requests.Needs.SUM]), True, np.array([0]), np.array([5])
+        ),
+        query_requests.Latest(state_parts(series), 5, 9, earliest=True),
+        query_requests.Scan(scan_parts(series), ((3, 9),), 1_000),
     ]
     for request in requests:
         sent = codec.encode_request(request)
@@ -287,7 +291,9 @@ def test_corrupt_query_requests_and_responses_are_rejected(filled: NaiveDatabase
             with pytest.raises(CorruptData):
                 codec.decode_request(corrupt)
     with pytest.raises(CorruptData):
-        codec.decode_response(ask.Pull((1,)), codec.encode_response(requests[0], filled.answer(requests[0])))
+        codec.decode_response(
+            query_requests.Pull((1,)), codec.encode_response(requests[0], filled.respond(requests[0]))
+        )
 
 
 def test_query_planner_rejects_list_user_statements(filled: NaiveDatabase) -> None:
@@ -295,4 +301,4 @@ def test_query_planner_rejects_list_user_statements(filled: NaiveDatabase) -> No
     listing = filled.parse("LIST USER")
     assert not is_planned(listing)
     with pytest.raises(CallerError):
-        drive(prepare(listing, QueryContext()), filled.answer)
+        drive(prepare(listing, QueryContext()), filled.respond)

@@ -79,8 +79,8 @@ def test_stored_query_bypasses_validation_added_after_its_release(
 ) -> None:
     def run(text: str, *, stored: bool) -> list[Any]:
         query = structs.replace(parse(f"SELECT {text} ALIGN BY DEVICE", ParseContext(), V1_0), stored=stored)
-        plan = drive(prepare(query, QueryContext(dialect=V1_0)), fleet.answer)
-        rows = drive(plan.fetch(10_000), fleet.answer)
+        plan = drive(prepare(query, QueryContext(dialect=V1_0)), fleet.respond)
+        rows = drive(plan.fetch(10_000), fleet.respond)
         return [rows.times.tolist(), *(column.tolist() for column in rows.columns)]
 
     with pytest.raises(CallerError):

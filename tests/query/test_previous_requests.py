@@ -39,7 +39,7 @@ def test_previous_release_request_format_gives_the_same_query_results(
 ) -> None:
     with reference_plans():
         expected = table(database, text, dialect)
-    execute = database.answer
+    execute = database.respond
 
     def translated(request: Any) -> Any:
         if not isinstance(request, PointRequest):
@@ -52,7 +52,7 @@ def test_previous_release_request_format_gives_the_same_query_results(
             return results[0]
         return codec.decode_response(request, received.respond(results, None))
 
-    monkeypatch.setattr(database, "answer", translated)
+    monkeypatch.setattr(database, "respond", translated)
     assert expected
     assert table(database, text, dialect, pushes_expressions=False) == expected
 

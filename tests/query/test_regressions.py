@@ -69,6 +69,6 @@ def test_is_null_sees_rows_from_the_other_series_of_an_aggregation(database: Nai
     database.put("root.a.d1.late", 2, 7)
     text = f"SELECT count_if(late IS NULL, 1){more} FROM root.a.d1"
     statement = parse(text, ParseContext(), CURRENT_DIALECT)
-    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.answer)
-    result = drive(plan.fetch(10), database.answer)
+    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.respond)
+    result = drive(plan.fetch(10), database.respond)
     assert result.columns[0].tolist() == [1 if more else 0]

@@ -186,5 +186,5 @@ def render_script(script: Script, outputs: list[str]) -> str:
 def difference(script: Script, outputs: list[str]) -> str:
     """Return a unified diff between the expected output and `outputs`, which is empty if they are equal."""
     expected = [without_log_lines(case.expected) for case in script.cases]
-    old, new = (render_script(script, texts).splitlines() for texts in (expected, outputs))
+    old, new = (render_script(script, strings).splitlines() for strings in (expected, outputs))
     return "\n".join(difflib.unified_diff(old, new, "expected", "this core", lineterm="", n=5))

@@ -30,20 +30,20 @@ def test_released_us_and_ns_data_opens_and_can_be_restored_into_a_new_cluster(
         assert "restore a backup of it into a new cluster" in cluster.log(1)
         peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
         # A TTL that had no effect in that release has none here, until it is set again.
-        assert len(peer.answer("SELECT * FROM root.fading.d1")) == 3
+        assert len(peer.run_sql("SELECT * FROM root.fading.d1")) == 3
         assert cluster.nodetool("backup", backup).returncode == 0
-        assert peer.answer("SET TTL TO root.fading 3600000") == ["ok"]
-        assert len(peer.answer("SELECT * FROM root.fading.d1")) == 1
-        assert peer.answer("SHOW ALL TTL")[-1] == '"root.fading" | 3600000'
-        expected = peer.answer(EVERYTHING)
+        assert peer.run_sql("SET TTL TO root.fading 3600000") == ["ok"]
+        assert len(peer.run_sql("SELECT * FROM root.fading.d1")) == 1
+        assert peer.run_sql("SHOW ALL TTL")[-1] == '"root.fading" | 3600000'
+        expected = peer.run_sql(EVERYTHING)
         peer.close()
         assert not cluster.complaints()
     with new_cluster(nodes=1, timestamp_precision=unit) as other:
         run = other.nodetool("restore", backup)
         assert run.returncode == 0, run.stderr
         peer = TranscriptSession("127.0.0.1", other.ports[0], {})
-        assert peer.answer(EVERYTHING) == expected
-        assert len(peer.answer("SELECT * FROM root.fading.d1")) == 3
+        assert peer.run_sql(EVERYTHING) == expected
+        assert len(peer.run_sql("SELECT * FROM root.fading.d1")) == 3
         peer.close()
         first, last = (row.split(" | ")[0] for row in (expected[1], expected[-1]))
         run = other.nodetool("partition", "-path", "root.plant", "-st", first, "-et", last)

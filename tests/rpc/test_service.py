@@ -604,7 +604,7 @@ async def test_partial_frame_memory_is_released_on_disconnect(served: RunningSer
     assert served.service.budget.used == 0
 
 
-async def test_pipelined_calls_are_answered_in_order(served: RunningService) -> None:
+async def test_pipelined_calls_get_responses_in_order(served: RunningService) -> None:
     client = await served.connect()
     calls = 500
     data = b""

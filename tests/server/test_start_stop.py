@@ -160,14 +160,14 @@ def test_stale_pid_file_is_ignored(nodes: ManualNodes) -> None:
 
 def insert(port: int, time_ms: int) -> list[str]:
     peer = TranscriptSession("127.0.0.1", port, {})
-    response: list[str] = peer.answer(f"INSERT INTO root.hand.d1(timestamp, s1) VALUES ({time_ms}, {time_ms})")
+    response: list[str] = peer.run_sql(f"INSERT INTO root.hand.d1(timestamp, s1) VALUES ({time_ms}, {time_ms})")
     peer.close()
     return response
 
 
 def rows(port: int) -> list[str]:
     peer = TranscriptSession("127.0.0.1", port, {})
-    response: list[str] = peer.answer("SELECT s1 FROM root.hand.d1")
+    response: list[str] = peer.run_sql("SELECT s1 FROM root.hand.d1")
     peer.close()
     return response[1:]
 
@@ -237,9 +237,9 @@ def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, 
     nodes.until_serving(1)
     peer = TranscriptSession("127.0.0.1", nodes.member(1).client_port, {})
     for time_ms in range(1, 7):
-        assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({time_ms}, {time_ms})") == ["ok"]
+        assert peer.run_sql(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({time_ms}, {time_ms})") == ["ok"]
     if flushed:
-        assert peer.answer("FLUSH") == ["ok"]
+        assert peer.run_sql("FLUSH") == ["ok"]
     peer.close()
     nodes.running[1].kill()
     nodes.running[1].wait()
@@ -263,8 +263,8 @@ def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, 
         nodes.start(1, *words)
         nodes.until_serving(1)
         peer = TranscriptSession("127.0.0.1", nodes.member(1).client_port, {})
-        assert peer.answer("SELECT count(s) FROM root.loss.d")[1] == str(left)
-        assert peer.answer(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({left + 1}, 0)") == ["ok"]
+        assert peer.run_sql("SELECT count(s) FROM root.loss.d")[1] == str(left)
+        assert peer.run_sql(f"INSERT INTO root.loss.d(timestamp, s) VALUES ({left + 1}, 0)") == ["ok"]
         left += 1
         peer.close()
         nodes.running[1].kill()

@@ -70,7 +70,7 @@ def test_fleet_data_moves_to_a_new_node() -> None:
             trial.add(number)
             trial.numbers.append(number)
             trial.until_serving()
-            while trial.ask(1, "migration")["change"] is not None:
+            while trial.send_command(1, "migration")["change"] is not None:
                 trial.simulation.run_until(500)
         holders = [
             node for node in trial.numbers if any(group.data.store.shards() for group in trial.machines(node).values())

@@ -58,8 +58,8 @@ def test_pages_round_trip_extreme_values_at_boundary_sizes(count: int, level: in
     round_trip(DataType.INT32, generator.integers(-(2**31), 2**31, count).astype(np.int32), level)
     round_trip(DataType.BOOLEAN, generator.random(count) < 0.5, level)
     round_trip(DataType.BOOLEAN, np.ones(count, np.bool_), level)
-    texts = [bytes(generator.integers(0, 256, generator.integers(0, 20), np.uint8)) for _ in range(count)]
-    round_trip(DataType.TEXT, TextColumn.of(texts), level)
+    strings = [bytes(generator.integers(0, 256, generator.integers(0, 20), np.uint8)) for _ in range(count)]
+    round_trip(DataType.TEXT, TextColumn.of(strings), level)
 
 
 def test_text_pages_round_trip_empty_large_and_sliced_columns() -> None:

@@ -153,16 +153,16 @@ def test_store_round_trips_megabyte_strings() -> None:
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_shard(SHARD, (1, 0))
     shape = shape_of(("t",), (DataType.TEXT,))
-    texts = [b"", b"x" * (1 << 20), "ü€𝄞".encode(), b""]
-    store.write(SHARD, 1, 1, [Tablet(DEVICE, shape, np.arange(4), [Column(DataType.TEXT, TextColumn.of(texts))])])
+    strings = [b"", b"x" * (1 << 20), "ü€𝄞".encode(), b""]
+    store.write(SHARD, 1, 1, [Tablet(DEVICE, shape, np.arange(4), [Column(DataType.TEXT, TextColumn.of(strings))])])
     for _ in range(2):
         with store.reader(SHARD) as reader:
             ((_, values),) = list(reader.read(DEVICE, "t", DataType.TEXT, MIN, MAX))
-            assert values.tolist() == texts
+            assert values.tolist() == strings
             actual = statistics_of([reader], [(DEVICE, "t", DataType.TEXT)], np.array([0, 2, 9]), np.array([1, 3, 9]))
             assert actual.count.tolist() == [2, 2, 0]
             assert isinstance(actual.last, TextColumn)
-            assert actual.last.tolist() == [texts[1], texts[3], b""]
+            assert actual.last.tolist() == [strings[1], strings[3], b""]
         store_model.flush(store)
 
 

@@ -24,9 +24,9 @@ def tablet(first: int) -> Tablet:
     return Tablet(DEVICE, shape_of(("a",), (DataType.INT64,)), times, [Column(DataType.INT64, times)])
 
 
-@pytest.mark.parametrize("unit_count", [1, 4], ids=["own files", "shared files"])
-def test_compaction_before_log_replay_does_not_resurrect_deleted_points(unit_count: int) -> None:
-    disk, shards = SimulatedDisk(random.Random(1)), [ShardId(1, partition) for partition in range(unit_count)]
+@pytest.mark.parametrize("shard_count", [1, 4], ids=["own files", "shared files"])
+def test_compaction_before_log_replay_does_not_resurrect_deleted_points(shard_count: int) -> None:
+    disk, shards = SimulatedDisk(random.Random(1)), [ShardId(1, partition) for partition in range(shard_count)]
 
     def write(index: int, offset: int) -> None:
         for shard in shards:

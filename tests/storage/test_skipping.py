@@ -266,9 +266,9 @@ def test_page_skipping_and_totals_match_the_model_after_random_changes(either: H
     assert either.facts()[-1]["what"] == "checked"
 
 
-@pytest.mark.parametrize("shared_units_min", [0, 1])
-def test_older_files_gain_statistics_once_when_idle(history: History, shared_units_min: int) -> None:
-    history.store.shared_shards_min = shared_units_min
+@pytest.mark.parametrize("shared_shards_min", [0, 1])
+def test_older_files_gain_statistics_once_when_idle(history: History, shared_shards_min: int) -> None:
+    history.store.shared_shards_min = shared_shards_min
     with patch.object(history.store, "allows_page_statistics", return_value=False):
         history.fill()
         assert [history.compact(now_ms) for now_ms in (0, 1)] == [0, 0]

@@ -118,7 +118,7 @@ class TranscriptSession:
             self.client.closeSession(self.types.TSCloseSessionReq(self.session))
         self.transport.close()
 
-    def answer(self, sql: str) -> list[str]:
+    def run_sql(self, sql: str) -> list[str]:
         if self.refused:
             return [f"error {self.refused.code}"]
         request = self.types.TSExecuteStatementReq(self.session, sql, self.statement, FETCH_ROWS)
@@ -329,7 +329,7 @@ def replay(
             peer.close()
             peer = TranscriptSession(host, port, case.session)
         case = replace(case, statement=scale_statement(case.statement, per_ms), want=scale_result(case.want, per_ms))
-        actual = peer.answer(case.statement)
+        actual = peer.run_sql(case.statement)
         if same(case, actual, peer.tables):
             right += 1
         else:
@@ -365,7 +365,7 @@ class Flushes:
 
     def __call__(self, number: int) -> None:
         if number % self.every == 0:
-            assert self.peer.answer("FLUSH") == ["ok"]
+            assert self.peer.run_sql("FLUSH") == ["ok"]
 
 
 def main() -> int:

@@ -14,10 +14,10 @@ Files = dict[str, bytes]
 
 
 def run_job(trial: Trial, name: str) -> dict[str, Any]:
-    job = trial.ask(1, name, directory="/backup")
+    job = trial.send_command(1, name, directory="/backup")
     while not job["ended"]:
         trial.simulation.run_until(200)
-        job = trial.ask(1, "job")
+        job = trial.send_command(1, "job")
     return job
 
 

@@ -136,7 +136,7 @@ class Trial:
     def execute(self, statement: str, through: int = 1) -> None:
         self.run(self.client(through).execute(statement))
 
-    def ask(self, number: int, command: str, **fields: Any) -> dict[str, Any]:
+    def send_command(self, number: int, command: str, **fields: Any) -> dict[str, Any]:
         """Send a nodetool command to a node and return the response."""
         return dict(self.run(send_nodetool_command(self.world, node_name(number), command, **fields), 120_000))
 

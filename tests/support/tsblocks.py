@@ -6,7 +6,7 @@ import struct
 from typing import Any
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = range(6)  # physical column types
-BITS, NARROW, WIDE, TEXTS, REPEATED = range(5)  # encodings
+BITS, NARROW, WIDE, STRINGS, REPEATED = range(5)  # encodings
 NUMBERS = {INT32: ">i", INT64: ">q", FLOAT: ">f", DOUBLE: ">d"}
 
 
@@ -37,7 +37,7 @@ class TsBlockReader:
         return [None if null else self.cell(kind, encoding) for null in nulls]
 
     def cell(self, kind: int, encoding: int) -> Any:
-        if encoding == TEXTS:
+        if encoding == STRINGS:
             return self.take(self.number())
         assert struct.calcsize(NUMBERS[kind]) == {NARROW: 4, WIDE: 8}[encoding]
         return self.number(NUMBERS[kind])

@@ -69,7 +69,7 @@ def test_tables_move_to_new_nodes_and_survive_a_power_cut() -> None:
             trial.add(number)
             trial.numbers.append(number)
             trial.until_serving()
-            while trial.ask(1, "migration")["change"] is not None:
+            while trial.send_command(1, "migration")["change"] is not None:
                 model.write(SqlSession(trial), 20)
                 trial.simulation.run_until(500)
         groups = [group for node in trial.numbers for group in trial.machines(node).values()]

@@ -35,7 +35,7 @@ def run_refused(cluster: Processes, node: int, *arguments: str) -> str:
 def retry_until_ok(peer: TranscriptSession, sql: str) -> None:
     """Retry a statement until it succeeds."""
     deadline = time.monotonic() + RECOVERY_S_MAX
-    while (response := peer.answer(sql)) != ["ok"]:
+    while (response := peer.run_sql(sql)) != ["ok"]:
         assert time.monotonic() < deadline, response
         time.sleep(0.1)
 
@@ -45,7 +45,7 @@ def test_forced_recovery_restores_service_after_three_of_five_nodes_die(new_clus
     cluster.loopback.start()
     peer = TranscriptSession("127.0.0.1", cluster.ports[2], {})
     for number in range(8):
-        assert peer.answer(f"INSERT INTO root.forced{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
+        assert peer.run_sql(f"INSERT INTO root.forced{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     peer.close()
 
     assert "every member of the meta group is reachable: no forced recovery is needed" in run_refused(
@@ -87,7 +87,7 @@ def test_forced_recovery_restores_service_after_three_of_five_nodes_die(new_clus
         peer = TranscriptSession("127.0.0.1", cluster.ports[node - 1], {})
         for number in range(8):
             retry_until_ok(peer, f"INSERT INTO root.forced{number}.d(timestamp, s) VALUES ({node}, {node}.5)")
-            assert f"1 | {number}.5" in peer.answer(f"SELECT s FROM root.forced{number}.d")
+            assert f"1 | {number}.5" in peer.run_sql(f"SELECT s FROM root.forced{number}.d")
         peer.close()
     assert cluster.nodetool("digest", node=3).returncode == 0
     cluster.launch(4)
@@ -106,7 +106,7 @@ def test_removing_dead_node_with_only_replica_requires_accept_loss(new_cluster: 
     cluster.loopback.start()
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     for number in range(9):
-        assert peer.answer(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
+        assert peer.run_sql(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     cluster.kill(2)
 
     def remove(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -129,7 +129,7 @@ def test_removing_dead_node_with_only_replica_requires_accept_loss(new_cluster: 
     kept = 0
     for number in range(9):
         retry_until_ok(peer, f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (2, 2.5)")
-        rows = peer.answer(f"SELECT s FROM root.copy{number}.d")[1:]
+        rows = peer.run_sql(f"SELECT s FROM root.copy{number}.d")[1:]
         assert rows in (["2 | 2.5"], ["1 | " + f"{number}.5", "2 | 2.5"])
         kept += len(rows) == 2
     assert 0 < kept < 9

@@ -167,7 +167,7 @@ def test_last_node_cannot_be_removed(new_cluster: Callable[..., Processes]) -> N
 def test_node_joins_restarts_and_leaves_while_invalid_joins_are_refused(operator: Operator) -> None:
     cluster = operator.cluster
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-    assert peer.answer("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
+    assert peer.run_sql("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
     peer.close()
 
     fourth = operator.write(4)
@@ -181,7 +181,7 @@ def test_node_joins_restarts_and_leaves_while_invalid_joins_are_refused(operator
         process = operator.start(4, by=by)
         operator.wait_for_output(4, "serves clients on port")
     peer = TranscriptSession("127.0.0.1", fourth.client_port, {})
-    assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
+    assert peer.run_sql("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
 
     # A copy of the node's directories is refused at another address.
@@ -239,7 +239,7 @@ def _bootstrap_other_cluster(operator: Operator, member: LoopbackNode) -> None:
 def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -> None:
     cluster = operator.cluster
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-    assert peer.answer("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
+    assert peer.run_sql("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
     peer.close()
     cluster.kill(3)
     third = operator.write(3)  # empty directories, the same address
@@ -259,7 +259,7 @@ def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -
         (4, "normal"),
     ]
     peer = TranscriptSession("127.0.0.1", third.client_port, {})
-    assert peer.answer("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
+    assert peer.run_sql("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
     assert all(row["equal"] and len(row["digests"]) == 3 for row in operator.nodetool_json("digest")["groups"])
     assert operator.end(3) == 0
@@ -274,7 +274,7 @@ def test_replacing_node_with_only_replica_requires_accept_loss(
     operator = Operator(cluster, tmp_path / "beside")
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     for number in range(9):
-        assert peer.answer(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
+        assert peer.run_sql(f"INSERT INTO root.copy{number}.d(timestamp, s) VALUES (1, {number}.5)") == ["ok"]
     peer.close()
     try:
         _replace_with_loss(operator)

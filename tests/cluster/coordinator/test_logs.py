@@ -55,7 +55,7 @@ def test_audit_log_records_logins_denials_and_administration_without_passwords(
     with Trial(2, nodes=1, replication=1) as trial:
         trial.execute("CREATE USER evelyn 'opensesame'")
         trial.execute("INSERT INTO root.a.d(timestamp, x) VALUES (1, 1)")
-        trial.ask(1, "pause")
+        trial.send_command(1, "pause")
         evelyn = SimulatedClient(trial.world, node_name(1), CLIENT_PORT, user="evelyn", password="opensesame")
         with pytest.raises(CallerError, match="No permissions"):
             trial.run(evelyn.execute("DELETE STORAGE GROUP root.a"))

@@ -152,7 +152,7 @@ class Reader(Client):
         expected = {when: value for when, value in expected.items() if when // durability.WEEK_MS == week}
         call = Call(self.node, time.monotonic(), 0.0)
         try:
-            lines = self.peer.answer(
+            lines = self.peer.run_sql(
                 f"SELECT v FROM {writer.device} WHERE time >= {min(expected)} AND time <= {max(expected)}"
             )
             if lines[0].startswith("error"):
@@ -214,7 +214,7 @@ class Soak:
     def begin(self) -> None:
         peer = self.connect(min(self.serving))
         for writer in self.writers:
-            result = peer.answer(f"CREATE TIMESERIES {writer.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
+            result = peer.run_sql(f"CREATE TIMESERIES {writer.device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
             if result != ["ok"]:
                 raise RuntimeError(f"{writer.device}: {result}")
         peer.close()
@@ -352,7 +352,7 @@ class Soak:
         for node in sorted(self.serving):
             peer = self.connect(node)
             for writer in self.writers:
-                lines = peer.answer(f"SELECT v FROM {writer.device}")
+                lines = peer.run_sql(f"SELECT v FROM {writer.device}")
                 rows = {int(when): float(value) for when, value in (line.split(" | ") for line in lines[1:])}
                 lost = [when for when, value in writer.acknowledged.items() if rows.get(when) != value]
                 if lost:

@@ -29,7 +29,7 @@ class Trial(LoadedTrial):
         """Request the removal of a node through the first node that responds."""
         for through in self.numbers:
             try:
-                self.ask(through, "remove-node", target=f"{node_name(number)}:{META_PORT}")
+                self.send_command(through, "remove-node", target=f"{node_name(number)}:{META_PORT}")
             except CallerError:
                 continue
             return

@@ -55,7 +55,7 @@ class Machines(Trial):
         return self.state().groups, self.record(META_GROUP), self.state().table.dump()
 
     def findings(self) -> list[tuple[bool, str, str]]:
-        return [(item.wrong, item.what, item.do) for item in placement_findings(self.ask(1, "placement"))]
+        return [(item.wrong, item.what, item.do) for item in placement_findings(self.send_command(1, "placement"))]
 
 
 def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,7 +70,7 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
         trial.write()
         before = trial.layout()
         assert not any(any(node.labels) for node in trial.state().nodes)  # older releases would not store them
-        assert "older release" in trial.ask(1, "remove-node", target="1,2")["error"]
+        assert "older release" in trial.send_command(1, "remove-node", target="1,2")["error"]
         trial.topology.zones = dict.fromkeys(trial.topology.hosts, "new")
         for number in trial.numbers:
             trial.crash_and_restart(number, 100)
@@ -80,13 +80,13 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
         assert (trial.state().level, trial.state().change, trial.layout()) == (LEVEL, None, before)
         what = "losing host a would lose a quorum (the meta group, group 1, group 2, group 5)"
         assert trial.findings() == [(True, what, "run nodetool rebalance")]
-        assert trial.ask(1, "rebalance", dry_run=True)["steps"]
+        assert trial.send_command(1, "rebalance", dry_run=True)["steps"]
         assert trial.layout() == before
 
-        assert trial.ask(1, "rebalance")["change"]
+        assert trial.send_command(1, "rebalance")["change"]
         trial.settle()
         assert (trial.findings(), trial.state().table.dump()) == ([], before[2])
-        assert trial.ask(1, "rebalance")["change"] == 0
+        assert trial.send_command(1, "rebalance")["change"] == 0
         for number in (1, 2, 3):
             trial.lose(number)
         trial.write()
@@ -112,9 +112,9 @@ def test_all_nodes_of_a_host_join_or_leave_in_one_membership_change() -> None:
         assert trial.state().change == change
         trial.settle()
 
-        assert "whose hosts are: a, b, c, d" in trial.ask(3, "remove-node", target="host=e")["error"]
+        assert "whose hosts are: a, b, c, d" in trial.send_command(3, "remove-node", target="host=e")["error"]
         held = {replica.id for group in trial.state().groups for replica in group.replicas}
-        response = trial.ask(3, "remove-node", target="host=a")
+        response = trial.send_command(3, "remove-node", target="host=a")
         assert [(row["node"], row["dead"]) for row in response["removed"]] == [(1, False), (2, False)]
 
         def nothing_moves_to_them() -> bool:
@@ -149,7 +149,7 @@ def test_learner_replaces_a_voter_that_leaves_the_meta_group() -> None:
         trial.until(lambda: len(trial.groups(META_GROUP)[1].raw.configuration.incoming) == META_VOTERS_MAX)
         leaving = trial.record(META_GROUP).voters[0].node
         trial.numbers.remove(leaving)
-        assert not trial.ask(trial.numbers[0], "remove-node", target=str(leaving))["dead"]
+        assert not trial.send_command(trial.numbers[0], "remove-node", target=str(leaving))["dead"]
         trial.until(lambda: leaving in trial.removed(), 120_000)
         trial.settle()
         assert [replica.node for replica in trial.record(META_GROUP).voters] == trial.numbers
@@ -160,7 +160,7 @@ def test_a_learner_that_is_down_is_not_chosen_to_replace_a_voter() -> None:
         trial.until(lambda: len(trial.groups(META_GROUP)[1].raw.configuration.incoming) == META_VOTERS_MAX)
         trial.crash(8)
         trial.simulation.run_until(3_000)
-        trial.ask(1, "remove-node", target="7")
+        trial.send_command(1, "remove-node", target="7")
         trial.until(lambda: bool(trial.state().moves), 10_000)
         assert [replica.node for replica in trial.record(META_GROUP).voters] == [1, 2, 3, 4, 5, 6, 9]
 

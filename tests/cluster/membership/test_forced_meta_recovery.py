@@ -27,12 +27,12 @@ class RecoveryTrial(LoadedTrial):
     removes = True
 
     def refused(self, node: int, text: str, group: int = 0) -> None:
-        response = self.ask(node, "force-group", group=group) if group else self.ask(node, COMMAND)
+        response = self.send_command(node, "force-group", group=group) if group else self.send_command(node, COMMAND)
         assert response["code"] == 504
         assert text in response["error"]
 
     def force(self, node: int, accept_loss: bool = False) -> None:
-        response = self.ask(node, COMMAND, accept_loss=accept_loss)
+        response = self.send_command(node, COMMAND, accept_loss=accept_loss)
         assert response.get("node") == node, response
         self.settled(node)
 
@@ -62,7 +62,7 @@ class RecoveryTrial(LoadedTrial):
             self.refused(
                 through, "would be lost; bring one back, or accept the loss with --accept-loss", group=group.id
             )
-            forced = self.ask(through, "force-group", group=group.id, accept_loss=True)
+            forced = self.send_command(through, "force-group", group=group.id, accept_loss=True)
             assert sorted(forced["left_out"]) == sorted(lost), forced
             self.refused(
                 through, f"every member of group {group.id} is reachable: no forced recovery is needed", group=group.id
@@ -91,7 +91,7 @@ class RecoveryTrial(LoadedTrial):
         self.until(is_settled)
 
     def remove(self, through: int, node: int) -> None:
-        response = self.ask(through, "remove-node", target=str(node))
+        response = self.send_command(through, "remove-node", target=str(node))
         assert response.get("dead"), response
         self.until(lambda: self.state().node(node) is None and self.state().change is None, 240_000)
 
@@ -152,7 +152,7 @@ def test_node_that_joins_right_after_force_meta_is_not_marked_dead() -> None:
                 await asyncio.sleep(0.01)
 
         joining = trial.simulation.spawn(join())
-        response = trial.ask(1, COMMAND)
+        response = trial.send_command(1, COMMAND)
         assert response.get("node") == 1, response
         trial.until(lambda: joining.done() and trial.record(META_GROUP).generation == 2)
         newcomer = trial.state().node(joining.result()["node"])
@@ -275,7 +275,7 @@ def test_force_meta_is_rejected_once_the_missing_majority_returns() -> None:
         for node in away:
             trial.restart(node)
         trial.until(lambda: trial.leader(META_GROUP) in away)
-        response = trial.ask(left, COMMAND, accept_loss=True)
+        response = trial.send_command(left, COMMAND, accept_loss=True)
         assert "nodes [1, 2, 3] are reachable" in response["error"], response
         trial.simulation.run_until(5_000)
         assert trial.leader(META_GROUP) in away
@@ -301,7 +301,7 @@ def test_concurrent_force_meta_commands_produce_one_meta_group(seed: int) -> Non
         begun = [node for node, response in responses.items() if "error" not in response]
         assert len(begun) <= 1, responses
         if not begun:
-            again = {node: trial.ask(node, COMMAND, accept_loss=True) for node in trial.numbers}
+            again = {node: trial.send_command(node, COMMAND, accept_loss=True) for node in trial.numbers}
             begun = [node for node, response in again.items() if "error" not in response]
             assert len(begun) == 1, (responses, again)
         trial.settled(begun[0])
@@ -316,10 +316,10 @@ def test_removing_the_only_replica_with_accept_loss_resets_its_slots() -> None:
         victim = owner.id
         survivor, other = [node for node in trial.numbers if node != victim]
         trial.lose(victim)
-        refusal = trial.ask(survivor, "remove-node", target=str(victim))
+        refusal = trial.send_command(survivor, "remove-node", target=str(victim))
         assert f"node {victim} holds the only copy of 333" in refusal["error"]
         assert "are dropped entirely (root.shape0" in refusal["error"]
-        response = trial.ask(other, "remove-node", target=str(victim), accept_loss=True)
+        response = trial.send_command(other, "remove-node", target=str(victim), accept_loss=True)
         assert response["dead"]
         assert "root.shape0" in response["dropped"]
         trial.until(lambda: trial.state().change is None and not [
@@ -330,7 +330,7 @@ def test_removing_the_only_replica_with_accept_loss_resets_its_slots() -> None:
         trial.execute("DELETE FROM root.shape1.*.* WHERE time >= 100000000", survivor)
         trial.restart_all()
         trial.verify()
-        status = trial.ask(survivor, "migration")
+        status = trial.send_command(survivor, "migration")
         assert [loss[1:] for loss in status["losses"]] == [[victim, [victim], response["lost"]]]
 
 
@@ -345,7 +345,7 @@ def test_returning_old_majority_cannot_override_a_forced_group() -> None:
         survivor = trial.numbers[0]
         gone = [(r.node, r.id) for number in (1, 5) for r in trial.record(number).replicas if r.node in lost]
         for number in (1, 5):
-            response = trial.ask(survivor, "force-group", group=number, accept_loss=True)
+            response = trial.send_command(survivor, "force-group", group=number, accept_loss=True)
             assert response["generation"] == 2, response
         trial.accept()
         trial.until(lambda: trial.written.count() > 40)
@@ -359,7 +359,7 @@ def test_returning_old_majority_cannot_override_a_forced_group() -> None:
         trial.simulation.network.heal()
         trial.until(lambda: all(trial.deleted(node, replica) for node, replica in gone))
         trial.numbers = sorted([*trial.numbers, *lost])
-        response = trial.ask(lost[0], "set-replication", replication=3)
+        response = trial.send_command(lost[0], "set-replication", replication=3)
         assert response["change"]
         trial.until(lambda: trial.state().change is None and all(map(trial.is_reconfigured, range(1, 6))), 240_000)
         assert {len(trial.record(number).nodes) for number in range(1, 6)} == {3}
@@ -382,7 +382,7 @@ class PartitionedTrial(RecoveryTrial):
         """Send force-meta to the nodes of a half until one accepts, and return their responses."""
         responses: list[dict[str, Any]] = []
         for node in half:
-            responses.append(self.ask(node, COMMAND, **fields))
+            responses.append(self.send_command(node, COMMAND, **fields))
             if "error" not in responses[-1]:
                 break
         return responses

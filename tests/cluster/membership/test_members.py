@@ -239,7 +239,7 @@ def lines(run: Any) -> list[str]:
 @pytest.mark.slow(seconds=10)
 def test_nodetool_membership_commands_report_an_idle_balanced_cluster(cluster: Processes) -> None:
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-    assert peer.answer("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
+    assert peer.run_sql("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
     peer.close()
     addresses = [member.seed for member in cluster.members]
     head, *rows = lines(run_nodetool(cluster, "slot"))

@@ -55,7 +55,7 @@ def test_node_removed_while_down_exits_after_restart() -> None:
         assert "node 3 was removed" in trial.removed()[3]
 
 
-SEEDS = tuple(NodeAddress("there", 9003 + 2 * place, 40010 + 2 * place, 55560 + place) for place in range(3))
+SEEDS = tuple(NodeAddress("there", 9003 + 2 * index, 40010 + 2 * index, 55560 + index) for index in range(3))
 UNREACHABLE = CallerError(Status.NO_CONNECTION, "connection refused")
 
 

@@ -51,7 +51,7 @@ def fill(peer: TranscriptSession) -> None:
         "GRANT watcher TO reader",
         "GRANT USER reader PRIVILEGES 'INSERT_TIMESERIES' ON root.fleet",
     ):
-        assert peer.answer(sql) == ["ok"], sql
+        assert peer.run_sql(sql) == ["ok"], sql
     for step in range(60):
         time = step * WEEK_MS // 10
         for sql in (
@@ -59,17 +59,17 @@ def fill(peer: TranscriptSession) -> None:
             f"INSERT INTO root.plant.line2.press(timestamp, note, level) VALUES ({time}, 'text {step}', {step / 4})",
             f"INSERT INTO root.fleet.v1(timestamp, distance) VALUES ({time}, {step * 1.25})",
         ):
-            assert peer.answer(sql) == ["ok"], sql
+            assert peer.run_sql(sql) == ["ok"], sql
         if step == 30:
-            assert peer.answer("FLUSH") == ["ok"]
-    assert peer.answer("DELETE FROM root.plant.line1.counter WHERE time < 604800000") == ["ok"]
-    assert peer.answer("DELETE TIMESERIES root.plant.line1.gone") == ["ok"]
-    assert peer.answer("SET TTL TO root.fleet 3000000000000") == ["ok"]
+            assert peer.run_sql("FLUSH") == ["ok"]
+    assert peer.run_sql("DELETE FROM root.plant.line1.counter WHERE time < 604800000") == ["ok"]
+    assert peer.run_sql("DELETE TIMESERIES root.plant.line1.gone") == ["ok"]
+    assert peer.run_sql("SET TTL TO root.fleet 3000000000000") == ["ok"]
 
 
 def query_results(cluster: Processes) -> list[list[str]]:
     peer = TranscriptSession("127.0.0.1", cluster.ports[-1], {})
-    results = [peer.answer(sql) for sql in QUERIES]
+    results = [peer.run_sql(sql) for sql in QUERIES]
     peer.close()
     return results
 
@@ -109,7 +109,7 @@ def test_a_backup_is_restored_into_clusters_of_other_sizes(
             assert done["points"] > 200
             if nodes == 1:  # once more, as after an attempt that failed: users and roles are there already
                 again = TranscriptSession("127.0.0.1", other.ports[0], {})
-                assert again.answer("DELETE STORAGE GROUP root.*") == ["ok"]
+                assert again.run_sql("DELETE STORAGE GROUP root.*") == ["ok"]
                 again.close()
                 assert tool(other, "restore", str(directory))["equal"]
             assert tool(other, "content") == content
@@ -154,7 +154,7 @@ def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
         peer = TranscriptSession("127.0.0.1", port, {})
         while not stop.is_set():
             number = len(acknowledged)
-            if peer.answer(f"INSERT INTO root.load{number % 5}.d(timestamp, s) VALUES ({number}, {number})") == ["ok"]:
+            if peer.run_sql(f"INSERT INTO root.load{number % 5}.d(timestamp, s) VALUES ({number}, {number})") == ["ok"]:
                 acknowledged.append(number)
         peer.close()
 
@@ -173,6 +173,6 @@ def test_a_backup_under_load_holds_all_that_was_acknowledged_before_it_began(
     with new_cluster(nodes=1) as other:
         tool(other, "restore", str(directory))
         peer = TranscriptSession("127.0.0.1", other.ports[0], {})
-        rows = [int(peer.answer(f"SELECT count(s) FROM root.load{group}.d")[1]) for group in range(5)]
+        rows = [int(peer.run_sql(f"SELECT count(s) FROM root.load{group}.d")[1]) for group in range(5)]
         peer.close()
         assert sure <= sum(rows) <= len(acknowledged)

@@ -36,7 +36,7 @@ def file_of(size: int, first_time: int) -> FileInfo:
 
 
 def load(trial: Trial) -> dict[int, dict[str, Any]]:
-    return {row["id"]: row for row in trial.ask(1, "load")["nodes"]}
+    return {row["id"]: row for row in trial.send_command(1, "load")["nodes"]}
 
 
 def test_load_report_counts_the_client_requests_of_each_node() -> None:
@@ -116,11 +116,11 @@ def test_metrics_reflect_requests_flushes_and_peer_connections() -> None:
 
 def test_hottest_devices_are_tracked_only_after_a_recent_request() -> None:
     with Trial(3) as trial:
-        assert trial.ask(1, "hottest") == {"devices": []}
+        assert trial.send_command(1, "hottest") == {"devices": []}
         for row in range(12):
             device = "root.a.busy" if row % 4 else "root.a.calm"
             trial.execute(f"INSERT INTO {device}(timestamp, x, y) VALUES ({row}, 1, 2)", through=1 + row % 3)
-        (busy, busy_rate), (calm, calm_rate) = trial.ask(2, "hottest")["devices"]
+        (busy, busy_rate), (calm, calm_rate) = trial.send_command(2, "hottest")["devices"]
         assert (busy, calm) == ("root.a.busy", "root.a.calm")
         assert busy_rate == pytest.approx(3 * calm_rate, rel=0.1)
         trial.simulation.run_until(HOTTEST_WATCHED_MS + 1_000)
@@ -131,17 +131,17 @@ def test_checkup_reports_default_passwords_clock_skew_and_unreachable_nodes() ->
     with Trial(4) as trial:
 
         def problems() -> list[tuple[str, str]]:
-            current = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
+            current = findings(trial.send_command(1, "checkup"), trial.send_command(1, "groups"))
             wrong = [(finding.node.partition(":")[0], finding.what, finding.do) for finding in current if finding.wrong]
             return [(node, what) for node, what, do in wrong if "ALTER USER root SET PASSWORD" not in do]
 
-        current = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
+        current = findings(trial.send_command(1, "checkup"), trial.send_command(1, "groups"))
         assert [finding.what.partition("password of ")[2] for finding in current if finding.wrong] == [
             "root is still 'root'"
         ] * 3
         assert problems() == []
         trial.nodes[2].context.settings.query_timeout_ms = 1_234
-        advice = findings(trial.ask(1, "checkup"), trial.ask(1, "groups"))
+        advice = findings(trial.send_command(1, "checkup"), trial.send_command(1, "groups"))
         (differs,) = [finding.what for finding in advice if "query_timeout_threshold" in finding.what]
         assert "1234 on node2" in differs
         trial.simulation.nodes["node3"].clock.skew_ms += 90_000
@@ -167,20 +167,20 @@ def test_nodetool_identifies_table_devices_by_table_name_and_tags() -> None:
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
         sql("CREATE TABLE cpu (host TAG, rack TAG, region TAG, v INT32)")
-        trial.ask(1, "hottest")
+        trial.send_command(1, "hottest")
         sql("INSERT INTO cpu VALUES (1, 'web1.köln', null, 'it''s', 1)")
-        ((device, _),) = trial.ask(1, "hottest")["devices"]
+        ((device, _),) = trial.send_command(1, "hottest")["devices"]
         assert device == "plant.cpu (host='web1.köln', region='it''s')"
         for name in ("plant.cpu", 'Plant."CPU"'):
-            response = trial.ask(1, "partition", path=name, start=0, end=5)
+            response = trial.send_command(1, "partition", path=name, start=0, end=5)
             assert [(low, high, len(nodes)) for low, high, nodes in response["partitions"]] == [(0, 5, 1)]
             assert "warning" not in response
-        assert trial.ask(1, "partition", path="plant.mem", start=0, end=5) == {"known": False}
+        assert trial.send_command(1, "partition", path="plant.mem", start=0, end=5) == {"known": False}
 
 
 def test_doctor_distinguishes_releases_with_one_version_by_level() -> None:
     with Trial(4, nodes=2, replication=1) as trial:
-        checkup, groups = trial.ask(1, "checkup"), trial.ask(1, "groups")
+        checkup, groups = trial.send_command(1, "checkup"), trial.send_command(1, "groups")
     assert not [finding for finding in findings(checkup, groups) if "releases differ" in finding.what]
     checkup["nodes"][1]["level"] -= 1
     (text,) = [finding.what for finding in findings(checkup, groups) if "releases differ" in finding.what]

@@ -69,7 +69,7 @@ def test_malformed_nodetool_request_returns_an_error_without_stopping_the_node()
         assert "`$.group`" in trial.send_line(b'{"command": "header", "group": [1]}')["error"]
         assert "start and an end" in trial.send_line(b'{"command": "partition", "path": "root.x"}')["error"]
         for start, end in itertools.product((-(1 << 63), -1, 0, (1 << 63) - 1), repeat=2):
-            response = trial.ask(1, "partition", path="root.x.d", start=start, end=end)
+            response = trial.send_command(1, "partition", path="root.x.d", start=start, end=end)
             assert response.get("known") or "318: the range has" in response["error"], response
         for command, argument, value in itertools.product(COMMANDS, ARGUMENTS, VALUES):
             response = trial.send_line(f'{{"command": "{command}", "{argument}": {value}}}'.encode())

@@ -74,7 +74,7 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
     with target_with(backup, nodes=3) as trial:
         with monkeypatch.context() as patch:
             patch.setattr(ContentDigests, "digests", lambda _: asyncio.Event().wait())
-            trial.ask(1, "restore", directory="/backup")
+            trial.send_command(1, "restore", directory="/backup")
             trial.until(lambda: len(trial.state().continuous) == 1)
             trial.crash(1, power_cut=False)
         trial.restart(1)
@@ -82,16 +82,16 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
         trial.simulation.run_until(12_000)
         assert stored_devices(trial) == {"root.a.keep", "root.a.aged"}
         assert trial.state().export() == source.export()
-        assert INCOMPLETE in trial.ask(2, "status")["warnings"]
+        assert INCOMPLETE in trial.send_command(2, "status")["warnings"]
         trial.disk(2).make_directories("/other")
-        trial.ask(2, "backup", directory="/other")
+        trial.send_command(2, "backup", directory="/other")
         trial.simulation.run_until(500)
-        assert "incomplete" in trial.ask(2, "job")["failure"]
+        assert "incomplete" in trial.send_command(2, "job")["failure"]
 
         job = run_job(trial, "restore")
         assert (job["failure"], job["result"]["equal"], job["result"]["points"]) == ("", True, 2 * POINTS)
         assert [job["result"][key] for key in ("users", "templates", "continuous_queries")] == [1, 1, 1]
-        assert INCOMPLETE not in trial.ask(2, "status")["warnings"]
+        assert INCOMPLETE not in trial.send_command(2, "status")["warnings"]
         trial.until(lambda: progress(trial.state()) > progress(source))
         trial.until(lambda: "root.a.aged" not in stored_devices(trial))
         assert trial.run(client(trial).points("root.a.keep.v")) == {time: time + 0.5 for time in range(POINTS)}
@@ -117,11 +117,11 @@ def test_devices_created_during_a_backup_do_not_fail_restore_verification(monkey
     with Trial(1, nodes=3, **SETTINGS) as trial:
         definitions = [f"CREATE TABLE {table} (site TAG, flow DOUBLE)" for table in tables]
         execute(trial, "SET SQL_DIALECT = TABLE", "CREATE DATABASE plant", *definitions, *inserts("early"))
-        trial.ask(1, "backup", directory="/backup")
+        trial.send_command(1, "backup", directory="/backup")
         trial.until(lambda: len(copied) == 2)
         execute(trial, "SET SQL_DIALECT = TABLE", *inserts("late"))
         resumed.set()
-        while not trial.ask(1, "job")["ended"]:
+        while not trial.send_command(1, "job")["ended"]:
             trial.simulation.run_until(200)
         files = dict(files_below(trial.disk(1), "/backup"))
     with target_with(files) as trial:

@@ -147,7 +147,7 @@ def test_corrupt_sole_replica_fails_only_reads_of_its_time_range() -> None:
                 else:
                     assert [time for time, _ in rows] == want
         assert refused == 1
-        rows = trial.ask(1, "groups")["groups"]
+        rows = trial.send_command(1, "groups")["groups"]
         (report,) = [text for row in rows for text in row.get("damaged", ())]
         assert "root.fix" in report
         assert "is 100 bytes long" in report

@@ -25,9 +25,9 @@ def test_corrupt_chunk_file_is_repaired_from_other_nodes(new_cluster: Callable[.
     with new_cluster(nodes=3, replication=3) as cluster:
         peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
         for step in range(300):
-            peer.answer(f"INSERT INTO root.flip.d(timestamp, s) VALUES ({step * 1_000}, {step * 1.5})")
-        peer.answer("FLUSH")
-        expected = peer.answer(QUERY)
+            peer.run_sql(f"INSERT INTO root.flip.d(timestamp, s) VALUES ({step * 1_000}, {step * 1.5})")
+        peer.run_sql("FLUSH")
+        expected = peer.run_sql(QUERY)
         assert len(expected) > 300
         peer.close()
         cluster.kill(2)
@@ -41,7 +41,7 @@ def test_corrupt_chunk_file_is_repaired_from_other_nodes(new_cluster: Callable[.
         while True:
             for port in cluster.ports:
                 peer = TranscriptSession("127.0.0.1", port, {})
-                assert peer.answer(QUERY) == expected
+                assert peer.run_sql(QUERY) == expected
                 peer.close()
             done = cluster.nodetool("digest", timeout_s=90)
             if done.returncode == 0 and "is repaired with a copy" in cluster.log(2):

@@ -239,12 +239,12 @@ def test_backup_waits_until_decided_slot_moves_are_applied(
         source_group = max((1, 2, 3), key=lambda group: len(trial.held(group)))
         held_up[0] = True
         trial.until_over(trial.begin(source_group, source_group % 3 + 1, trial.held(source_group)))
-        trial.ask(1, "backup", directory="/backup")
+        trial.send_command(1, "backup", directory="/backup")
         trial.simulation.run_until(3_000)
-        assert not trial.ask(1, "job")["ended"]
+        assert not trial.send_command(1, "job")["ended"]
         held_up[0] = False
         trial.simulation.run_until(3_000)
-        job = trial.ask(1, "job")
+        job = trial.send_command(1, "job")
         assert (job["ended"], job["failure"]) == (True, ""), job
 
 
@@ -431,7 +431,7 @@ def test_move_without_a_leader_reports_why_it_waits_and_does_not_block_others(si
         trial.simulation.run_until(3_000)
         move = trial.begin(source_group, target_group, slots)
         trial.simulation.run_until(3_000)
-        (progress,) = [progress for progress in trial.ask(3, "migration")["moves"] if progress["move"] == move]
+        (progress,) = [progress for progress in trial.send_command(3, "migration")["moves"] if progress["move"] == move]
         assert progress["waits_for"], progress
         assert (
             "group 1" in progress["waits_for"] or "node1" in progress["waits_for"] or "node 1" in progress["waits_for"]

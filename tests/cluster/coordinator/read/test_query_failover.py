@@ -77,7 +77,7 @@ def test_a_query_survives_the_death_of_a_node(cluster: Processes, peers: list[Tr
         for values, kind in zip(count.queryDataSet.valueList, (">i8", ">f8", ">f8"), strict=True)
     ]
     assert values == [ROWS, ROWS * (ROWS - 1) / 2, ROWS - 1]
-    assert peers[0].answer("KILL QUERY") == ["ok"], "those of the dead node are over"
+    assert peers[0].run_sql("KILL QUERY") == ["ok"], "those of the dead node are over"
 
 
 def test_a_query_survives_the_removal_of_a_node(new_cluster: Callable[..., Processes]) -> None:

@@ -140,7 +140,7 @@ class _Groups(SchemaCatalog):
         self.failures = failures
         touched = [_group(name) for name in "abcd"]
         self.state = SimpleNamespace(databases_touched=lambda _: touched, partition_interval=100)
-        self.asked: list[str] = []
+        self.requested: list[str] = []
         self._node = context_of(world_of(1), proposals=self, settings=SETTINGS)
 
     async def barrier(self, _: Deadline) -> None:
@@ -153,7 +153,7 @@ class _Groups(SchemaCatalog):
         _, header = decode_header(wanted.payload(RequestId(1, 1, 1, 1)))
         path = f"root.{chr(header.database_id)}"
         await asyncio.sleep(0.01 if path in self.failures else 0.02)
-        self.asked.append(path)
+        self.requested.append(path)
         if path in self.failures:
             raise self.failures[path]
         return {"intent": 0}
@@ -187,6 +187,6 @@ def test_delete_across_databases_reports_every_failure(
         with pytest.raises(CallerError) as caught:
             await changes.delete_points(["root"], False, 0, 10, Deadline(world, 1_000))
         assert (caught.value.code, caught.value.message) == wanted
-        assert sorted(groups.asked) == ["root.a", "root.b", "root.c", "root.d"], "it goes on where it can"
+        assert sorted(groups.requested) == ["root.a", "root.b", "root.c", "root.d"], "it goes on where it can"
 
     run_virtual(main)

@@ -104,7 +104,7 @@ def test_invalid_packed_cells_are_refused(valid: str, invalid: str) -> None:
         decode_blocks(MIXED.replace(bytes.fromhex(valid), bytes.fromhex(invalid)), 0, strict=True)
 
 
-@pytest.mark.parametrize("entry", [ENCODED, MIXED], ids=["devices", "nulls_and_texts"])
+@pytest.mark.parametrize("entry", [ENCODED, MIXED], ids=["devices", "nulls_and_strings"])
 def test_block_decoder_rejects_every_truncated_entry(entry: bytes) -> None:
     for length in range(len(entry)):
         with pytest.raises(CorruptData):

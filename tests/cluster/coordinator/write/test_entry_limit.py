@@ -44,7 +44,7 @@ def test_tablet_near_the_entry_size_limit_is_stored_in_full(peer: TranscriptSess
     values = times.astype(">f8") / 2
     status = insert(peer, device, [DOUBLE], times.tobytes(), values.tobytes(), rows)
     assert status.code == 200, status.message
-    line = peer.answer(f"SELECT count(s0), sum(s0), first_value(s0), last_value(s0) FROM {device}")[1].split(" | ")
+    line = peer.run_sql(f"SELECT count(s0), sum(s0), first_value(s0), last_value(s0) FROM {device}")[1].split(" | ")
     assert int(line[0]) == rows
     assert [float(text) for text in line[1:]] == [rows * (rows - 1) / 4, 0.0, (rows - 1) / 2]
 
@@ -59,7 +59,7 @@ def test_strings_near_the_entry_size_limit_are_stored_in_full(peer: TranscriptSe
     times = np.arange(len(strings), dtype=">i8").tobytes()
     status = insert(peer, device, [TEXT], times, values, len(strings))
     assert status.code == 200, status.message
-    lines = peer.answer(f"SELECT s0 FROM {device}")[1:]
+    lines = peer.run_sql(f"SELECT s0 FROM {device}")[1:]
     assert [len(line.partition(" | ")[2]) - len("''") for line in lines] == sizes  # shown in quotes
 
 
@@ -70,7 +70,7 @@ def test_row_larger_than_a_log_entry_is_rejected_and_not_stored(peer: Transcript
     status = insert(peer, device, [TEXT] * columns, np.zeros(1, ">i8").tobytes(), values, 1)
     assert status.code == 413
     assert f"a row of {device} has" in status.message
-    assert len(peer.answer(f"SELECT * FROM {device}")) <= 1
+    assert len(peer.run_sql(f"SELECT * FROM {device}")) <= 1
 
 
 def test_an_oversized_row_does_not_affect_the_other_rows(peer: TranscriptSession) -> None:
@@ -78,7 +78,7 @@ def test_an_oversized_row_does_not_affect_the_other_rows(peer: TranscriptSession
     status = insert(peer, "root.limit.mixed", [TEXT], np.array([1, 1, 2], ">i8").tobytes(), values, 3)
     outcomes = [outcome_of_code(part.code, DEFAULT_DIALECT, part.message) for part in status.subStatus]
     assert outcomes == [WriteOutcome.STORED, WriteOutcome.REJECTED, WriteOutcome.STORED]
-    assert peer.answer("SELECT s0 FROM root.limit.mixed")[1:] == ['1 | "a"', '2 | "b"']
+    assert peer.run_sql("SELECT s0 FROM root.limit.mixed")[1:] == ['1 | "a"', '2 | "b"']
 
 
 @pytest.mark.parametrize(("dialect", "code"), [(DEFAULT_DIALECT, 413), (CURRENT_DIALECT, 606)])

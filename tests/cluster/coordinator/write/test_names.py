@@ -169,7 +169,7 @@ FINAL = {299, 300, 303, 304, 305, 313, 315, 318, 319, 401, 411, 602}
 
 
 @pytest.mark.parametrize("dialect", DIALECTS)
-def test_only_the_listed_status_codes_are_classified_as_not_retryable(dialect: Dialect) -> None:
+def test_server_and_client_agree_on_which_write_errors_are_final(dialect: Dialect) -> None:
     for code in set(Status) - {Status.SUCCESS, Status.EXECUTE_STATEMENT_ERROR, Status.UNDEFINED_TEMPLATE}:
         error = CallerError(code, "any")
         assert outcome_of(error).is_final is (code in FINAL), code

@@ -22,17 +22,17 @@ Execute = Callable[[str], list[str]]
 def execute(cluster: Processes) -> Iterator[Execute]:
     """A function that runs statements on the nodes in turn. SELECT, SHOW and CREATE use a 0.12 session."""
     pytest.importorskip("thrift")
-    later = [TranscriptSession("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
-    early = TranscriptSession("127.0.0.1", cluster.ports[0], {})
-    turns = itertools.cycle(later)
+    modern = [TranscriptSession("127.0.0.1", port, {"version": "V_1_0"}) for port in cluster.ports]
+    legacy = TranscriptSession("127.0.0.1", cluster.ports[0], {})
+    turns = itertools.cycle(modern)
 
-    def answer(statement: str) -> list[str]:
-        peer = early if statement.startswith(("SELECT", "SHOW", "CREATE")) else next(turns)
-        answer: list[str] = peer.answer(statement)
-        return answer
+    def run_sql(statement: str) -> list[str]:
+        peer = legacy if statement.startswith(("SELECT", "SHOW", "CREATE")) else next(turns)
+        lines: list[str] = peer.run_sql(statement)
+        return lines
 
-    yield answer
-    for peer in (*later, early):
+    yield run_sql
+    for peer in (*modern, legacy):
         peer.close()
 
 

@@ -82,7 +82,7 @@ def clients(cluster: Processes) -> Iterator[list[Client]]:
 def execute(cluster: Processes) -> Iterator[Any]:
     pytest.importorskip("iotdb.thrift.rpc.TSIService")
     peer = TranscriptSession("127.0.0.1", cluster.ports[1], {"version": "V_1_0"})
-    yield peer.answer
+    yield peer.run_sql
     peer.close()
 
 
