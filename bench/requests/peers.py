@@ -188,7 +188,7 @@ async def measure_peer(peer: Peer, rows: int, seconds: float) -> PeerCosts:
                 async with session.request("GET" if body is None else "POST", path, data=body) as response:
                     data = await response.read()
                     if response.status >= 300:
-                        raise SystemExit(f"{peer.name} answers {response.status}: {data[:200]!r}")
+                        raise SystemExit(f"{peer.name} returned {response.status}: {data[:200]!r}")
                     return data
 
             await _until_ready(peer, send)
@@ -228,7 +228,7 @@ async def _until_ready(peer: Peer, send: Callable[..., Awaitable[bytes]]) -> Non
             return
         except aiohttp.ClientError:
             if time.monotonic() > deadline:
-                raise SystemExit(f"{peer.name} does not answer within {READY_S_MAX} s") from None
+                raise SystemExit(f"{peer.name} did not respond within {READY_S_MAX} s") from None
             await asyncio.sleep(0.2)
 
 

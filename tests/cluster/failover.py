@@ -151,7 +151,7 @@ class FailoverTrial:
             if not wanted:
                 connection.close()
                 return
-        raise RuntimeError(f"no storage group lies in the data groups {sorted(wanted)}")
+        raise RuntimeError(f"no database is in the data groups {sorted(wanted)}")
 
     def _make_writers(self, path: str, group: int) -> None:
         for node, port in enumerate(self.cluster.ports, 1):

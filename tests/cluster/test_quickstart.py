@@ -66,7 +66,7 @@ def test_demo_client_gets_the_same_results_through_every_node(cluster: Processes
     sections = run.stdout.split("--- queries through port ")[1:]
     results = [section.split("\n", 1)[1].split("delete the four series")[0] for section in sections]
     assert len(results) == 3
-    assert len(set(results)) == 1, "the same queries have the same answers through every node"
+    assert len(set(results)) == 1, "the same queries have the same results through every node"
     assert "root.batch1,\nroot.batch2,\nroot.batch3,\nroot.batch4,\n" in run.stdout
     assert "batch: done" in run.stdout
 

@@ -180,7 +180,7 @@ def send_frame(port: int, frame: bytes) -> str:
             while link.recv(65_536):
                 pass
     except TimeoutError:
-        return f"no answer and no end within {RESPONSE_S_MAX} s to {frame[:40]!r}..."
+        return f"no response or disconnect within {RESPONSE_S_MAX} s to {frame[:40]!r}..."
     except OSError:
         pass  # the server closed the connection before the whole frame was sent
     return ""
@@ -196,7 +196,7 @@ def check_health(port: int) -> str:
         peer.close()
     except Exception as error:
         return f"another session: {error!r}"
-    return "" if result == ["count(root.fz.d0.s0):INT64", "20"] else f"another session was answered {result}"
+    return "" if result == ["count(root.fz.d0.s0):INT64", "20"] else f"another session received {result}"
 
 
 def run_round(cluster: Processes, corpus: list[list[str]], seed: int) -> tuple[int, list[str]]:

@@ -647,7 +647,7 @@ class History:
             if any(replica.group.store.corrupt for replicas in self.replicas.values() for replica in replicas):
                 self.repair()
         for first, second in self.replicas.values():
-            ensure(not first.group.store.corrupt and not second.group.store.corrupt, "units are absent")
+            ensure(not first.group.store.corrupt and not second.group.store.corrupt, "shards are missing")
             digest = first.group.digest()
             ensure(digest == second.group.digest(), "digests differ", first.number)
             for replica in (first, second):

@@ -81,7 +81,7 @@ async def test_failed_logins_delay_only_the_same_user_and_address(new_cluster: C
         assert time.monotonic() - began < 2, "who is logged in does not notice"
         done = sum(guess.done() for guess in guesses)
         assert done <= 8, "some are checked, the others wait"
-        assert "32 failed logins" not in cluster.log(1), "also where nobody waits for the answers"
+        assert "32 failed logins" not in cluster.log(1), "even if no client waits for the responses"
         for guess in guesses:
             guess.cancel()
         await asyncio.gather(*guesses, return_exceptions=True)

@@ -353,7 +353,7 @@ def unexpected(path: Path, wrong: list[str]) -> list[str]:
     listed, seen = differences(path), {text.split(": ", 1)[0] for text in wrong}
     unlisted = [text for text in wrong if text.split(": ", 1)[0] not in listed]
     return unlisted + [
-        f"{position}: answered as written; strike it from differences.txt" for position in sorted(listed - seen)
+        f"{position}: matches the transcript; remove it from differences.txt" for position in sorted(listed - seen)
     ]
 
 

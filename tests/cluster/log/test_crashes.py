@@ -64,7 +64,7 @@ def test_acknowledged_records_survive_any_power_cut(seed: int, make_bench: Calla
             contents = log_model.log_contents(log)
             # The log must hold a prefix of the submissions that includes every acknowledged one.
             match = [n for n in range(acked[0], len(states)) if non_empty(states[n].replicas) == non_empty(contents)]
-            assert match, f"{acked[0]} of {len(states) - 1} submissions were answered"
+            assert match, f"{acked[0]} of {len(states) - 1} submissions were acknowledged"
             model = states[match[-1]].copy()
             states = [model.copy()]
             acked = [0]

@@ -33,7 +33,7 @@ class Trial(LoadedTrial):
             except CallerError:
                 continue
             return
-        raise AssertionError(f"nobody removes node {number}")
+        raise AssertionError(f"no member removes node {number}")
 
     def leave(self, number: int) -> None:
         self.remove(number)

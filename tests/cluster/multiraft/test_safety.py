@@ -222,7 +222,7 @@ def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
         await asyncio.sleep(0.01)
         held.release()
         await asyncio.sleep(SOON_S / 3)
-        assert first.done(), "a read may be answered as of before the other leader"
+        assert first.done(), "a read may return the state from before the new leader"
         assert not second.done()
         await assert_read_sees_new_entry(cluster, old, second)
 

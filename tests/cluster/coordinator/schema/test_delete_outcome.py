@@ -18,7 +18,7 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 class NoPeers:
     async def call(self, *_: object) -> memoryview:
-        raise AssertionError("nobody else is asked")
+        raise AssertionError("no other node may get a request")
 
 
 class OneGroup:
