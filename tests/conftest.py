@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from bench.harness.processes import RELEASED_OFFSET, hold
 from iotdb_cluster.cli.local_cluster.loopback import spawn
 from tests.support.fork_server import ForkServers
 from tests.support.processes import Processes
@@ -34,6 +35,11 @@ def pytest_configure() -> None:
     """Restore Ctrl-C handling: a suite started in the background ignores it, and its child processes would too."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart() -> None:
+    """Reserve the fixed ports of the released samples, before a long-lived outgoing connection can take one."""
+    hold(RELEASED_OFFSET)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -91,10 +91,20 @@ def hold(offset: int) -> bool:
     return False
 
 
-def _bind_ports(bases: tuple[int, ...], offset: int) -> list[socket.socket]:
+def _busy_ports(offset: int, count: int) -> list[int]:
+    """Return which of the first `count` ports of each kind are in use at this offset."""
+    busy = []
+    for base, index in itertools.product(FIXED_PORT_BASES + EPHEMERAL_PORT_BASES, range(count)):
+        if not (probes := _bind_ports((base,), offset + index, 1)):
+            busy.append(base + offset + index)
+        _close(probes)
+    return busy
+
+
+def _bind_ports(bases: tuple[int, ...], offset: int, count: int = PORTS_PER_KIND) -> list[socket.socket]:
     """Bind a socket to each port of these ranges. Return an empty list if any port is in use."""
     bound: list[socket.socket] = []
-    for port in (base + offset + i for base in bases for i in range(PORTS_PER_KIND)):
+    for port in (base + offset + i for base in bases for i in range(count)):
         probe = socket.socket()
         bound.append(probe)
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -181,9 +191,11 @@ class Processes:
 
     def _wait_for_ports(self) -> None:
         end = time.monotonic() + PORTS_S_MAX
-        while not hold(self.loopback.offset):
+        offset, count = self.loopback.offset, 2 * self.loopback.nodes  # a node has two meta and two data ports
+        # Ports beyond those of the existing nodes are reserved if possible, but are not waited for.
+        while not hold(offset) and (busy := _busy_ports(offset, count)):
             if time.monotonic() > end:
-                raise RuntimeError(f"ports at the distance {self.loopback.offset} are taken for {PORTS_S_MAX} s")
+                raise RuntimeError(f"the ports {busy} are still in use after {PORTS_S_MAX} s")
             time.sleep(0.2)
 
     @property
