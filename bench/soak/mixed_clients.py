@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import itertools
 import json
 import random
@@ -15,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from bench.harness.http import AUTHORIZATION
+from bench.harness.http import AUTHORIZATION, HttpClient
 from bench.harness.thrift import RequestFailed, Session
 from iotdb_cluster.cli.client.connection import LoginOptions
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
@@ -49,21 +48,18 @@ def expect(what: str, actual: object, expected: object) -> None:
         raise RequestFailed(f"{what}: {str(actual)[:300]} instead of {str(expected)[:100]}")
 
 
-class Web:
-    """A persistent connection to a node's web port."""
+class Web(HttpClient):
+    """A connection to a node's web port. Its calls are never retried, because the soak counts every failure."""
 
     def __init__(self, node: LoopbackNode) -> None:
-        self._connection = http.client.HTTPConnection("127.0.0.1", node.web_port, timeout=TIMEOUT_S)
-
-    def close(self) -> None:
-        self._connection.close()
+        super().__init__(node.web_port, TIMEOUT_S)
 
     def send(self, path: str, body: str | None = None) -> None:
-        self._connection.request("GET" if body is None else "POST", path, body, HEADERS)
+        self.connection.request("GET" if body is None else "POST", path, body, HEADERS)
 
     def call(self, path: str, body: str | None = None) -> tuple[int, bytes]:
         self.send(path, body)
-        response = self._connection.getresponse()
+        response = self.connection.getresponse()
         return response.status, response.read()
 
     def write(self, lines: Iterable[str]) -> None:
