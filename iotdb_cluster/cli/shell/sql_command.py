@@ -54,7 +54,9 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
 )
 @click.option("--tables", is_flag=True, help="Use the table model instead of the tree.")
 @click.option("-d", "--database", help="Use the tables of this database; implies --tables.")
-@click.option("-e", "--execute", "texts", multiple=True, metavar="SQL", help="Run statements and exit. Repeatable.")
+@click.option(
+    "-e", "--execute", "inline_sql", multiple=True, metavar="SQL", help="Run statements and exit. Repeatable."
+)
 @click.option(
     "-f",
     "--file",
@@ -79,7 +81,7 @@ def sql(
     dialect: str,
     tables: bool,
     database: str | None,
-    texts: tuple[str, ...],
+    inline_sql: tuple[str, ...],
     file: Path | None,
     style: str,
     zone: str | None,
@@ -94,7 +96,7 @@ def sql(
     tables = tables or database is not None
     if tables and not DIALECTS_BY_NAME[dialect].ts_blocks:
         raise click.UsageError("tables need the current dialect: omit --dialect")
-    scripts = _scripts(file, texts)
+    scripts = _scripts(file, inline_sql)
     if password == _PROMPT_FOR_PASSWORD:
         password = click.prompt("Password", hide_input=True, err=True)
     interactive = not scripts and sys.stdin.isatty()
@@ -126,9 +128,9 @@ def sql(
         return exit_code_of(lambda: run_shell(shell, *scripts))
 
 
-def _scripts(file: Path | None, texts: Sequence[str]) -> list[list[str]]:
+def _scripts(file: Path | None, inline_sql: Sequence[str]) -> list[list[str]]:
     """Return the scripts to run, as lists of lines: the -f file first, then each -e argument."""
-    scripts = [split_lines(text) for text in texts]
+    scripts = [split_lines(text) for text in inline_sql]
     if file is None:
         return scripts
     try:

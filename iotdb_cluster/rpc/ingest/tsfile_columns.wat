@@ -36,7 +36,7 @@
       (global.set $width (i32.load8_u offset=64 (i32.shl (local.get $column) (i32.const 1))))
       (global.set $size (i64.extend_i32_u (i32.shl (global.get $width) (i32.const 3))))
       (local.set $encoding (i32.load8_u offset=65 (i32.shl (local.get $column) (i32.const 1))))
-      (if (i32.eqz (global.get $width)) (then (call $texts)) (else
+      (if (i32.eqz (global.get $width)) (then (call $strings)) (else
         (if (i32.eq (local.get $encoding) (i32.const 2)) (then (call $rle)) (else
           (if (i32.eq (local.get $encoding) (i32.const 4)) (then (call $ts_2diff)) (else
             (if (i32.eq (local.get $encoding) (i32.const 8)) (then (call $gorilla)) (else
@@ -114,12 +114,12 @@
   ;; --- encodings -----------------------------------------------------------------------------------------------------
 
   ;; PLAIN: an i32 length and that many bytes for each row.
-  (func $texts
+  (func $strings
     (local $head i32) (local $last i32) (local $length i32) (local $copied i32)
     (local.set $head (global.get $out))
     (local.set $last (i32.add (local.get $head) (i32.shl (global.get $rows) (i32.const 3))))
     (global.set $out (i32.add (local.get $last) (i32.const 8)))
-    (loop $texts
+    (loop $strings
       (i64.store (local.get $head) (call $written))
       (local.set $length (i32.wrap_i64 (call $number (i64.const 32))))
       (if (i32.or
@@ -136,7 +136,7 @@
       (global.set $in (i32.add (global.get $in) (local.get $length)))
       (global.set $out (i32.add (global.get $out) (local.get $length)))
       (local.set $head (i32.add (local.get $head) (i32.const 8)))
-      (br_if $texts (i32.lt_u (local.get $head) (local.get $last))))
+      (br_if $strings (i32.lt_u (local.get $head) (local.get $last))))
     (i64.store (local.get $last) (call $written)))
 
   ;; The bytes that have been written.
