@@ -31,7 +31,7 @@ env:             ## create the virtual environments with the test dependencies a
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the quick tests of every package, with a real three-node cluster: about five minutes on 2 cores
+test: env        ## the quick tests of every package, with a real three-node cluster: about three minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
 test-slow: env   ## all other tests; three workers, because many of these tests wait for timeouts
