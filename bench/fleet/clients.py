@@ -56,7 +56,10 @@ def record_cell(kind: int, value: float) -> bytes:
 
 
 def line_cell(kind: int, value: float) -> bytes:
-    """Encode BOOLEAN and TEXT as integers: VictoriaMetrics has no strings, and QuestDB no null booleans."""
+    """Encode a field value for line protocol.
+
+    BOOLEAN and TEXT become integers: VictoriaMetrics has no strings, and QuestDB no null booleans.
+    """
     return f"{value!r}".encode() if TYPE_NAMES[kind] in ("FLOAT", "DOUBLE") else b"%di" % value
 
 

@@ -148,7 +148,7 @@ class Fleet:
         return dict(plan)
 
     def undeleted_devices(self) -> np.ndarray:
-        """Return the devices whose slot 0 no delete touches."""
+        """Return the devices whose first measurement is not affected by any delete."""
         kept = np.ones(self.devices, bool)
         for delete in itertools.chain(*self.deletes.values()):
             if not delete.slots.start:

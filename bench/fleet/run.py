@@ -275,7 +275,7 @@ class FleetRun:
                 self._query(client, kind, prefix + kind, repeats_max)
 
     def _query(self, client: Any, kind: str, phase: str, repeats_max: int) -> None:
-        """Run one query beside the small ones, then measure the mean of further ones alone."""
+        """Measure a query type's CPU time: once with concurrent small queries, then as a mean without them."""
         costs, budget_s, query = self.outcome.costs, self.options.seconds, self.fleet.query(kind)
         with self._measuring(f"first {phase}"):
             result = client.run(query)

@@ -40,7 +40,10 @@ def test_load_generator_verifies_the_rows_it_wrote(cluster: Processes, clients: 
 
 
 def test_short_soak_run_loses_no_rows_and_reports_no_errors() -> None:
-    """A run of a few seconds is too short to check speed or resource growth."""
+    """A short soak run loses no rows and reports no errors.
+
+    A run of a few seconds is too short to check speed or resource growth.
+    """
     arguments = [sys.executable, "-m", "bench.soak.steady", "--minutes", "0.15", "--nodes", "1"]
     run = subprocess.run(arguments, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.stdout, run.stderr

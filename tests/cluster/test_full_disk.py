@@ -90,7 +90,10 @@ def test_low_disk_space_rejects_inserts_but_allows_deletes_flushes_and_elections
 
 @pytest.mark.slow(seconds=4)
 def test_flush_fails_on_a_full_disk_and_succeeds_once_space_is_freed() -> None:
-    """Another process has also used up the reserve."""
+    """FLUSH fails on a full disk, and succeeds once space is freed.
+
+    Another process has also used up the reserve.
+    """
     with FullDiskTrial(2) as trial:
         assert trial.write(300) is None
         trial.leave(0)
@@ -137,7 +140,10 @@ def test_cluster_accepts_writes_until_a_majority_of_disks_is_full() -> None:
 @pytest.mark.parametrize("copies", [False, True], ids=["overwrites in place", "copies on write"])
 @pytest.mark.parametrize("seed", [1, 4])
 def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
-    """No block is free on any node. A copy-on-write file system then cannot even overwrite the log."""
+    """Nodes can restart on a full disk.
+
+    No block is free on any node. A copy-on-write file system then cannot even overwrite the log.
+    """
     with FullDiskTrial(seed) as trial:
         assert trial.write(300) is None
         for number in trial.numbers:

@@ -42,7 +42,10 @@ def test_responses_match_iotdb_0_13_and_2_0_transcripts(
 
 @pytest.mark.timeout(600)
 def test_table_model_responses_match_iotdb_transcripts(new_cluster: Callable[..., Processes]) -> None:
-    """`make conformance` also replays these transcripts on three nodes."""
+    """Responses in the table model match the transcripts of Apache IoTDB.
+
+    `make conformance` also replays these transcripts on three nodes.
+    """
     with new_cluster(nodes=int(os.environ.get("TABLE_NODES", "1"))) as cluster:
         address = f"127.0.0.1:{','.join(map(str, cluster.ports))}"
         process = subprocess.run(

@@ -17,7 +17,10 @@ TRANSCRIPTS = Path(__file__).parent / "transcripts"
 def test_responses_match_transcripts_at_us_and_ns_precision(
     new_cluster: Callable[..., Processes], precision: str, odd: int
 ) -> None:
-    """Each precision replays all handwritten transcripts and half of the generated ones."""
+    """Responses match the transcripts at microsecond and nanosecond precision.
+
+    Each precision replays all handwritten transcripts and half of the generated ones.
+    """
     files = [*sorted(TRANSCRIPTS.glob("0*")), *sorted(TRANSCRIPTS.glob("fuzz_*"))[odd::2]]
     with new_cluster(nodes=1, timestamp_precision=precision) as cluster:
         for path in files:

@@ -144,7 +144,10 @@ def flush_one(group: DataGroup, random_: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_digest_ignores_entries_applied_after_it_was_requested(seed: int) -> None:
-    """The digest is computed while the group applies entries and makes a checkpoint."""
+    """A data group's digest ignores entries that are applied after it was requested.
+
+    The digest is computed while the group applies entries and makes a checkpoint.
+    """
     log = random_log(seed, 160, Counter())
     group = DataGroup.open(1, SimulatedDisk(), DIRECTORY)
     group.apply_many(1, [1] * 80, log[:80])

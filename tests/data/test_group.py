@@ -235,7 +235,10 @@ def _raise(result: EntryResult) -> None:
 
 
 def test_insert_retried_after_its_shard_opens_is_applied_only_once(log: Log) -> None:
-    """A duplicate may arrive after newer writes, so the retry must keep the original request id."""
+    """An insert that is retried after its shard opens is applied only once.
+
+    A duplicate may arrive after newer writes, so the retry must keep the original request id.
+    """
     log.create("s")
     waiting = log.insert([1], [1])
     assert isinstance(log.put(waiting).error, NotReady)
@@ -373,7 +376,10 @@ def test_newer_slot_epoch_in_meta_rejects_reads_but_not_logged_inserts(log: Log)
 
 
 def test_write_is_rejected_as_moved_only_after_the_log_records_the_move(log: Log) -> None:
-    """After `Moved`, a coordinator retries with a new request id, so a pending earlier attempt must not also apply."""
+    """A write is rejected with `Moved` only after the group's log records the slot move.
+
+    After `Moved`, a coordinator retries with a new request id, so a pending earlier attempt must not also apply.
+    """
     log.create("s")
     log.open()
     insert = log.insert([1], [2])
@@ -519,7 +525,10 @@ def test_power_cut_during_a_checkpoint_loses_no_points() -> None:
 
 
 def test_mutated_entries_never_crash_a_data_group(log: Log, insert_payloads: list[bytes]) -> None:
-    """Any entry gives a result or a CallerError, or raises CorruptData if its version or kind is unknown."""
+    """Randomly altered log entries never crash a data group.
+
+    Any entry gives a result or a CallerError, or raises CorruptData if its version or kind is unknown.
+    """
     log.create("s")
     log.open()
     bodies: list[EntryBody] = [

@@ -24,5 +24,8 @@ def test_inserts_and_deletes_stay_consistent_under_random_message_schedules() ->
     ],
 )
 def test_protocol_model_fails_if_a_safeguard_is_disabled(part: str, seed: int) -> None:
-    """`seed` is close to a failing seed, only to keep the test short."""
+    """The protocol model finds a violation when a safeguard is disabled.
+
+    `seed` is close to a failing seed, only to keep the test short.
+    """
     assert protocol_model.run_schedules(seed, 1_000, part, stop_at=1)

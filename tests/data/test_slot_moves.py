@@ -403,7 +403,10 @@ def test_large_slot_export_is_split_into_parts(source: Member, target: Member, m
 
 
 def test_decoded_exports_are_freed_when_their_move_is_discarded(source: Member, target: Member) -> None:
-    """This includes a worker that finishes after the move, and an export that another one has replaced."""
+    """The decoded exports of a slot move are freed when the move is discarded.
+
+    This includes a worker that finishes after the move, and an export that another one has replaced.
+    """
     source.begin(1)
     source.put(source.insert(1, [1], 1))
     hand_over(source, target, 50, 2)

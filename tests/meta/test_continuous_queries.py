@@ -42,7 +42,10 @@ def test_continuous_query_with_discard_policy_skips_overdue_windows(meta: Meta) 
 
 
 def test_stale_window_completion_reports_are_ignored(meta: Meta) -> None:
-    """The reports come from a former leader, or belong to a dropped query with the same name."""
+    """Stale reports that a continuous query has completed a window are ignored.
+
+    The reports come from a former leader, or belong to a dropped query with the same name.
+    """
     create(meta)
     (first,) = meta.state.continuous.all()
     meta.do(commands.end_window, "c", first.id, 130)
@@ -63,7 +66,10 @@ def test_duplicate_create_and_unknown_drop_of_a_continuous_query_fail(meta: Meta
 
 
 def test_continuous_queries_survive_a_meta_snapshot(meta: Meta) -> None:
-    """A snapshot without continuous queries keeps the format of older releases."""
+    """Continuous queries survive a snapshot of the meta state.
+
+    A snapshot without continuous queries keeps the format of older releases.
+    """
     before = meta.state.dump()
     assert b"continuous" not in before
     create(meta)
@@ -74,7 +80,10 @@ def test_continuous_queries_survive_a_meta_snapshot(meta: Meta) -> None:
 
 @given(st.integers(1, 50), st.integers(-100, 100), st.lists(st.integers(0, 60), max_size=20), st.booleans())
 def test_each_continuous_query_window_is_due_at_most_once(every: int, done: int, steps: list[int], skips: bool) -> None:
-    """The oldest pending window is due, or the newest one if the query skips overdue windows."""
+    """Each window of a continuous query is due at most once.
+
+    The oldest pending window is due, or the newest one if the query skips overdue windows.
+    """
     meta, now = Meta.founded(), done
     create(meta, every=every, done=done, skips=int(skips))
     last = done

@@ -42,7 +42,10 @@ def replica_of(meta: Meta, number: int, node: int) -> int:
 
 
 def test_membership_changes_are_rejected_while_nodes_run_different_releases(meta: Meta) -> None:
-    """An older release may not understand the log entries of a change."""
+    """Membership changes are rejected while nodes run different releases.
+
+    An older release may not understand the log entries of a change.
+    """
     for node in (1, 2, 3):
         meta.do(commands.register_node, node, 70 + node, 1, address(node), 1)
     settings = {**AGREED, "default_replica_num": meta.state.replication}
@@ -309,7 +312,10 @@ def test_rebalance_validates_and_stores_its_planned_moves(meta: Meta) -> None:
 
 
 def test_replica_change_is_planned_again_if_the_new_node_dies(meta: Meta) -> None:
-    """A later report about the old target configuration is rejected."""
+    """A replica change can be planned again if the node of the new replica dies.
+
+    A later report about the old target configuration is rejected.
+    """
     meta.join(4)
     meta.do(commands.create_group, 4)
     old = replica_of(meta, 3, 2)
@@ -361,7 +367,10 @@ def test_force_group_after_losing_a_majority_requires_accept_loss() -> None:
 
 
 def test_force_group_raises_epochs_and_cancels_slot_moves() -> None:
-    """New epochs keep data of the earlier generation from being mistaken for new writes."""
+    """The forced recovery of a group raises its slot epochs and cancels its slot moves.
+
+    New epochs keep data of the earlier generation from being mistaken for new writes.
+    """
     meta = Meta.founded(3, replication=2)
     state = meta.state
     owned, other = state.table.slots_of(2), state.table.slots_of(1)
@@ -477,7 +486,10 @@ def test_leaving_node_excluded_by_force_meta_is_removed_with_accept_loss() -> No
 
 
 def test_force_meta_cancels_the_removal_of_the_last_surviving_node() -> None:
-    """Otherwise no node could take over slots or join, and the removal would never finish."""
+    """The forced recovery of the meta group cancels the removal of the last surviving node.
+
+    Otherwise no node could take over slots or join, and the removal would never finish.
+    """
     meta = Meta.founded(3, replication=1)
     meta.do(commands.leave_node, 1, False)
     meta.do(commands.force_group, META_GROUP, 2, [2, 3], True)
@@ -490,7 +502,10 @@ def test_force_meta_cancels_the_removal_of_the_last_surviving_node() -> None:
 
 
 def test_membership_change_can_finish_before_dead_nodes_are_removed() -> None:
-    """A joining node dies before it heads a group, and the meta group is recovered without it."""
+    """A membership change can finish before the dead nodes are removed.
+
+    A joining node dies before it heads a group, and the meta group is recovered without it.
+    """
     meta = Meta.founded(2, replication=1)
     meta.join(3)
     meta.do(commands.force_group, META_GROUP, 2, [2, 3], True)
@@ -502,7 +517,10 @@ def test_membership_change_can_finish_before_dead_nodes_are_removed() -> None:
 
 
 def test_force_group_during_a_replica_change_checks_old_and_new_quorums() -> None:
-    """The survivors must intersect every majority of both the old and the new configuration."""
+    """A forced recovery during a replica change checks both the old and the new quorums.
+
+    The survivors must intersect every majority of both the old and the new configuration.
+    """
     meta = Meta.founded(4, replication=2)
     meta.do(commands.leave_node, 2, False)
     gone = replica_of(meta, 1, 2)
@@ -519,7 +537,10 @@ def test_force_group_during_a_replica_change_checks_old_and_new_quorums() -> Non
 
 
 def test_meta_snapshot_of_version_1_still_loads() -> None:
-    """The first release numbered replicas right after the initial members, and stored roles as booleans."""
+    """A meta snapshot in format version 1 still loads.
+
+    The first release numbered replicas right after the initial members, and stored roles as booleans.
+    """
     meta = Meta()
     payload = commands.bootstrap(
         {"cluster_name": "c", "replication": 3, "partition_interval_ms": 604_800_000},

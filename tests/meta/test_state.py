@@ -27,7 +27,10 @@ def meta() -> Meta:
 
 
 def test_legacy_ttl_in_a_microsecond_cluster_is_inactive_until_set_again() -> None:
-    """Release 0.1 treated microsecond timestamps as milliseconds, and its clusters store no interval unit."""
+    """A TTL that release 0.1 stored in a microsecond cluster is inactive until it is set again.
+
+    Release 0.1 treated microsecond timestamps as milliseconds, and its clusters store no interval unit.
+    """
     meta, hour = MetaState(), 3_600_000
     meta.cluster.settings = {"timestamp_precision": "us"}
     assert (meta.ttl_as_set(hour), meta.effective_ttl(hour)) == (hour, None)
@@ -349,7 +352,10 @@ REQUESTS = st.builds(
 def test_meta_state_restored_from_a_snapshot_applies_commands_identically(
     steps: list[tuple[RequestId, tuple[Any, ...]]], cut: int
 ) -> None:
-    """One state applies every command, and another is restored from a snapshot midway. Results and dumps must match."""
+    """A meta state restored from a snapshot applies commands exactly as the original does.
+
+    One state applies every command, and another is restored from a snapshot midway. Results and dumps must match.
+    """
     left, right = MetaState(), MetaState()
     payloads = [bootstrap(), *(command(request, *fields) for request, (command, *fields) in steps)]
     for index, payload in enumerate(payloads, 1):

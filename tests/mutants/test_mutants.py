@@ -105,7 +105,10 @@ def test_the_failure_line_names_the_last_exception() -> None:
 
 
 def test_processes_left_by_a_suite_are_killed(tmp_path: Path) -> None:
-    """The child starts its own session, as the nodes of a cluster do."""
+    """The mutation runner kills child processes that a suite leaves running.
+
+    The child starts its own session, as the nodes of a cluster do.
+    """
     program = (
         "import subprocess, sys; print(subprocess.Popen([sys.executable, '-c', 'import time; time.sleep(60)'],"
         " start_new_session=True).pid); sys.exit(1)"

@@ -156,7 +156,10 @@ def test_replacement_plan_gives_the_new_node_the_replicas_and_slots_of_the_dead_
 
 
 def test_dead_node_yet_to_be_removed_gets_no_replicas_or_slots() -> None:
-    """The meta group was recovered without nodes 1 and 3, and only node 1 is being removed."""
+    """A dead node that has yet to be removed is assigned no replicas or slots.
+
+    The meta group was recovered without nodes 1 and 3, and only node 1 is being removed.
+    """
     view = formed(4, 2)
     view = replace(view, nodes=tuple(replace(node, dead=node.id == 3) for node in view.nodes), meta_voters=(2, 4))
     plan = complete_plan(leaving(view, 1, dead=True))
@@ -259,7 +262,7 @@ def test_slots_become_even_by_the_fewest_moves(owners: list[int], groups: set[in
 def test_replanning_after_some_slot_moves_yields_the_remaining_moves(
     owners: list[int], groups: set[int], data: st.DataObject
 ) -> None:
-    """This ensures that no slot moves back and forth."""
+    """Planning again after some slot moves yields the remaining moves, so no slot moves back and forth."""
     moves = even_moves(owners, groups)
     done = {
         pair: tuple(slot for slot in slots if data.draw(st.booleans(), label=str(slot)))

@@ -124,7 +124,7 @@ def test_meta_voter_choice_maximizes_fault_tolerance_then_voter_count(
 
 
 def upgraded(domains: Mapping[int, Domain], replication: int = 3) -> ClusterView:
-    """Return a cluster that the ring has placed, on these domains."""
+    """Return the view of a cluster whose replicas were placed in ring order before it had failure domains."""
     view = formed(len(domains), replication)
     return replace(view, nodes=tuple(replace(node, domain=domains[node.id]) for node in view.nodes), spread=True)
 

@@ -29,7 +29,7 @@ def test_slot_is_the_documented_hash(path: str, partition: int) -> None:
 
 
 def test_slot_numbers_of_known_paths_never_change() -> None:
-    """Stored data is located by these numbers, so a change would lose it."""
+    """The slot numbers of known paths never change, because stored data could then no longer be found."""
     assert [slot_of("root.sg", partition) for partition in (0, 1, -1, 2_000)] == [5806, 6449, 4281, 7132]
     assert slot_of("root.汉字", 7) == 6263
 
@@ -64,7 +64,7 @@ def test_round_robin_hashes_databases_without_a_number_suffix(name: str) -> None
 
 
 def test_round_robin_spreads_numbered_databases_over_all_slot_ranges() -> None:
-    """This ensures that a joining node receives its share of them."""
+    """Round robin spreads numbered databases over all slot ranges, so a joining node receives its share."""
     slots = SlotMap(SlotStrategy.ROUND_ROBIN, 2)
     for count in (40, 100, 1_000, 20_000):
         tenths = Counter(slots.schema_slot_of(f"root.sg_{number}") * 10 // SLOTS for number in range(count))

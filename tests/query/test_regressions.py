@@ -64,7 +64,10 @@ def test_count_devices_with_a_partial_wildcard_returns_zero(database: NaiveDatab
 
 @pytest.mark.parametrize("more", ["", ", max_value(i)", ", mode(i)"])
 def test_is_null_sees_rows_from_the_other_series_of_an_aggregation(database: NaiveDatabase, more: str) -> None:
-    """This holds even if the other series could be aggregated in storage, without returning rows."""
+    """IS NULL in an aggregate also sees the rows in which only another selected series has a value.
+
+    This holds even if the other series could be aggregated in storage, without returning rows.
+    """
     database.create("root.a.d1.late", DataType.INT32)
     database.put("root.a.d1.late", 2, 7)
     text = f"SELECT count_if(late IS NULL, 1){more} FROM root.a.d1"

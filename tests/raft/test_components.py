@@ -227,7 +227,10 @@ terms = st.lists(st.integers(1, 3), max_size=8).map(sorted)
 def test_follower_catches_up_despite_lost_late_and_duplicated_messages(
     leader: list[int], follower: list[int], data: st.DataObject
 ) -> None:
-    """`match` never exceeds what the follower has, and finally reaches the end of the leader's log."""
+    """A follower catches up despite lost, late and duplicated messages.
+
+    `match` never exceeds what the follower has, and finally reaches the end of the leader's log.
+    """
     # Log matching: after their first difference, two logs never have the same term at an index.
     cut = next((i for i, (a, b) in enumerate(zip(leader, follower, strict=False)) if a != b), None)
     if cut is not None:
@@ -327,7 +330,10 @@ def majorities(configuration: Configuration) -> list[set[int]]:
 @settings(deadline=None, max_examples=60)
 @given(st.lists(conf_changes, max_size=8))
 def test_quorums_before_and_after_a_configuration_change_overlap(steps: list[ConfChange]) -> None:
-    """The overlap ensures that a new quorum has every entry that an old one committed."""
+    """Every quorum before a configuration change overlaps every quorum after it.
+
+    The overlap ensures that a new quorum has every entry that an old one committed.
+    """
     members = RaftMembers(Configuration((1, 2, 3)), {node: new_progress(False) for node in (1, 2, 3)})
     for change in steps:
         before = members.configuration
@@ -360,7 +366,10 @@ def test_entries_limit_returns_the_longest_prefix_within_the_byte_limit(sizes: l
 @settings(deadline=None)
 @given(st.data())
 def test_raft_log_matches_a_list_model(data: st.DataObject) -> None:
-    """The operations are appends from several leaders, delayed disk writes, commits and compactions."""
+    """`RaftLog` matches a plain list under random operations.
+
+    The operations are appends from several leaders, delayed disk writes, commits and compactions.
+    """
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
     model: list[int] = []
@@ -446,7 +455,10 @@ class Payload(bytearray):
 
 
 def test_log_releases_fast_path_entries_once_applied() -> None:
-    """An idle group holds no payloads, even if a `Ready` delivered them together with other entries."""
+    """The Raft log releases the payloads of fast-path entries once they are applied.
+
+    An idle group holds no payloads, even if a `Ready` delivered them together with other entries.
+    """
     stable = MemoryLog()
     log = RaftLog(stable, NO_LIMIT, NO_LIMIT)
     payloads = weakref.WeakValueDictionary[int, Payload]()

@@ -130,7 +130,10 @@ def test_script_listing_ignores_hidden_files_and_editor_backups(tmp_path: Path) 
 # --- etcd -------------------------------------------------------------------------------------------------------------
 @pytest.mark.slow(seconds=4)
 def test_random_directives_give_the_same_output_as_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """This compares 20,000 directives; `make raft-oracle` runs any number."""
+    """Random test directives give the same output in this Raft core as in etcd's.
+
+    This compares 20,000 directives; `make raft-oracle` runs any number.
+    """
     monkeypatch.setattr(oracle.leader, "is_valid_change", oracle.leader.is_valid_change)  # the program replaces it
     figures = oracle.compare(harness, seed=20, total=20_000, steps=60)
     assert figures.differences == 0
@@ -152,7 +155,7 @@ def test_recorded_script_output_matches_etcd(harness: Path, tmp_path: Path) -> N
 @pytest.mark.slow(seconds=1)
 @pytest.mark.usefixtures("harness")
 def test_raft_core_passes_the_interaction_scripts_of_etcd() -> None:
-    """The scripts are part of etcd's Go module."""
+    """This Raft core passes the interaction test scripts in etcd's Go module."""
     paths = sorted((oracle.module_directory() / "testdata").glob("*.txt"))
     assert len(paths) == 28
     for path in paths:

@@ -298,7 +298,10 @@ def test_replica_rejects_an_applied_index_before_the_start_of_its_log() -> None:
 
 
 def test_snapshot_and_following_entries_are_written_in_one_batch() -> None:
-    """The entries are applied only after both they and the snapshot are durable."""
+    """A follower writes a snapshot and the entries that follow it in one batch.
+
+    The entries are applied only after both they and the snapshot are durable.
+    """
     log, node = replica(async_storage_writes=True)
     node.step(Message(MessageType.SNAP, 1, 2, 3, snapshot=RaftSnapshot(10, 2, VOTERS, b"state")))
     node.step(Message(MessageType.APP, 1, 2, 3, log_term=2, index=10, entries=run_of(11, 3, 3), commit=12))

@@ -125,7 +125,10 @@ def test_a_cut_off_leader_confirms_no_read() -> None:
 
 @pytest.mark.parametrize("voters", [2, 3, 4, 5])
 def test_voter_that_requests_a_read_confirms_its_leader(voters: int) -> None:
-    """If the voter and the leader form a majority, no heartbeat is needed."""
+    """A voter's read request counts as that voter's confirmation of the leader.
+
+    If the voter and the leader form a majority, no heartbeat is needed.
+    """
     group = Group(voters, requester_confirms_reads=True)
     group.elect()
     group.cut = lambda message: message.type is MessageType.HEARTBEAT
@@ -156,7 +159,10 @@ def test_follower_ignores_a_read_response_from_a_deposed_leader() -> None:
 
 @pytest.mark.parametrize("term", [2, 3])
 def test_lease_promise_outlives_a_term_change_and_blocks_votes(term: int) -> None:
-    """A late pre-vote rejection moves the voter to a term without a leader while its promise still holds."""
+    """A voter's promise not to vote during a leader's lease still holds after a term change.
+
+    A late pre-vote rejection moves the voter to a term without a leader while its promise still holds.
+    """
     group = Group(3, promise_ms=300)
     leader, voter = group.elect(), group.nodes[2]
     leader.read_index(b"read")
@@ -213,7 +219,10 @@ def test_entries_of_older_terms_are_not_committed_by_counting_replicas() -> None
 
 
 def test_disk_acknowledgement_from_an_older_term_is_ignored() -> None:
-    """An entry is written, replaced and written again. The first write's completion does not make the third durable."""
+    """Raft ignores the completion of a disk write from an older term.
+
+    An entry is written, replaced and written again. The first write's completion does not make the third durable.
+    """
     log = MemoryLog(ConfState((1, 2, 3)))
     node = RawNode(Config(1, log, Random(1), async_storage_writes=True))
     writes = []
@@ -271,7 +280,10 @@ def test_single_member_group_confirms_a_read_immediately() -> None:
 
 
 def test_restarted_single_member_group_reads_all_acknowledged_entries() -> None:
-    """The stored commit index may lag, so a read must wait for the first commit of the new term."""
+    """A read in a restarted single-member group sees all acknowledged entries.
+
+    The stored commit index may lag, so a read must wait for the first commit of the new term.
+    """
     log = MemoryLog(ConfState((1,)))
     log.hard_state = HardState(1, 1, 0)
     log.append(Entries(1, [1, 1], [0, 0], [b"", b"acknowledged"]))
@@ -320,7 +332,10 @@ def test_append_messages_are_bounded_and_pipelined() -> None:
 
 @pytest.mark.parametrize(("size", "messages", "bytes_max"), [(50, 64, 400), (0, 64, 400), (0, 3, 0)])
 def test_unresponsive_follower_gets_at_most_one_window_of_appends(size: int, messages: int, bytes_max: int) -> None:
-    """The window limits messages and bytes. Every entry has an overhead, so empty entries are limited too."""
+    """A leader sends an unresponsive follower at most one in-flight window of appends.
+
+    The window limits messages and bytes. Every entry has an overhead, so empty entries are limited too.
+    """
     group = Group(3, message_bytes_max=100, inflight_messages_max=messages, inflight_bytes_max=bytes_max)
     leader = group.elect()
     group.cut = lambda message: message.to == 3 and message.type is MessageType.APP
@@ -418,7 +433,7 @@ def test_invalid_configuration_change_becomes_an_empty_entry() -> None:
 
 
 def test_startup_raises_the_commit_index_to_the_applied_index() -> None:
-    """The stored commit index may lag behind the state machine."""
+    """Startup raises a stored commit index that lags behind the state machine to the applied index."""
     log = MemoryLog(ConfState((1, 2, 3)))
     log.append(Entries(1, [1, 1, 1], [0, 0, 0], [b"a", b"b", b"c"]))
     log.hard_state = HardState(1, 0, 1)
@@ -449,7 +464,10 @@ def test_second_ready_call_without_advance_raises_invariant_violation() -> None:
 def test_removed_leader_does_not_block_the_next_election(
     before: ConfState, change: tuple[ConfChangeSingle, ...], after: ConfState
 ) -> None:
-    """The old leader applied its removal before the others learned of the commit, and it has the longest log."""
+    """A leader that was removed from its group does not block the next election.
+
+    The old leader applied its removal before the others learned of the commit, and it has the longest log.
+    """
     removal = encode_conf_change(ConfChange(change))
     entries = Entries(1, [1, 1, 1], [EntryType.NORMAL, EntryType.CONF_CHANGE, EntryType.NORMAL], [b"", removal, b"x"])
     group = Group(2, step_down_on_removal=True)

@@ -248,7 +248,7 @@ def test_common_imports_no_other_package() -> None:
 
 
 def test_there_are_no_import_cycles() -> None:
-    """Imports under TYPE_CHECKING count too."""
+    """The product's modules have no import cycles, even counting imports under TYPE_CHECKING."""
     graph = {module_name(path): {name for _, name in own_imports(path)} for path in PACKAGE.rglob("*.py")}
     while leaves := {name for name, needs in graph.items() if needs.isdisjoint(graph)}:
         graph = {name: needs for name, needs in graph.items() if name not in leaves}
@@ -273,7 +273,7 @@ def test_core_layers_do_not_access_os_directly() -> None:
 
 
 def is_harmless(path: Path, name: str) -> bool:
-    """Allow `threading` for locks, and `pathlib` to find the IDL files."""
+    """Return whether a restricted import is allowed: `threading` for locks, or `pathlib` to find IDL files."""
     if name == "threading":
         used = {name_of(node) for node in nodes_of(path) if isinstance(node, ast.Attribute)}
         return {member for member in used if member.startswith("threading.")} <= {"threading.Lock", "threading.RLock"}

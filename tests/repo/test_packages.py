@@ -41,7 +41,10 @@ def test_no_module_edits_sys_path_or_loads_by_path() -> None:
 
 
 def test_every_directory_with_modules_is_a_package() -> None:
-    """Without `__init__.py`, pytest adds the directory to `sys.path`, and test files of the same name collide."""
+    """Every directory with test or benchmark modules is a package.
+
+    Without `__init__.py`, pytest adds the directory to `sys.path`, and test files of the same name collide.
+    """
     directories = {directory for path in SOURCES for directory in path.relative_to(ROOT).parents[:-1]}
     offenders = sorted(str(directory) for directory in directories if not (ROOT / directory / "__init__.py").exists())
     assert not offenders, "add an __init__.py to:\n" + "\n".join(offenders)

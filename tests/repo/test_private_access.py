@@ -43,7 +43,10 @@ def test_private_member_use_in_tests_stays_within_limit() -> None:
 
 
 def test_raft_core_is_not_accessed_outside_raft_package() -> None:
-    """`RawNode.core` is public only so that tests can create invalid states."""
+    """No product code outside the `raft` package accesses `RawNode.core`.
+
+    `RawNode.core` is public only so that tests can create invalid states.
+    """
     offenders = []
     for path in ROOT.glob("iotdb_cluster/**/*.py"):
         if path.parent.name != "raft" and re.search(r"\bcore\b", path.read_text()):

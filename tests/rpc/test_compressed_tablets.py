@@ -137,7 +137,10 @@ def test_compressed_tablet_round_trips_for_all_encodings(tablet: Any, method: in
 
 @pytest.mark.parametrize("shape", ["walk", "steps", "random", "constant"])
 def test_long_encoded_columns_are_decoded_correctly(shape: str) -> None:
-    """The columns exceed one decoding step and contain long runs of each kind of record."""
+    """Long encoded columns of a tablet are decoded correctly.
+
+    The columns exceed one decoding step and contain long runs of each kind of record.
+    """
     rows = 9_000
     rng = np.random.default_rng(3)
     cells = {
@@ -267,7 +270,7 @@ def test_tablet_with_invalid_size_type_or_encoding_is_rejected(other: dict[str, 
 
 
 def test_rle_decoder_does_not_read_past_its_input() -> None:
-    """The memory after the input may hold another client's data."""
+    """The RLE decoder does not read past its input, where memory may hold another client's data."""
     group = b"\x03" + bytes([ROWS]) + bytes(64)  # eight cells at most, and it claims twenty
     assert "RLE" in refusal(GOOD_TIMES, b"\x43\x40" + group, codes=[INT64], encodings=[TS_2DIFF, RLE])
 
@@ -326,7 +329,10 @@ except CallerError as error:
 
 @pytest.mark.slow(seconds=1)
 def test_address_space_limit_gives_error_advising_to_disable_compression() -> None:
-    """A decoder reserves 4 GiB of addresses, which `ulimit -v` may forbid."""
+    """If a tablet decoder runs out of address space, the error advises disabling compression.
+
+    A decoder reserves 4 GiB of addresses, which `ulimit -v` may forbid.
+    """
     program = """
 import resource
 from iotdb_cluster.common.errors import CallerError
@@ -348,7 +354,10 @@ except CallerError as error:
 async def test_insert_tablet_accepts_compressed_tablet_and_rejects_truncated_one(
     served: RunningService, wire: Wire, rows: int
 ) -> None:
-    """The larger tablet is decoded on a worker thread."""
+    """`insertTablet` accepts a compressed tablet and rejects a truncated one.
+
+    The larger tablet is decoded on a worker thread.
+    """
     client = await served.connect(wire, login=False)
     await client.open(version="V_1_0")
     times, cells = list(range(rows)), [row / 2 for row in range(rows)]

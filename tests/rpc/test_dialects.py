@@ -97,7 +97,10 @@ async def test_need_retry_flag_is_sent_only_to_1_0_clients(served: RunningServic
 
 
 async def test_v2_call_switches_session_to_1_0_dialect(served: RunningService, wire: Wire) -> None:
-    """Java and JDBC 1.0 identify themselves as 0.13, and Go clients send no version."""
+    """A V2 call such as `executeStatementV2` switches the session to the 1.0 dialect.
+
+    Java and JDBC 1.0 identify themselves as 0.13, and Go clients send no version.
+    """
     for configuration in ({}, {"version": "V_0_13"}):
         client = await connect(served, wire, **configuration)
         assert (await client.call("executeBatchStatement", batch(client))).code == 506
@@ -123,7 +126,10 @@ async def test_every_execute_rpc_accepts_queries_and_updates_from_1_0_clients(
 
 
 async def test_fetch_accepts_swapped_session_and_statement_ids(served: RunningService, wire: Wire) -> None:
-    """The Python client 2.0 swaps the session id and the statement id after its first response."""
+    """`fetchResultsV2` accepts a request whose session id and statement id are swapped.
+
+    The Python client 2.0 swaps the session id and the statement id after its first response.
+    """
     client = await connect(served, wire, version="V_1_0")
     response = await client.call("executeQueryStatementV2", query(client))
     assert response.columns == ["root.a.x", "root.a.y", "root.a.x"]
@@ -150,7 +156,10 @@ async def test_wrong_session_id_from_0_13_client_is_rejected(served: RunningServ
 
 
 async def test_query_is_closed_when_first_response_holds_all_rows(served: RunningService, wire: Wire) -> None:
-    """JDBC then calls closeOperation with the statement id -1, which must succeed."""
+    """The server closes a query whose first response holds all rows.
+
+    JDBC then calls closeOperation with the statement id -1, which must succeed.
+    """
     client = await connect(served, wire, version="V_1_0")
     header = ResultHeader(["b", "a"], [DataType.TEXT, DataType.INT32], True, "SHOW", {"a": 0, "b": 1})
     rows = RowBatch(np.arange(2), [Column.of(DataType.INT32, [1, 2]), Column.of(DataType.TEXT, ["x", "y"])])
@@ -167,7 +176,10 @@ async def test_query_is_closed_when_first_response_holds_all_rows(served: Runnin
 
 
 async def test_duplicate_column_names_map_to_correct_result_columns(served: RunningService, wire: Wire) -> None:
-    """TsBlock responses give each column's index. Clients that look up columns by name get the first match."""
+    """Duplicate column names map to the correct columns of a result.
+
+    TsBlock responses give each column's index. Clients that look up columns by name get the first match.
+    """
     client = await connect(served, wire, version="V_1_0")
     kinds, indexes = [DataType.INT32, DataType.TEXT, DataType.INT32, DataType.INT32], (0, 1, 0, 2)
     header = ResultHeader(["i", "i", "i", "x"], kinds, True, "SHOW", physical=indexes)

@@ -138,7 +138,10 @@ def assert_rejected_cheaply(decoder: Callable[[], Any]) -> None:
 
 
 def test_truncated_tablet_does_not_expose_memory_beyond_frame(wire: Wire) -> None:
-    """An unchecked decoder returns 80,000 bytes of values for these 50,000 bytes."""
+    """A truncated tablet is rejected without reading memory beyond its frame.
+
+    An unchecked decoder returns 80,000 bytes of values for these 50,000 bytes.
+    """
     times = np.arange(1000, dtype=">i8").tobytes()
     request = idl().TSInsertTabletReq(1, "root.a.d", [f"s{i}" for i in range(10)], times * 10, times, [2] * 10, 1000)
     data = encode(wire, arguments("insertTablet")(request))[:50_000]
@@ -149,7 +152,10 @@ def test_truncated_tablet_does_not_expose_memory_beyond_frame(wire: Wire) -> Non
 @pytest.mark.parametrize("count", [20_000_000, 2**31 - 1, 2**32 - 1])
 @pytest.mark.parametrize("method", ["insertTablet", "insertRecords", "createMultiTimeseries", "insertStringRecords"])
 def test_huge_list_count_in_small_frame_is_rejected_cheaply(method: str, count: int) -> None:
-    """An unchecked decoder would loop over the declared count and block the process."""
+    """A small frame that declares a huge list is rejected quickly and with little memory.
+
+    An unchecked decoder would loop over the declared count and block the process.
+    """
     for element in (11, 8, 10, 12, 13, 15, 2):
         for number in range(2, 9):
             head = binary_field(12, 1, binary_field(10, 1, bytes(8)))
@@ -177,7 +183,10 @@ def test_huge_and_negative_string_lengths_are_rejected(length: int) -> None:
 
 
 def test_value_readers_do_not_read_past_frame_end(wire: Wire) -> None:
-    """Each reader is called directly, so that no later check can hide a missing one."""
+    """The readers of Thrift values do not read past the end of a frame.
+
+    Each reader is called directly, so that no later check can hide a missing one.
+    """
     head = struct.pack(">I", 3) if wire is BINARY else b"\x03"
     listed = (b"\x0b\x00\x00\x00\x01" if wire is BINARY else b"\x18") + head
     for decoder, start in ((wire.blob, head), (wire.text, head), (wire.strings, listed), (wire.blobs, listed)):
@@ -204,7 +213,10 @@ def test_deeply_nested_thrift_message_is_rejected() -> None:
 
 
 def test_nesting_accepted_by_validator_can_be_decoded() -> None:
-    """The validator's depth limit must not exceed that of thriftpy2."""
+    """Any nesting depth that the Thrift validator accepts can also be decoded.
+
+    The validator's depth limit must not exceed that of thriftpy2.
+    """
     plain = encode(BINARY, idl().TSCloseSessionReq(1))[:-1]
     passed = 0
     for depth in range(55, 70):

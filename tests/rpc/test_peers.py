@@ -188,7 +188,10 @@ async def test_peer_call_timeout_raises_outcome_unknown(peer: Pair) -> None:
 
 
 async def test_peer_cancels_read_when_caller_cancels_times_out_or_disconnects(peer: Pair) -> None:
-    """Calls other than reads run to completion, because they have side effects."""
+    """A peer cancels a read when its caller cancels, times out or disconnects.
+
+    Calls other than reads run to completion, because they have side effects.
+    """
     remote, client = peer
     await client.call("echo", b"", 5000)
     for method in ("wait", "read"):
@@ -246,7 +249,10 @@ async def test_peer_client_reconnects_after_lost_connection(peer: Pair) -> None:
 
 
 async def test_peer_exit_is_reported_once_when_reconnect_is_refused(world: World) -> None:
-    """A lost connection that can be reestablished is not reported."""
+    """A peer's exit is reported once, when reconnecting to it is refused.
+
+    A lost connection that can be reestablished is not reported.
+    """
     remote, gone = Node(world), []
     port = await remote.server.start("127.0.0.1", 0)
     pool = PeerPool(world, IDENTITY, on_peer_exit=lambda *address: gone.append(address))

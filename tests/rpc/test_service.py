@@ -126,7 +126,10 @@ async def test_query_is_fetched_in_pages_and_closed_at_end(served: RunningServic
 
 
 async def test_close_operation_without_statement_id_releases_query(served: RunningService, wire: Wire) -> None:
-    """The stock Go client sends only the query id. It gets status 501, but the result must be closed."""
+    """`closeOperation` releases a query even without a statement id.
+
+    The stock Go client sends only the query id. It gets status 501, but the result must be closed.
+    """
     client = await served.connect(wire)
     response = await client.call("executeQueryStatement", query(client))
     assert served.handler.result.closed == 0
@@ -277,7 +280,10 @@ async def test_large_rows_are_split_across_responses(served: RunningService) -> 
 
 @pytest.mark.slow(seconds=1)
 async def test_response_never_exceeds_client_frame_limit(served: RunningService) -> None:
-    """The header counts towards the limit. A single row that exceeds it fails and closes the query."""
+    """A query response never exceeds the client's frame size limit.
+
+    The header counts towards the limit. A single row that exceeds it fails and closes the query.
+    """
     names = [f"count(root.plant.{'turbine' * 12}.{number})" for number in range(20_000)]
     header = ResultHeader(
         names, [DataType.INT64] * len(names), False, "GROUP_BY_TIME", {name: index for index, name in enumerate(names)}

@@ -86,7 +86,10 @@ def test_tsblock_bytes_match_iotdb_recording(
 
 
 def test_reference_decoder_reads_run_length_encoded_tsblock() -> None:
-    """Apache IoTDB uses run-length encoding for constant columns; this server does not."""
+    """The reference decoder reads a TsBlock with run-length encoding.
+
+    Apache IoTDB uses run-length encoding for constant columns; this server does not.
+    """
     data = bytes.fromhex(
         "00000006000204050103000000010204040403010400000000000000000200018000020180020180000000000279790000000009010180"
     )

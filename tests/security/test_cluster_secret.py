@@ -127,7 +127,7 @@ async def test_handshake_without_a_secret_keeps_the_released_format() -> None:
 
 
 async def test_handshake_cannot_be_replayed_and_never_contains_the_secret() -> None:
-    """Replaying a recorded handshake must fail."""
+    """A recorded handshake between nodes cannot be replayed, and does not contain the cluster secret."""
     world = real_world()
     server = PeerServer(world, {}, lambda *_: None, lambda _: None, print, (), with_secret(SECRET))
     port = await server.start("127.0.0.1", 0)

@@ -181,7 +181,10 @@ def test_tls_is_introduced_node_by_node(new_cluster: Callable[..., Processes], f
 async def test_stalled_tls_handshakes_do_not_block_other_peers(
     files: dict[str, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This runs on asyncio's default loop, whereas nodes use uvloop if it is installed."""
+    """Stalled TLS handshakes do not keep other peers from connecting.
+
+    This runs on asyncio's default loop, whereas nodes use uvloop if it is installed.
+    """
     monkeypatch.setattr(tls, "TLS_HANDSHAKES_MAX", 5)
     monkeypatch.setattr(tls, "TLS_HANDSHAKE_MS_MAX", 2_000)
     seed = NodeAddress("127.0.0.1", 1, 2, 3)

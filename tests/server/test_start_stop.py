@@ -274,7 +274,10 @@ def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, 
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("port_owners", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
 def test_cluster_recovers_after_all_nodes_change_address(nodes: ManualNodes, port_owners: tuple[int, ...]) -> None:
-    """This happens when machines are assigned their addresses in the order in which they start."""
+    """A cluster recovers after all of its nodes change their addresses.
+
+    This happens when machines are assigned their addresses in the order in which they start.
+    """
     for number in (1, 2, 3):
         nodes.write(number)
         nodes.start(number)

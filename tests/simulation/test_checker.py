@@ -147,7 +147,10 @@ def read_action(state: CellValues, kind: str, rng: random.Random) -> Action:
 
 @pytest.mark.slow(seconds=5)
 def test_linearizability_checker_matches_brute_force_on_nearly_valid_histories() -> None:
-    """Many outcomes are unknown, and half of the histories have one altered read."""
+    """The linearizability checker agrees with a brute-force search on nearly valid histories.
+
+    Many outcomes are unknown, and half of the histories have one altered read.
+    """
     rng = random.Random(1)
     verdicts = []
     for _ in range(200):

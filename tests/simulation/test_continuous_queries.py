@@ -83,7 +83,10 @@ def test_continuous_query_writes_every_window_despite_leader_crashes(seed: int, 
 
 @pytest.mark.slow(seconds=3)
 def test_continuous_query_with_discard_policy_skips_windows_that_keep_failing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Windows have no result until the query's owner is granted the privilege to write."""
+    """A continuous query with the DISCARD policy skips windows that keep failing.
+
+    Windows have no result until the query's owner is granted the privilege to write.
+    """
     monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.continuous.CONTINUOUS_QUERIES_MAX", 1)
     with Simulation(7) as simulation:
         for name in NAMES:

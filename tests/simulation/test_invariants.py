@@ -162,7 +162,10 @@ def test_checker_detects_different_log_entries_with_equal_index_and_term() -> No
 
 
 def test_checker_tolerates_the_unreadable_log_of_a_crashed_process(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Just after a restart, the checker still refers to the replicas of the previous process."""
+    """The invariant checker tolerates the unreadable log of a crashed process.
+
+    Just after a restart, the checker still refers to the replicas of the previous process.
+    """
 
     def gone(*_: Any) -> Entries:
         raise PowerCut

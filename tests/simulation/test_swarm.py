@@ -31,7 +31,10 @@ def test_fault_simulation_is_deterministic_for_a_seed() -> None:
 
 
 def test_sql_parsers_are_built_before_the_simulation_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Building a parser during a run would draw random numbers, so the first run of a process would differ."""
+    """The SQL parsers are built before a simulation starts.
+
+    Building a parser during a run would draw random numbers, so the first run of a process would differ.
+    """
     current_parser.cache_clear()
     warm: list[bool] = []
     monkeypatch.setattr(Swarm, "_run", lambda *_: warm.extend(map(is_warm, DIALECTS)))
@@ -59,7 +62,10 @@ def test_simulation_detects_a_disk_that_loses_synced_data(monkeypatch: pytest.Mo
 
 @pytest.mark.slow(seconds=8)
 def test_simulation_detects_a_write_acknowledged_before_its_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A majority loses power after one of its nodes has acknowledged an entry that is not synced yet."""
+    """The simulation detects a write that is acknowledged before it is synced to disk.
+
+    A majority loses power after one of its nodes has acknowledged an entry that is not synced yet.
+    """
     sync = SimulatedDisk.sync_data
 
     def late(self: SimulatedDisk, inode: Any, path: str) -> None:

@@ -101,7 +101,7 @@ def test_repeated_statement_returns_same_cached_object() -> None:
 
 @pytest.mark.parametrize("text", ["time > #", "time > # and time < 1600000000000"])
 def test_literal_hash_sign_does_not_match_cache_placeholder(text: str) -> None:
-    """The cache uses # as its placeholder for numbers."""
+    """A literal # in a statement does not match the statement cache's placeholder for numbers, also #."""
     parse("select s from root.a where time > 1600000000000", CONTEXT)
     parse("select s from root.a where time > 1600000000000 and time < 1600000000001", CONTEXT)
     with pytest.raises(CallerError):
@@ -109,7 +109,10 @@ def test_literal_hash_sign_does_not_match_cache_placeholder(text: str) -> None:
 
 
 def test_cache_does_not_confuse_literal_with_equal_digit_in_name() -> None:
-    """In `s5 > 5`, changing the name's digit must not change the literal."""
+    """The statement cache does not confuse a literal with an equal digit in a name.
+
+    In `s5 > 5`, changing the name's digit must not change the literal.
+    """
     for index in (5, 1):
         text = f"select short from root.a where s{index} > 5 and time < 1600000000000"
         assert parse(text, CONTEXT) == parse_by_grammar(text, CONTEXT)

@@ -41,7 +41,10 @@ class Report:
 
 
 class _Errors(logging.Handler):
-    """A node logs every exception that it did not expect, including those of background tasks."""
+    """A log handler that adds a node's errors to the report.
+
+    A node logs every exception that it did not expect, including those of background tasks.
+    """
 
     def __init__(self, report: Report) -> None:
         super().__init__(logging.ERROR)

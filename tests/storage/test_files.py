@@ -341,7 +341,10 @@ def test_store_rejects_a_write_at_an_earlier_log_position() -> None:
 
 
 def test_deleted_space_is_reclaimed_once_the_shard_is_idle() -> None:
-    """A few deletes do not cause an immediate rewrite of the file."""
+    """The disk space of deleted points is reclaimed once their shard is idle.
+
+    A few deletes do not cause an immediate rewrite of the file.
+    """
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     store.open_shard(SHARD, (1, 0))
     store.write(SHARD, 1, 1, [tablet(range(5_000))])
@@ -446,7 +449,10 @@ def test_manifest_ignores_a_torn_final_record(length: int) -> None:
 
 
 def test_compaction_examines_only_changed_shards(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node may have thousands of sparse shards, and looks for compactions every two seconds."""
+    """The search for compactions examines only shards that have changed.
+
+    A node may have thousands of sparse shards, and looks for compactions every two seconds.
+    """
     examined: list[ShardId] = []
 
     def recording(shard: Any, *others: Any) -> Any:

@@ -120,7 +120,10 @@ def test_scan_slices_stay_within_their_byte_limit_with_long_strings(fleet: Fleet
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(4))
 def test_tombstones_cover_the_series_that_their_pattern_matches(seed: int) -> None:
-    """The literal start and end of a pattern rule series out before it is evaluated."""
+    """A tombstone covers exactly the series that its pattern matches.
+
+    The literal start and end of a pattern rule series out before it is evaluated.
+    """
     rng = random.Random(seed)
     devices = sorted({".".join(rng.choices(["a", "ab", "b", '"a.b"'], k=rng.randint(1, 3))) for _ in range(60)})
     measurements = ["a", "b", "ab", '"a.b"']
@@ -181,7 +184,10 @@ def test_counts_use_stored_totals_for_files_that_do_not_overlap(fleet: Fleet) ->
 
 
 def test_one_device_is_read_from_all_unsorted_tablets(fleet: Fleet) -> None:
-    """The buffer is large enough that the reader picks the device's rows instead of sorting all."""
+    """A read of one device finds its rows in all unsorted tablets of a memtable.
+
+    The buffer is large enough that the reader picks the device's rows instead of sorting all.
+    """
     devices, key = names(3_000), ("a", DataType.DOUBLE)
     for time in (10, 20, 30):
         fleet.write(devices, time, ["a"])

@@ -321,7 +321,10 @@ def test_store_recovers_all_data_after_a_power_cut(seed: int) -> None:
 @pytest.mark.slow(seconds=34)
 @pytest.mark.parametrize("seed", range(40))
 def test_disk_errors_during_flush_and_compaction_lose_no_data(seed: int) -> None:
-    """A failed disk call raises SystemFault and aborts the job. A later job writes the same content."""
+    """Disk errors during flushes and compactions lose no data.
+
+    A failed disk call raises SystemFault and aborts the job. A later job writes the same content.
+    """
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
     log = Log()
@@ -359,7 +362,10 @@ def test_disk_errors_during_flush_and_compaction_lose_no_data(seed: int) -> None
 
 
 def test_expiry_during_a_shard_repair_applies_to_the_repaired_copy() -> None:
-    """The expired points exist only in the copy that is being fetched."""
+    """An expiry during a shard repair also applies to the repaired copy.
+
+    The expired points exist only in the copy that is being fetched.
+    """
     disk = SimulatedDisk(random.Random(1))
     log = Log()
     rng = random.Random(1)
@@ -409,7 +415,10 @@ def test_recreated_shard_is_unaffected_by_repairs_and_readers_of_its_dropped_pre
 
 @pytest.mark.parametrize("when", ["before it is opened", "before it takes its place"])
 def test_stale_repair_does_not_replace_a_newly_adopted_shard(when: str) -> None:
-    """The slot moves away and back during the repair, so the fetched copy lacks the newer writes."""
+    """An outdated repair does not replace a shard that the store has adopted since it began.
+
+    The slot moves away and back during the repair, so the fetched copy lacks the newer writes.
+    """
     disk = SimulatedDisk(random.Random(1))
     store, other = (Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other"))
     for replica in (store, other):

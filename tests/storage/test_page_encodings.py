@@ -165,7 +165,10 @@ def test_page_encoder_switches_codec_when_the_data_changes() -> None:
 
 @pytest.mark.parametrize("level", [4, 8])
 def test_encoding_hint_from_a_dissimilar_column_does_not_hurt_compression(level: int) -> None:
-    """Columns with the same measurement name share hints, but each must still get a suitable encoding."""
+    """An encoding hint from a dissimilar column enlarges a page by at most 5 %.
+
+    Columns with the same measurement name share hints, but each must still get a suitable encoding.
+    """
     generator = np.random.default_rng(1)
     walk = 20 + np.cumsum(generator.normal(size=10_240))
     kinds = [walk, walk.round(2), walk.round(1), generator.normal(size=10_240), np.repeat(walk[:20], 512), walk * 1e-3]
@@ -179,7 +182,10 @@ def test_encoding_hint_from_a_dissimilar_column_does_not_hurt_compression(level:
 
 
 def test_corrupt_page_is_rejected_or_decodes_to_the_expected_cell_count() -> None:
-    """Checksums catch most corruption, but a page that passes must never be read out of bounds."""
+    """A corrupt page is either rejected or decoded to the expected number of cells.
+
+    Checksums catch most corruption, but a page that passes must never be read out of bounds.
+    """
     generator = np.random.default_rng(9)
     words = TextColumn.of([[b"on", b"off", b"standby"][index] for index in generator.integers(0, 3, 400)])
     pages: list[tuple[DataType, Any]] = [

@@ -51,7 +51,10 @@ def test_decode_slice_returns_the_encoded_values(expected_codec: Codec, values: 
 def test_scan_uses_the_cache_only_if_whole_pages_fit(
     monkeypatch: pytest.MonkeyPatch, slice_cells: int, cache_bytes: int, is_cached: bool
 ) -> None:
-    """The selected rows take 6,400 bytes, and their three pages of times and values 14,400."""
+    """A scan uses the page cache only if the whole pages that it reads fit there.
+
+    The selected rows take 6,400 bytes, and their three pages of times and values 14,400.
+    """
     monkeypatch.setattr(layout, "MULTI_DEVICE_PAGE_ROWS", 300)
     monkeypatch.setattr(shard_scan, "PAGE_CACHE_BYTES", cache_bytes)
     store, shard = Store.open(SimulatedDisk(random.Random(1)), "/s"), ShardId(1, 0)

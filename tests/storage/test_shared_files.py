@@ -279,7 +279,10 @@ def test_store_snapshot_includes_its_shared_files(seed: int) -> None:
 
 
 def test_idle_compaction_moves_sparse_shards_into_shared_files() -> None:
-    """Data from the first release needs this conversion, because that release gave every shard its own files."""
+    """Idle compaction moves sparse shards from their own files into shared files.
+
+    Data from the first release needs this conversion, because that release gave every shard its own files.
+    """
     disk = SimulatedDisk(random.Random(5))
     history = History(disk, random.Random(5))
     history.store.shared_shards_min = 0

@@ -96,7 +96,10 @@ def test_readers_see_consistent_snapshots_during_writes_and_compactions(tmp_path
 
 
 def test_persist_drops_waits_for_a_concurrent_call() -> None:
-    """A checkpoint is published after this call, so the drop must be durable even if another thread is writing it."""
+    """`persist_drops` waits for a concurrent call that is still removing a dropped shard.
+
+    A checkpoint is published after this call, so the drop must be durable even if another thread is writing it.
+    """
     removing, go_on = threading.Event(), threading.Event()
 
     class Slow(SimulatedDisk):

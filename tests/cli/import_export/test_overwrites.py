@@ -63,7 +63,10 @@ def test_import_detects_conflicting_values_across_files(load: Load) -> None:
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("seed", range(8))
 def test_last_wins_import_matches_dict_model(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    """Small limits force many blocks and sort buckets. With an odd seed, only the first and last rows conflict."""
+    """An import with --last-wins keeps the last value of each point, as a dict does.
+
+    Small limits force many blocks and sort buckets. With an odd seed, only the first and last rows conflict.
+    """
     monkeypatch.setattr(records, "BLOCK_BYTES", 700)
     monkeypatch.setattr(overwrites, "BUCKET_RECORDS", 50)
     monkeypatch.setattr(overwrites, "BUFFERED_RECORDS_MAX", 40)

@@ -96,7 +96,10 @@ def store(connection: ServerConnection, device: str) -> dict[str, list[Any]]:
 def test_export_and_import_round_trip_in_each_format(
     port: str, connection: ServerConnection, tmp_path: Path, name: str
 ) -> None:
-    """The series are deleted before the import, so their types must come from the file."""
+    """Exporting and importing a device restores its rows, in each file format.
+
+    The series are deleted before the import, so their types must come from the file.
+    """
     device = f"root.trip.{re.sub('[^a-z]', '_', name)}"
     before = store(connection, device)
     assert run("export", port, device, "-o", str(tmp_path / name), "--types", "--zone", "Europe/Berlin")[0] == 0

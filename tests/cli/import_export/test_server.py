@@ -358,7 +358,10 @@ def test_import_into_read_only_cluster_stops_without_rejecting_rows(
 def test_import_retries_writes_after_disconnect_or_transient_error(
     root: ServerConnection, port: str, file: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch, fault: object
 ) -> None:
-    """Tablets 3 to 9 do not reach the database. Without retries, the import stops and resumes instead."""
+    """Import retries writes after a lost connection or a transient error.
+
+    Tablets 3 to 9 do not reach the database. Without retries, the import stops and resumes instead.
+    """
     monkeypatch.setattr(records, "BLOCK_BYTES", 100)
     sent = count(1)
 

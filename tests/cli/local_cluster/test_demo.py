@@ -126,7 +126,7 @@ ADMIN_COMMANDS = {"nodetool": ["status"], "top": [], "doctor": []}
 
 @pytest.fixture
 def defaults(monkeypatch: pytest.MonkeyPatch) -> LoopbackNode:
-    """Make closed ports the default ones."""
+    """Point the commands' default ports at a node that is not running, and return that node."""
     member = LoopbackNode(1, Path(), processes.free_offset())
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "cluster_rpc_port", member.client_port)
     monkeypatch.setitem(port_hints.DEFAULT_PORTS, "nodetool_port", member.nodetool_port)

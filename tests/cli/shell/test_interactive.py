@@ -518,7 +518,10 @@ def running_statements(port: str) -> list[bytes]:
 
 @pytest.mark.slow(seconds=2)
 def test_ctrl_c_cancels_running_query_on_server(terminal: Callable[[], Terminal], port: str) -> None:
-    """The query would return two billion rows, so it ends only if it is cancelled."""
+    """Ctrl-C in the shell cancels the running query on the server.
+
+    The query would return two billion rows, so it ends only if it is cancelled.
+    """
     cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
     shell = terminal()
     shell.expect("login successfully")

@@ -50,7 +50,10 @@ def test_tsfile_reader_returns_same_points_as_iotdb(sample: Path, expected: Call
 
 
 def test_tsfile_reader_decodes_every_encoding_and_multi_page_series() -> None:
-    """IoTDB 2.0.1 wrote these files from the formulas below."""
+    """The TsFile reader decodes every encoding, and series that span several pages.
+
+    IoTDB 2.0.1 wrote these files from the formulas below.
+    """
     points: dict[tuple[str, str, int], Any] = {}
     for sample in (HERE / "samples").glob("long_*.tsfile"):
         values, errors = read(sample)
@@ -73,7 +76,10 @@ def test_tsfile_reader_decodes_every_encoding_and_multi_page_series() -> None:
 
 
 def test_tsfile_reader_applies_deletions_to_table_rows() -> None:
-    """The rows are those that IoTDB 2.0.1 returns after deletions by tags and by time, and a dropped column."""
+    """The TsFile reader omits the deleted rows and columns of a table.
+
+    The rows are those that IoTDB 2.0.1 returns after deletions by tags and by time, and a dropped column.
+    """
     rows, errors = {}, []
     for sample in (HERE / "samples").glob("table_*.tsfile"):
         with closing(TsFileReader(sample, errors.append)) as reader:

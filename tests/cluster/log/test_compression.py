@@ -84,7 +84,7 @@ def test_payload_stays_uncompressed_if_only_its_sample_compresses() -> None:
 
 
 def test_truncated_compressed_record_raises_corrupt_data() -> None:
-    """Bit flips are left to the checksum; this covers only truncation."""
+    """Decoding a truncated compressed record raises CorruptData. Bit flips are left to the checksum."""
     content = encoded([b"abcdefgh" * 1_000])
     with pytest.raises(CorruptData, match="decompressed"):
         decode_content(RecordKind.APPEND, 5, content[:-3])

@@ -103,7 +103,10 @@ def empty(replica: Any) -> bool:
 def test_log_recovers_from_a_power_cut_at_successive_disk_operations(
     seed: int, make_bench: Callable[..., LogHarness]
 ) -> None:
-    """The run includes segment releases, new segments and restarts."""
+    """The log recovers from a power cut at successive disk operations of a random run.
+
+    The run includes segment releases, new segments and restarts.
+    """
     call = 0
     finished = False
     while not finished:

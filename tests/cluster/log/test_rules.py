@@ -226,7 +226,7 @@ def test_corrupt_batch_before_the_log_end_fails_the_start_with_its_file_and_offs
 
 
 def test_term_is_recovered_from_entries_if_the_hard_state_is_lost(make_bench: Callable[..., LogHarness]) -> None:
-    """Only the hard state is lost, and the entries after it carry the term."""
+    """If only Raft's hard state is lost, the log recovers the term from the entries written after it."""
     bench = make_bench()
     for records in ([append(1, 1, b"a"), StateRecord(1, HardState(1, 2, 1))], [StateRecord(1, HardState(7, 3, 1))]):
         bench.write(bench.open(), [records])
@@ -549,7 +549,10 @@ def test_log_round_trips_on_a_real_file_system_without_workers(tmp_path: Any) ->
 def test_sequential_reads_of_old_entries_are_prefetched(
     make_bench: Callable[..., LogHarness], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A lagging follower reads from the start. After the first read, workers do most of the disk reads."""
+    """The log prefetches old entries that are read in sequence.
+
+    A lagging follower reads from the start. After the first read, workers do most of the disk reads.
+    """
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=40_000, segment_bytes=1 << 20)
     log = bench.open()
@@ -587,7 +590,10 @@ def test_sequential_reads_of_old_entries_are_prefetched(
 def test_asynchronous_log_reader_never_reads_the_disk_on_the_event_loop(
     make_bench: Callable[..., LogHarness], cache_bytes: int
 ) -> None:
-    """Two readers retry when notified, and both make progress however small the cache is."""
+    """Asynchronous log reads never access the disk on the event loop.
+
+    Two readers retry when notified, and both make progress however small the cache is.
+    """
     count, size = 60, 3_000
     bench = make_bench(cache_bytes_max=cache_bytes, segment_bytes=1 << 20)
     log = bench.open()

@@ -81,7 +81,10 @@ def test_expired_points_are_deleted_and_free_their_files() -> None:
 def test_points_written_after_unset_ttl_survive_however_late_expiry_runs(
     monkeypatch: pytest.MonkeyPatch, late: str
 ) -> None:
-    """Either the expiry entry is delayed, or it is based on a TTL that was read before the change."""
+    """Points written after UNSET TTL survive an expiry that runs late.
+
+    Either the expiry entry is delayed, or it is based on a TTL that was read before the change.
+    """
     held: list[asyncio.Event] = []
     seen: dict[Any, Any] = {}
     propose_once, barrier, due = Proposals.propose_once, MetaAccess.barrier, Expiry._due_entries

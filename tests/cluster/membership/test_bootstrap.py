@@ -151,7 +151,10 @@ def test_start_fails_if_fixed_settings_differ_from_the_stored_ones() -> None:
 
 
 def test_partition_interval_stored_by_an_older_release_is_accepted() -> None:
-    """Release 0.1 sized partitions as if all timestamps were in milliseconds."""
+    """The settings check accepts the partition interval that an older release stored.
+
+    Release 0.1 sized partitions as if all timestamps were in milliseconds.
+    """
     ours = settings(0, timestamp_precision="us")
     stored = ours.fixed_values()
     assert stored["partition_interval_ms"] == 604_800_000_000

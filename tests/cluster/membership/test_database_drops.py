@@ -12,7 +12,10 @@ from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 
 def test_database_drop_reaches_a_group_created_during_the_drop() -> None:
-    """Shards may move into the new group from one that had not yet applied the drop."""
+    """A database drop also reaches a data group that is created during the drop.
+
+    Shards may move into the new group from one that had not yet applied the drop.
+    """
 
     async def main() -> None:
         groups, notified, done = [SimpleNamespace(id=number) for number in (1, 2, 3)], [], []

@@ -135,7 +135,10 @@ def test_force_meta_completes_if_the_client_disconnects() -> None:
 
 
 def test_node_that_joins_right_after_force_meta_is_not_marked_dead() -> None:
-    """The new node replaces the dead one, and recording the recovery must not confuse the two."""
+    """A node that joins right after `force-meta` is not marked as dead.
+
+    The new node replaces the dead one, and recording the recovery must not confuse the two.
+    """
     with RecoveryTrial(4, replication=2, nodes=2) as trial:
         trial.lose_the_other()
         node = trial.nodes[1].context
@@ -335,7 +338,10 @@ def test_removing_the_only_replica_with_accept_loss_resets_its_slots() -> None:
 
 
 def test_returning_old_majority_cannot_override_a_forced_group() -> None:
-    """The returning nodes are still cluster members, and form a majority of the groups' previous generation."""
+    """Lost nodes that return cannot override a group that was recovered with `force-group`.
+
+    The returning nodes are still cluster members, and form a majority of the groups' previous generation.
+    """
     with RecoveryTrial(40, replication=3, nodes=5) as trial:
         trial.simulation.run_until(2_000)
         trial.execute("CREATE SNAPSHOT FOR SCHEMA")  # without it, the isolated nodes would have no meta state
@@ -406,7 +412,10 @@ def test_only_one_half_of_a_partition_can_force_meta_without_accept_loss(nodes: 
 
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_two_forced_halves_remain_separate_clusters_after_the_partition_heals(nodes: int) -> None:
-    """Accepting the loss on both sides leaves two clusters, and a restarted node stays in its own."""
+    """Two halves of a cluster that each ran `force-meta` stay separate after the network heals.
+
+    Accepting the loss on both sides leaves two clusters, and a restarted node stays in its own.
+    """
     with PartitionedTrial(71, nodes) as trial:
         for half in trial.halves:
             assert "error" not in trial.force_half(half, accept_loss=True)[-1]

@@ -95,7 +95,10 @@ def _settled(trial: Trial, number: int) -> bool:
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("number", [0, 1])
 def test_leader_steps_down_when_it_applies_its_own_removal(number: int) -> None:
-    """This happens to a leader elected with its own removal in its log. The others must elect a new one."""
+    """A leader steps down when it applies its own removal from the group.
+
+    This happens to a leader elected with its own removal in its log. The others must elect a new one.
+    """
     with Trial(78) as trial:
         node = trial.leader(number)
         group = trial.groups(number)[node]
@@ -209,7 +212,10 @@ def test_forced_recovery_with_several_survivors_keeps_acknowledged_writes(seed: 
 
 @pytest.mark.slow(seconds=3)
 def test_survivor_never_rejoins_the_old_generation_after_reporting_its_log_end() -> None:
-    """This holds even if the node restarts at once and is cut off from the meta group."""
+    """A replica that reported its log end for a forced recovery never rejoins the old generation.
+
+    This holds even if the node restarts at once and is cut off from the meta group.
+    """
     with Trial(77, replication=2) as trial:
         trial.simulation.run_until(1_000)
         trial.begin()

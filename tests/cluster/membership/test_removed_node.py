@@ -30,7 +30,10 @@ class RemovalTrial(Trial):
 
 
 def test_removed_node_exits_even_if_the_removal_notice_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A non-voter never campaigns, so it would otherwise keep its last known leader forever."""
+    """A removed node exits even if the notice of its removal is lost.
+
+    A non-voter never campaigns, so it would otherwise keep its last known leader forever.
+    """
     call = NodePeers.call_address
 
     async def silent(self: NodePeers, address: NodeAddress, method: PeerMethod[Any, Any], *args: Any) -> Any:
@@ -46,7 +49,10 @@ def test_removed_node_exits_even_if_the_removal_notice_is_lost(monkeypatch: pyte
 
 
 def test_node_removed_while_down_exits_after_restart() -> None:
-    """In a new cluster, the restarted node has no applied meta state and no leader contacts it."""
+    """A node that was removed while it was down exits after its restart.
+
+    In a new cluster, the restarted node has no applied meta state and no leader contacts it.
+    """
     with RemovalTrial(5, replication=2) as trial:
         trial.crash(3)
         trial.remove(3, 1)
@@ -130,7 +136,7 @@ class RelocationTrial(RecoveryTrial):
 
 @pytest.mark.slow(seconds=3)
 def test_cluster_restarts_after_all_nodes_change_their_ports() -> None:
-    """This includes a node that joined later and is not a seed."""
+    """A cluster restarts after all nodes change their ports, including a non-seed that joined later."""
     with RelocationTrial(8, nodes=3, replication=3) as trial:
         trial.add(4)
         trial.numbers.append(4)

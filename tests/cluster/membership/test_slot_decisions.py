@@ -19,7 +19,7 @@ A, B, C = 1, 2, 3
 
 
 class Trial:
-    """Group B with its log, and meta's table."""
+    """A test setup of one data group, B, with its log and the meta group's table of slot owners."""
 
     def __init__(self) -> None:
         self.data = DataGroup.open(B, SimulatedDisk(), "/data/group-2-1-1")
@@ -54,7 +54,10 @@ class Trial:
 
 
 def test_slot_import_is_applied_before_a_later_epoch_change() -> None:
-    """A second move of the slot started and was aborted before the group logged the first."""
+    """A group logs its ownership of an imported slot before a later change of that slot's epoch.
+
+    A second move of the slot started and was aborted before the group logged the first.
+    """
     trial = Trial()
     trial.arrives(50, [(trial.slot, 2), (trial.slot + 1, 2)])
     for slot in (trial.slot, trial.slot + 1):
@@ -102,7 +105,10 @@ def test_returning_slot_is_dropped_before_it_is_owned_again() -> None:
 
 
 def test_moved_slot_is_fenced_and_dropped_if_the_log_lost_the_fence() -> None:
-    """A forced recovery continued from a log that ends before the fence."""
+    """A group fences and drops a slot that has moved away, even if its log lost the original fence.
+
+    A forced recovery continued from a log that ends before the fence.
+    """
     trial = Trial()
     trial.table.decide(trial.own_slot, A, 2)
     runs = runs_of([(trial.own_slot, 2)])

@@ -127,7 +127,7 @@ def test_read_index_contexts_differ_between_driver_instances() -> None:
 
 
 def test_removed_replica_no_longer_acts_as_leader() -> None:
-    """A caller that still holds the replica must not treat or report it as the leader."""
+    """A replica removed from the driver no longer acts or appears as leader to callers that still hold it."""
 
     async def main() -> None:
         cluster = RaftCluster(1)
@@ -212,7 +212,10 @@ def test_long_log_is_applied_over_several_event_loop_turns() -> None:
 
 @pytest.mark.parametrize("fast_path", [False, True], ids=["runs", "lone entries"])
 def test_groups_share_one_apply_budget_per_event_loop_turn(fast_path: bool) -> None:
-    """This happens after a restart, when all groups together must still yield to other work."""
+    """All Raft groups share one budget for applying entries in each event loop iteration.
+
+    This happens after a restart, when all groups together must still yield to other work.
+    """
 
     async def main() -> None:
         groups, run_bytes = 12, 8 * KIB
@@ -253,7 +256,10 @@ def test_groups_share_one_apply_budget_per_event_loop_turn(fast_path: bool) -> N
 
 
 def test_leader_is_ready_only_after_applying_earlier_commits() -> None:
-    """After a restart, a replica can become leader long before it has applied the committed entries."""
+    """A new leader is ready only after it has applied the entries that were committed earlier.
+
+    After a restart, a replica can become leader long before it has applied the committed entries.
+    """
 
     async def main() -> None:
         cluster = RaftCluster(3, count=1, apply_bytes_max=64 * KIB)
@@ -331,7 +337,10 @@ def test_cancelled_wait_for_an_index_removes_its_waiter() -> None:
 
 
 def test_commit_index_is_piggybacked_on_appends_or_sent_shortly_after() -> None:
-    """The last commits of busy groups are announced without waiting for a tick."""
+    """Followers receive the commit index with the next append, or in a notice shortly afterwards.
+
+    The last commits of busy groups are announced without waiting for a tick.
+    """
 
     async def main() -> None:
         groups, entries = 40, 10

@@ -113,7 +113,10 @@ def test_idle_groups_keep_their_leaders_with_plain_or_coalesced_heartbeats(plain
 
 @pytest.mark.parametrize("seed", range(2))
 def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
-    """Reads use a group in every tick, also before that tick's coalesced heartbeat arrives."""
+    """Continuous reads at followers do not cause an election.
+
+    Reads use a group in every tick, also before that tick's coalesced heartbeat arrives.
+    """
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=2)
@@ -141,7 +144,10 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_isolated_node_loses_leadership_of_idle_groups_after_the_election_timeout(seed: int, plain: bool) -> None:
-    """Raft's usual bounds apply: followers elect a leader after their timeout, and the old leader steps down."""
+    """An isolated node loses the leadership of idle groups after the election timeout.
+
+    Raft's usual bounds apply: followers elect a leader after their timeout, and the old leader steps down.
+    """
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=8, plain=plain)
@@ -190,7 +196,10 @@ def test_restarted_follower_resumes_coalesced_heartbeats_without_an_election(see
 @pytest.mark.slow(seconds=16)
 @pytest.mark.parametrize("seed", range(6))
 def test_matching_heartbeat_hash_implies_same_term_and_leader_under_faults(seed: int) -> None:
-    """Under message loss, reordering, partitions and restarts, every matching hash is checked against both nodes."""
+    """A matching heartbeat hash implies that both nodes agree on the terms and leaders.
+
+    Under message loss, reordering, partitions and restarts, every matching hash is checked against both nodes.
+    """
 
     async def main() -> None:
         cluster = RaftCluster(seed, group_count=5)
@@ -274,7 +283,10 @@ def pair_of(group: int, term: int = 1, commit: int = 1) -> GroupHeartbeat:
 @settings(max_examples=200, deadline=None)
 @given(st.integers(0, 1 << 32))
 def test_heartbeat_sender_and_receiver_converge_after_loss_and_reordering(seed: int) -> None:
-    """The receiver never accepts a stale term, and both sides agree once messages arrive in order."""
+    """The sender and receiver of coalesced heartbeats converge after message loss and reordering.
+
+    The receiver never accepts a stale term, and both sides agree once messages arrive in order.
+    """
     rng = random.Random(seed)
     sender, receiver = HeartbeatSender(1), HeartbeatReceiver(10)
     terms: dict[int, int] = {}  # the term in which each replica at the receiver follows
@@ -358,7 +370,10 @@ def test_heartbeat_messages_round_trip_and_reject_truncation() -> None:
 
 
 def test_deposed_leader_steps_down_when_a_follower_rejects_its_heartbeat() -> None:
-    """The old leader is cut off from the new one, so only the third node can reject its heartbeats."""
+    """A deposed leader steps down when a follower rejects its heartbeat.
+
+    The old leader is cut off from the new one, so only the third node can reject its heartbeats.
+    """
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(3, group_count=4)
@@ -393,7 +408,10 @@ def test_deposed_leader_steps_down_when_a_follower_rejects_its_heartbeat() -> No
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("quiet", [False, True], ids=["at work", "covered by beats"])
 def test_node_down_notification_speeds_up_the_election(quiet: bool) -> None:
-    """Notifying both followers shortens the outage. Notifying only one does not lengthen it much."""
+    """Notifying followers that their leader's node is down speeds up the election.
+
+    Notifying both followers shortens the outage. Notifying only one does not lengthen it much.
+    """
 
     async def outage_s(seed: int, notified: tuple[int, ...]) -> float:
         cluster = RaftCluster(seed)
@@ -427,7 +445,10 @@ def test_node_down_notification_speeds_up_the_election(quiet: bool) -> None:
 
 
 def test_replica_with_an_apply_backlog_does_not_campaign_early() -> None:
-    """Such a replica, typically just restarted, could not serve until it has applied its backlog."""
+    """A replica with many unapplied entries does not campaign early when its leader goes down.
+
+    Such a replica, typically just restarted, could not serve until it has applied its backlog.
+    """
 
     async def main() -> None:
         for seed in range(12):
@@ -456,7 +477,10 @@ async def _append(durations: list[float], outage: Awaitable[float]) -> None:
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_follower_finds_its_leader_again_after_a_false_node_down_notification(seed: int) -> None:
-    """The leader's coalesced heartbeats continue, and must not count as accepted by a node that has campaigned."""
+    """A follower finds its leader again after a false notification that the leader's node is down.
+
+    The leader's coalesced heartbeats continue, and must not count as accepted by a node that has campaigned.
+    """
 
     async def main() -> None:
         cluster, watch = await quiet_cluster(seed, group_count=8)

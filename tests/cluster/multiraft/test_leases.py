@@ -96,7 +96,10 @@ def test_restarted_voter_honours_its_lease_promise() -> None:
 
 
 def test_leader_gets_no_lease_from_followers_with_leases_disabled() -> None:
-    """Nodes of an earlier release, or with other settings, make no such promise."""
+    """A leader gets no lease unless followers promise to withhold their votes from other candidates.
+
+    Nodes of an earlier release, or with other settings, make no such promise.
+    """
 
     async def main() -> None:
         cluster, leader = await start_cluster(23)

@@ -114,7 +114,10 @@ async def assert_read_sees_new_entry(cluster: RaftCluster, old: int, read: async
 
 @pytest.mark.parametrize("count", [1, 2])
 def test_nothing_is_acknowledged_before_it_is_on_a_majoritys_disks(count: int) -> None:
-    """A single entry takes the fast path, and two are sent as a regular message."""
+    """A proposal is acknowledged only after a majority has written it to disk.
+
+    A single entry takes the fast path, and two are sent as a regular message.
+    """
 
     async def main() -> None:
         cluster, leader = await start_cluster(11)
@@ -165,7 +168,7 @@ def test_no_vote_is_given_before_it_is_on_disk() -> None:
 
 
 def test_a_vote_outlives_the_process() -> None:
-    """This holds even if the commit index stored with the vote is behind."""
+    """A replica's vote survives a restart, even if the commit index stored with the vote is behind."""
 
     async def main() -> None:
         cluster = RaftCluster(19)
@@ -208,7 +211,10 @@ def test_deposed_leader_does_not_confirm_reads(plain: bool) -> None:
 
 
 def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
-    """Responses to an earlier read's heartbeats predate the new leader, so they cannot confirm a later read."""
+    """A read is confirmed only by heartbeats that were sent after the read began.
+
+    Responses to an earlier read's heartbeats predate the new leader, so they cannot confirm a later read.
+    """
 
     async def main() -> None:
         cluster, old = await start_cluster(14)
@@ -230,7 +236,10 @@ def test_a_read_waits_for_a_round_that_is_sent_after_it() -> None:
 
 
 def test_coalesced_heartbeat_response_does_not_confirm_a_read() -> None:
-    """The response may have been in flight while the others elected a leader and committed a write."""
+    """A response to a coalesced heartbeat does not confirm the leadership for a read.
+
+    The response may have been in flight while the others elected a leader and committed a write.
+    """
 
     async def main() -> None:
         cluster, old = await start_cluster(15)

@@ -108,7 +108,10 @@ class BackupSource(Backup):
 
 
 def test_idle_backup_copy_is_released_after_a_timeout() -> None:
-    """Otherwise the files pinned for a vanished receiver would occupy the disk until the next backup."""
+    """An unused backup copy is released after a timeout.
+
+    Otherwise the files pinned for a vanished receiver would occupy the disk until the next backup.
+    """
 
     async def main() -> None:
         backup = BackupSource(lambda: asyncio.sleep(0))

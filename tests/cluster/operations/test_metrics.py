@@ -17,7 +17,10 @@ from tests.support.simulated_sessions import SqlSession
 
 
 def test_daily_disk_growth_is_estimated_from_file_sizes_and_ttl() -> None:
-    """One database receives a megabyte a day for 40 days, with no TTL, a longer TTL and a shorter one."""
+    """Daily disk growth is estimated from file sizes and the TTL.
+
+    One database receives a megabyte a day for 40 days, with no TTL, a longer TTL and a shorter one.
+    """
     day, week, now = 86_400_000, 604_800_000, 40 * 86_400_000
     sizes = {}
     for number in range(40):

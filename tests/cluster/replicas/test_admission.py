@@ -69,7 +69,10 @@ class Fixture:
 
 
 def test_admission_rejection_is_a_plain_caller_error() -> None:
-    """A subclass would be treated as a final result, even after an attempt that may have taken effect."""
+    """Admission control rejects an insert with CallerError itself, not with a subclass.
+
+    A subclass would be treated as a final result, even after an attempt that may have taken effect.
+    """
     with Simulation(1) as simulation:
         fixture = Fixture(simulation)
         fixture.used = 1_000_000

@@ -65,7 +65,10 @@ def test_forced_recovery_prefers_a_later_generation_over_a_higher_term() -> None
 
 
 def test_learner_still_being_filled_ranks_below_its_source_in_forced_recovery() -> None:
-    """Replica 2 entered generation 2 with only its committed prefix. Replica 1 won generation 2 but never began it."""
+    """A forced recovery prefers the log of a source replica to that of a learner still copying from it.
+
+    Replica 2 entered generation 2 with only its committed prefix. Replica 1 won generation 2 but never began it.
+    """
 
     async def main() -> None:
         logs = {1: (1, 100, ConfState((1, 2, 3, 4))), 2: (2, 60, ConfState((1,), (2,)))}
@@ -104,7 +107,7 @@ def test_learner_still_being_filled_ranks_below_its_source_in_forced_recovery() 
 
 
 async def test_forced_recovery_applies_the_log_in_bounded_batches() -> None:
-    """The node must keep serving other groups meanwhile."""
+    """A forced recovery applies the log in bounded batches, so that the node keeps serving other groups."""
     last, runs = 3 * APPLY_ENTRIES_MAX, []
     machine: Any = SimpleNamespace(data=SimpleNamespace(applied=10))
 

@@ -120,7 +120,7 @@ def test_median_clock_excludes_nodes_with_stale_gossip() -> None:
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.integers(0, 10_000), min_size=1, max_size=7), st.sets(st.integers(0, 6)))
 def test_the_clock_never_runs_ahead_of_the_median(clocks: list[int], silent: set[int]) -> None:
-    """This holds whatever the clocks of the silent nodes are."""
+    """The estimated cluster time never exceeds the median clock, whatever the clocks of silent nodes are."""
     with Simulation(1) as simulation:
         network = GossipNetwork(simulation, 1)
         heard = [node for node in range(len(clocks)) if node not in silent]

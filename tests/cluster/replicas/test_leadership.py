@@ -226,7 +226,10 @@ def test_outbox_flush_reports_members_whose_appends_were_not_sent() -> None:
 
 
 def test_paused_follower_resumes_without_starting_an_election() -> None:
-    """The follower is repeatedly paused for longer than its election timeout, and must not catch up on missed ticks."""
+    """A paused follower resumes without starting an election.
+
+    The follower is repeatedly paused for longer than its election timeout, and must not catch up on missed ticks.
+    """
 
     async def main() -> None:
         loop = asyncio.get_running_loop()

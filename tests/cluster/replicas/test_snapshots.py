@@ -227,7 +227,10 @@ def watch_meta_writes(patch: pytest.MonkeyPatch) -> list[tuple[int, bool]]:
 
 
 def test_lagging_meta_replica_catches_up_by_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The received snapshot must be written by a worker, like the node's own checkpoints."""
+    """A lagging replica of the meta group catches up from a snapshot.
+
+    The received snapshot must be written by a worker, like the node's own checkpoints.
+    """
     written = watch_meta_writes(monkeypatch)
     with SnapshotTrial(6) as trial:
         trial.write(50)

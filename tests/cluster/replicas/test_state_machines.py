@@ -71,7 +71,10 @@ def applied(machine: MetaMachine, first: int, last: int, term: int) -> None:
 
 
 def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
-    """Two workers run at once, and both remove outdated files."""
+    """A replica can receive a snapshot while it writes a checkpoint.
+
+    Two workers run at once, and both remove outdated files.
+    """
 
     class Beside(SimulatedDisk):
         """A disk that stages a received snapshot right after a directory listing, which makes the listing stale."""
@@ -98,7 +101,10 @@ def test_a_snapshot_may_be_received_while_a_checkpoint_is_written() -> None:
 
 
 def test_leader_catches_up_a_seemingly_empty_member_before_the_first_checkpoint() -> None:
-    """A late response from the previous term makes the member look empty, before any checkpoint exists."""
+    """A leader without a checkpoint can bring a member whose log appears empty up to date.
+
+    A late response from the previous term makes the member look empty, before any checkpoint exists.
+    """
     with LoadedTrial(1) as trial:
         trial.simulation.run_until(1_000)
         trial.stop = True  # a response in flight would reveal the member's real progress

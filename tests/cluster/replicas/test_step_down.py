@@ -100,7 +100,10 @@ def test_the_meta_leader_steps_down_if_only_its_meta_port_is_cut() -> None:
 
 
 def test_firewalled_leader_steps_down_even_if_peers_do_not_support_pings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every node refuses pings as an older release does. That must not look like a cut, and a cut must be found."""
+    """A leader behind a firewall steps down even if its peers do not support pings.
+
+    Every node refuses pings as an older release does. That must not look like a cut, and a cut must be found.
+    """
     monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {PING.name})
     with Firewalled(7) as trial:
         before = trial.terms()

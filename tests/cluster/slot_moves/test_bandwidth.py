@@ -117,7 +117,10 @@ def test_bandwidth_limiter_detects_the_start_and_end_of_client_load() -> None:
 
 @pytest.mark.parametrize(("busy", "syncs"), [(False, 1), (True, 10)], ids=["idle", "busy"])
 def test_copy_syncs_in_small_pieces_under_client_load(monkeypatch: pytest.MonkeyPatch, busy: bool, syncs: int) -> None:
-    """A log sync on the same disk waits for other unsynced data, so a whole file at once would stall it."""
+    """Under client load, a file copy is synced to disk in small pieces.
+
+    A log sync on the same disk waits for other unsynced data, so a whole file at once would stall it.
+    """
     synced: list[str] = []
     sync = SimulatedDisk.sync_data
 

@@ -162,7 +162,10 @@ def test_corrupt_sole_replica_fails_only_reads_of_its_time_range() -> None:
 
 
 def test_a_checkpoint_does_not_pass_writes_made_during_a_repair(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Points written during a repair are not in the copied files, so the log must keep them."""
+    """A checkpoint does not advance past writes made during a shard repair.
+
+    Points written during a repair are not in the copied files, so the log must keep them.
+    """
     with CorruptionTrial(5) as trial:
         trial.write(1, range(0, 3_000, 70))
         trial.execute("FLUSH")

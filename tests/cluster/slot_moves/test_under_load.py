@@ -187,7 +187,10 @@ def test_slots_move_with_all_their_data(replication: int) -> None:
 
 
 def test_a_file_of_another_replica_is_refetched_if_its_checksum_differs() -> None:
-    """Files of different replicas can have the same name and size, so only the checksum distinguishes them."""
+    """A slot move fetches a staged file again if the source's checksum differs.
+
+    Files of different replicas can have the same name and size, so only the checksum distinguishes them.
+    """
     disk = SimulatedDisk()
     stage = MoveStage(disk, "/d/moves/5")
     stage.begin([])
@@ -225,7 +228,10 @@ def test_a_majority_including_the_leader_must_agree_on_the_staged_checksum() -> 
 def test_backup_waits_until_decided_slot_moves_are_applied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Until the target owns the slots, the source may already have dropped them, and no copy would contain them."""
+    """A backup waits until the data groups have applied all decided slot moves.
+
+    Until the target owns the slots, the source may already have dropped them, and no copy would contain them.
+    """
     held_up = [False]
     reconcile = Reconcilers._reconcile_slots
 
@@ -258,7 +264,10 @@ VICTIMS = ("giver", "receiver", "meta")
     [("copying", "giver"), (PHASES[1], "receiver"), (PHASES[2], "giver"), ("decision", "meta"), ("over", "receiver")],
 )
 def test_leader_crash_in_any_phase_of_a_slot_move_loses_no_data(phase: str, victim: str) -> None:
-    """A participating leader crashes in the given phase. Clients of other nodes see only a pause."""
+    """A leader crash in any phase of a slot move loses no data.
+
+    A participating leader crashes in the given phase. Clients of other nodes see only a pause.
+    """
     with Moves(10 * PHASES.index(phase) + VICTIMS.index(victim)) as trial:
         trial.run(trial.write(120, 1))
         clients = [trial.simulation.spawn(trial.load(number)) for number in (1, 2, 3)]
@@ -278,7 +287,10 @@ def test_leader_crash_in_any_phase_of_a_slot_move_loses_no_data(phase: str, vict
 
 
 def test_ready_move_is_not_restaged_when_its_decision_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The decision may take effect although its response is lost. Restaging then would leave shards without files."""
+    """A slot move that is ready does not copy its files again when its decision is retried.
+
+    The decision may take effect although its response is lost. Restaging then would leave shards without files.
+    """
     finals: list[bool] = []
     decisions: list[str] = []
     round_, decide = moves.SlotMoves._run_round, moves.SlotMoves._decide
@@ -307,7 +319,10 @@ def test_ready_move_is_not_restaged_when_its_decision_is_retried(monkeypatch: py
 @pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MOVE_SEEDS", "2"))))
 def test_repeated_slot_moves_under_random_faults_lose_no_data(seed: int) -> None:
-    """Set MOVE_SEEDS=n in the environment to run more seeds."""
+    """Repeated slot moves under random faults lose no data.
+
+    Set MOVE_SEEDS=n in the environment to run more seeds.
+    """
     with Moves(1_000 + seed, replication=3 if seed % 3 else 2) as trial:
         rng = trial.random
         trial.run(trial.write(120, 1))
@@ -344,7 +359,10 @@ def test_repeated_slot_moves_under_random_faults_lose_no_data(seed: int) -> None
 
 @pytest.mark.slow(seconds=4)
 def test_writes_to_moving_slots_are_throttled_until_the_move_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The copy rounds never shrink, so the source delays writes to the moving slots more and more."""
+    """Writes to moving slots are throttled until the move ends.
+
+    The copy rounds never shrink, so the source delays writes to the moving slots more and more.
+    """
     monkeypatch.setattr(moves, "MOVE_ROUND_BYTES", 0)
     monkeypatch.setattr(moves, "MOVE_ROUNDS_MAX", 6)
     monkeypatch.setattr(moves, "SHRINK_RATIO_MAX", -1.0)
@@ -381,7 +399,9 @@ def test_writes_to_moving_slots_are_throttled_until_the_move_ends(monkeypatch: p
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("voters", [1, 2, 3])
 def test_delayed_ready_entry_does_not_commit_an_incomplete_stage(monkeypatch: pytest.MonkeyPatch, voters: int) -> None:
-    """The target's leader gives up on its ready entry and restages. The entry commits once `voters` nodes restage.
+    """A delayed ready entry does not complete a slot move whose staged files are incomplete.
+
+    The target's leader gives up on its ready entry and restages. The entry commits once `voters` nodes restage.
 
     If the move were decided then, they would own shards without files while the source dropped them.
     """
@@ -420,7 +440,10 @@ def test_delayed_ready_entry_does_not_commit_an_incomplete_stage(monkeypatch: py
 @pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("silent", ["giver", "receiver"])
 def test_move_without_a_leader_reports_why_it_waits_and_does_not_block_others(silent: str) -> None:
-    """With one replica per group, only the crashed node's group has no leader."""
+    """A slot move whose group has no leader reports why it waits, and does not block other moves.
+
+    With one replica per group, only the crashed node's group has no leader.
+    """
     with Moves(1, replication=1) as trial:
         trial.run(trial.write(60, 1))
         down, up, other = trial.leader(1), trial.leader(2), trial.leader(3)

@@ -331,7 +331,10 @@ def test_proposal_keeps_its_request_id_after_opening_a_shard() -> None:
 
 
 def test_failed_shard_opening_is_not_final_after_an_unknown_outcome() -> None:
-    """One shard cannot be opened because its slot moved, but the lost attempt may still write the others."""
+    """After an attempt with an unknown outcome, a write is retried even if opening a shard fails.
+
+    One shard cannot be opened because its slot moved, but the lost attempt may still write the others.
+    """
 
     async def opening() -> None:
         raise Moved("another group says so")

@@ -15,7 +15,7 @@ GROUP = 7
 
 
 def test_next_call_skips_a_node_that_timed_out() -> None:
-    """Node 1 never responds, so the second call must start with another node."""
+    """After a call to a node times out, the next search for the leader starts with another node."""
     contacted: list[int] = []
 
     async def main() -> list[object]:
@@ -108,7 +108,10 @@ def test_leader_change_redirects_repeatable_calls_from_an_unresponsive_node() ->
 @pytest.mark.parametrize("how", ["leader", "nearest"])
 @pytest.mark.parametrize("dies_at_s", [1_000, 12])
 def test_long_call_is_retried_only_if_its_node_dies(how: str, dies_at_s: float) -> None:
-    """Neither `ATTEMPT_MS_MAX` nor a leader change may start the call a second time."""
+    """A long-running call is retried only if the node that serves it dies.
+
+    Neither `ATTEMPT_MS_MAX` nor a leader change may start the call a second time.
+    """
     contacted: list[int] = []
 
     async def main() -> int:

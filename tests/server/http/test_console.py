@@ -256,7 +256,7 @@ def test_console_shows_node_failure_and_recovery(page: Any, cluster: Processes) 
 
 
 def test_console_renders_stored_html_as_text(page: Any) -> None:
-    """Covers markup in device and series names, values, statements and user names."""
+    """The console shows HTML in device and series names, values, statements and user names as text."""
     choose(page, "onerror")
     for selector in (".tree .name", ".legend .key"):
         assert MARKUP in page.locator(selector).first.inner_text()

@@ -84,7 +84,10 @@ def test_invalid_value_error_names_the_series(web: HttpCaller) -> None:
 
 @ONE_NODE
 def test_rest_rejects_non_json_content_type(web: HttpCaller) -> None:
-    """Prevents CSRF: another site can make a browser send a text/plain body with cached credentials."""
+    """The REST API rejects a request whose content type is not JSON.
+
+    Prevents CSRF: another site can make a browser send a text/plain body with cached credentials.
+    """
     headers = {"Content-Type": "text/plain"}
     status, response = web.call("POST", "/rest/v2/nonQuery", '{"sql":"CREATE USER evil \'secret12\'"}', **headers)
     assert (status, response["code"]) == (415, 303)
@@ -93,7 +96,10 @@ def test_rest_rejects_non_json_content_type(web: HttpCaller) -> None:
 
 @ONE_NODE
 def test_rest_rejects_dns_rebinding_requests(web: HttpCaller) -> None:
-    """With DNS rebinding, a foreign page could guess passwords through a browser on the node's machine."""
+    """The REST API rejects browser requests that are addressed to a foreign domain.
+
+    With DNS rebinding, a foreign page could guess passwords through a browser on the node's machine.
+    """
     request = ("POST", "/rest/v2/query", '{"sql":"LIST USER"}')
     for host, origin, status in (
         ("evil.example:18080", "http://evil.example:18080", 403),
@@ -121,7 +127,7 @@ def test_unknown_path_returns_404_and_wrong_method_405(web: HttpCaller) -> None:
 
 @ONE_NODE
 def test_console_query_truncates_at_row_limit(web: HttpCaller) -> None:
-    """The REST route returns an error for the same query."""
+    """The console truncates a result at the row limit, whereas the REST route returns an error."""
     web.call("POST", "/rest/v2/nonQuery", '{"sql":"INSERT INTO root.first.d(time, i) VALUES (1, 1), (2, 2), (3, 3)"}')
     body = '{"sql":"SELECT i FROM root.first.d","row_limit":%d}'
     assert web.call("POST", "/rest/v2/query", body % 2)[1]["code"] == 708
@@ -157,7 +163,10 @@ def test_console_pages_are_public_with_csp_and_etag(cluster: Processes, web: Htt
 
 @ONE_NODE
 def test_slow_unauthenticated_clients_do_not_delay_queries(cluster: Processes, web: HttpCaller) -> None:
-    """There are more slow clients than request permits, but only authenticated requests take a permit."""
+    """Slow unauthenticated HTTP clients do not delay queries.
+
+    There are more slow clients than request permits, but only authenticated requests take a permit.
+    """
     port, head = cluster.member(1).web_port, b"POST /rest/v2/query HTTP/1.1\r\nContent-Length: 9\r\n"
     slow = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
     try:
@@ -205,7 +214,10 @@ def test_rest_returns_large_result_with_raised_row_limit(web: HttpCaller) -> Non
 @ONE_NODE
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_documented_curl_commands_return_documented_responses(cluster: Processes) -> None:
-    """Runs the first code block of docs/rest.md with the test's port."""
+    """The documented curl commands return the documented responses.
+
+    Runs the first code block of docs/rest.md with the test's port.
+    """
     page = (ROOT / "docs" / "rest.md").read_text()
     blocks = re.findall(r"^```\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     commands, response = blocks[:2]

@@ -77,7 +77,10 @@ def serve(
 
 
 def test_metrics_are_consistent_while_node_state_changes() -> None:
-    """The node's loop keeps changing the source of the metric, as it does with the log's segment list."""
+    """Scraped metrics are consistent while the node's state changes.
+
+    The node's loop keeps changing the source of the metric, as it does with the log's segment list.
+    """
     port = 18_080 + processes.free_offset()
     changing = deque(range(5))
 
@@ -117,7 +120,10 @@ def test_health_responds_and_metrics_report_down_while_node_loop_is_blocked(monk
 def test_remote_passwords_require_tls_unless_plaintext_is_enabled(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The test treats every client as remote."""
+    """Passwords from remote clients require TLS unless plaintext is enabled.
+
+    The test treats every client as remote.
+    """
     port, node = 18_080 + processes.free_offset(), Node()
     monkeypatch.setattr("iotdb_cluster.server.http.connections.is_loopback", lambda _: False)
     authority = make_authority(tmp_path)

@@ -257,7 +257,10 @@ def test_session_of_a_dropped_user_is_no_longer_logged_in(users: Users) -> None:
 
 @pytest.mark.slow(seconds=5)
 def test_required_privilege_grants_access_until_it_is_revoked(users: Users) -> None:
-    """The privilege is granted through a role, and applies on all nodes as soon as node 1 responds."""
+    """A user can run an operation while holding its required privilege, but not after revocation.
+
+    The privilege is granted through a role, and applies on all nodes as soon as node 1 responds.
+    """
     needs = sorted(
         {name for row in required_privileges.STATEMENTS for name in row.needs} - {"everybody", "administrator"}
     )

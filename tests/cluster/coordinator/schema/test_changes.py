@@ -77,7 +77,10 @@ def test_alias_resolves_to_its_series_and_the_last_duplicate_column_wins() -> No
 
 
 def test_legacy_writes_to_blob_and_timestamp_series_are_not_cast() -> None:
-    """A restore writes like a 0.12 client, also into series of the newer types."""
+    """Writes of 0.12 clients to BLOB and TIMESTAMP series are accepted without a cast.
+
+    A restore writes like a 0.12 client, also into series of the newer types.
+    """
     lookup = SchemaLookup(4, {"root.sg.d": {"b": int(ClientType.BLOB), "t": int(ClientType.TIMESTAMP)}}, {})
     shape = shape_of(("b", "t"), (DataType.TEXT, DataType.INT64))
     exact = lookup.exact(DatabaseRef(1, "root.sg", None), "root.sg.d")

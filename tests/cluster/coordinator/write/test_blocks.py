@@ -130,7 +130,10 @@ def frame_of(wire: Wire, items: Sequence[Item], tablets: bool) -> tuple[str, byt
 
 @dataclass
 class Schema:
-    """Series by device. The first write decides the type; INT32 can be written to INT64; root.c cannot be written."""
+    """A fake schema that records the type of each series, by device and measurement.
+
+    The first write decides the type; INT32 can be written to INT64; root.c cannot be written.
+    """
 
     types: dict[tuple[str, str], int] = field(default_factory=dict)
     lookups: int = 0

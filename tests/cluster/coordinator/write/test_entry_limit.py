@@ -51,7 +51,10 @@ def test_tablet_near_the_entry_size_limit_is_stored_in_full(peer: TranscriptSess
 
 @pytest.mark.parametrize("over", [-200, -1, 0, 1, 200, MIB])
 def test_strings_near_the_entry_size_limit_are_stored_in_full(peer: TranscriptSession, over: int) -> None:
-    """Four rows have 1 MB each, and a fifth brings the total to the limit."""
+    """A tablet of strings near the size limit of a log entry is stored in full.
+
+    Four rows have 1 MB each, and a fifth brings the total to the limit.
+    """
     device = f"root.limit.t{over + 1000}"
     sizes = [MIB - 100] * 4 + [max(1, 400 + over)]
     strings = [bytes([97 + position]) * size for position, size in enumerate(sizes)]

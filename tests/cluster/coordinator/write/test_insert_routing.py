@@ -202,7 +202,10 @@ def test_stale_insert_is_replanned_and_failures_identify_the_original_rows(outda
 def test_insert_repeats_the_schema_lookup_after_a_stale_schema_but_not_after_a_slot_move(
     outdated: CallerError, lookups: int
 ) -> None:
-    """The schema slot may be fenced for its own move, so another lookup would make the insert wait for both moves."""
+    """A retried insert repeats its schema lookup after a stale schema, but not after a slot move.
+
+    The schema slot may be fenced for its own move, so another lookup would make the insert wait for both moves.
+    """
     catalog, refused = FakeCatalog(), []
 
     def refuse(*_: Any) -> CallerError | None:
@@ -301,7 +304,10 @@ def test_stale_shard_neither_delays_nor_fails_writes_to_other_shards(outdated: C
 
 @pytest.mark.parametrize("against", ["", "another leader", "a move that lags", "no memory", "a delete", "a lost lead"])
 def test_insert_is_proposed_locally_only_if_the_node_leads_and_all_checks_pass(against: str) -> None:
-    """A result of None makes the caller fall back to the regular request path."""
+    """An insert is proposed locally only if the node leads the group and all checks pass.
+
+    A result of None makes the caller fall back to the regular request path.
+    """
 
     def unless(reason: str) -> Any:
         def check(*_: Any) -> None:

@@ -76,7 +76,7 @@ class Records:
 
 
 class Tablets(Records):
-    """Tablets of Thrift and REST."""
+    """A write interface that inserts each value as a tablet, as Thrift and REST requests do."""
 
     async def send(self, sql: SqlSession, device: str, time: int, field: str, value: Value) -> None:
         await self.handler.insert(sql.session, [self.row(device, time, field, value).to_tablet()], InsertKind.TABLET)

@@ -122,7 +122,10 @@ def test_stalled_entry_delays_later_inserts_only_briefly() -> None:
 
 
 def test_large_insert_does_not_wait_for_batching() -> None:
-    """A small insert waits for the first entry, but not for the large one."""
+    """A large insert is proposed without waiting to share a log entry with others.
+
+    A small insert waits for the first entry, but not for the large one.
+    """
     many = list(range(INTERVAL)) * (WAITING_BYTES_MAX // (16 * INTERVAL) + 1)
     _, proposals = run(clients([1], many, [2]))
     assert proposals.peak_bytes > 16 * len(many)

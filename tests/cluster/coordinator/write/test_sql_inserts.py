@@ -113,7 +113,10 @@ def test_insert_rejects_timestamps_too_large_for_millisecond_precision(execute: 
 
 
 def test_insert_with_thousands_of_rows_is_stored_in_full(execute: Execute) -> None:
-    """The statement is too long to parse on the event loop, and spans several time partitions."""
+    """An INSERT statement with thousands of rows is stored in full.
+
+    The statement is too long to parse on the event loop, and spans several time partitions.
+    """
     rows = ", ".join(f"({i * 3_600_000}, {i / 7}, 'text {i}', {i})" for i in range(8_000))
     assert execute(f"INSERT INTO root.ins.many(time, a, b, c) VALUES {rows}") == ["ok"]
     assert execute("SELECT count(a), count(b), last_value(b), sum(c) FROM root.ins.many")[1:] == [
