@@ -57,7 +57,7 @@ def require_change(cluster: ClusterState, *, step: bool = False) -> MembershipCh
 
 
 def begin_or_alter(cluster: ClusterState, index: int, kind: ChangeKind, node: int = 0) -> None:
-    """Begin a change, or add a join or the removal of a dead node to the one in progress.
+    """Begin a membership change, or extend the running one with a join or the removal of a dead node.
 
     A rebalance under way loses its remaining moves: they were planned for the previous members.
     """

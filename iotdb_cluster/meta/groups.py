@@ -93,7 +93,10 @@ def _record_configuration(cluster: ClusterState, index: int, fields: CommandFiel
 def _reported_meta_replicas(
     cluster: ClusterState, group: GroupRecord, voters: Iterable[int], learners: Iterable[int]
 ) -> tuple[Replica, ...]:
-    """Return the meta group's replicas with their reported roles, keeping joining nodes that Raft lacks so far."""
+    """Return the meta group's replicas with their roles updated from a reported Raft configuration.
+
+    Joining nodes that are not in the configuration yet are kept.
+    """
     roles = dict.fromkeys(learners, ReplicaRole.LEARNER) | dict.fromkeys(voters, ReplicaRole.VOTER)
     unknown = sorted(set(roles) - set(group.nodes))
     if unknown:

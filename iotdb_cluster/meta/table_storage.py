@@ -23,7 +23,10 @@ def change_tables(
     stored_ttl: Callable[[int | None], int | None],
     keeps_backslashes: bool,
 ) -> Any:
-    """Apply the command `change_tables`. A refusal is part of the value, which unlike an error keeps its 2.0 code."""
+    """Apply a meta command that changes the table catalog, and return its result.
+
+    A refusal by the catalog is returned instead of raised, which preserves its IoTDB 2.0 status code.
+    """
     try:
         change = msgspec.convert(fields.mapping("change"), AnyChange)
     except msgspec.ValidationError as error:

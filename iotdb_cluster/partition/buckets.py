@@ -61,7 +61,7 @@ class Roster:
         return len(self._positions)
 
     def unplaced(self, hashes: Iterable[int], layout: BucketLayout) -> list[int]:
-        """Return the hashes that must join the roster before the buckets of all of them are final."""
+        """Return the device hashes that must be added to the roster before each given device has a final bucket."""
         free = layout.capacity - len(self._positions)
         if free <= 0:
             return []

@@ -79,7 +79,10 @@ def _move_costs(ring: Ring, groups: Collection[GroupView], owners: Collection[in
 
 
 def _pass_replica(members: _Matrix, costs: _Matrix, same_zone: NDArray[np.bool_], same_host: NDArray[np.bool_]) -> bool:
-    """Apply the best chain of swaps to `members[group]`, whose first column holds the headers; False if none helps."""
+    """Improve a placement by the best chain of replica moves between nodes. Return False if no chain helps.
+
+    `members` has a row of nodes for each group, with the header first, and is changed in place.
+    """
     size, replication = members.shape
     # One row for each replica that may move, one column for each node that it may move to.
     groups, sources = np.repeat(np.arange(size), replication - 1), members[:, 1:].flatten()

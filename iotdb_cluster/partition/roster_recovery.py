@@ -1,4 +1,7 @@
-"""Rebuilds the lost end of a roster from the buckets in which devices have points."""
+"""Rebuilds a database's roster, the ordered device list that determines buckets, after its end was lost.
+
+The missing positions are inferred from the buckets in which devices have points.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +84,10 @@ class _PositionMatching:
         self.holders = np.full(len(self._positions), _FREE)  # the number of the class that has each position
 
     def assign(self, constraints: _Constraints) -> bool:
-        """Give a class one more position, moving other classes if it needs one. Return whether that was possible."""
+        """Find a roster position for one more device with these constraints, and return whether there is one.
+
+        Other devices are moved if necessary.
+        """
         start = self.numbers.setdefault(constraints, len(self.numbers))
         if start == len(self._classes):
             self._classes.append(constraints)

@@ -50,7 +50,7 @@ def _campaign(core: RaftCore, *, pre: bool, context: bytes = b"") -> None:
 
 
 def in_lease(core: RaftCore) -> bool:
-    """Return whether vote requests must be ignored, because of a promise or recent contact with the leader."""
+    """Return whether to ignore vote requests, due to a lease promised to a leader or recent contact with it."""
     if core.promised_ticks:
         return True
     return core.config.check_quorum and core.leader != NO_NODE and core.election_elapsed < core.config.election_tick

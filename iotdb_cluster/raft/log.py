@@ -134,7 +134,10 @@ class RaftLog:
         return last if count < entries_max and last < self.offset_in_progress and self.snapshot is None else 0
 
     def append_submitted(self, entry: Entries) -> None:
-        """Append one entry that the caller gives to the log writer at once; the writer must have all before it."""
+        """Append one entry and mark it as handed to the log writer, which the caller must do immediately.
+
+        The writer must already have all earlier entries.
+        """
         term, index = entry.terms[0], entry.first
         self._terms.append(term)
         self._kinds.append(entry.kinds[0])

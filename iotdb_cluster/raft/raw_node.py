@@ -172,7 +172,7 @@ class RawNode:
 
     @property
     def configured(self) -> int:
-        """Index up to which entries do not change the members: the stored or received configuration includes them."""
+        """The log index up to which the stored or received configuration already includes all membership changes."""
         return self.core.restored_index
 
     @property

@@ -82,7 +82,7 @@ class Work:
         self.abandoned = False
 
     def run(self, call: Callable[..., T], *args: Any) -> T:
-        """Run `call` on this thread as this work, so that its interruption points take effect."""
+        """Run `call` on the current thread, with its interruption points controlled by this `Work` object."""
         before, _thread.work = _thread.work, self
         try:
             return call(*args)

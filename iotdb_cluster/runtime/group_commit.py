@@ -1,4 +1,4 @@
-"""Decides when concurrent writes start, so that they share rounds.
+"""Group commit: schedules concurrent writes so that they start together, in batches called rounds.
 
 A round costs messages, syncs and wake-ups almost regardless of its size. A write without concurrent ones starts at
 once. Writes that arrive during a round wait for its end and form the next one.

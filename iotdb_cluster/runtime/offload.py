@@ -29,7 +29,7 @@ INLINE_CONVERTED_MAX = 20_000  # converting values or strings as arrays
 
 
 class Offloader(Protocol):
-    """A destination for costly work, usually `World.workers`."""
+    """An executor of costly functions, usually the thread pools of `World.workers`."""
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool) -> T: ...
 

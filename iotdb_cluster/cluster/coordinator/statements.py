@@ -232,7 +232,7 @@ class TreeStatements:
     async def _narrow_to_grants(
         self, user: str, statement: Delete | DeleteTimeseries, deadline: Deadline
     ) -> Delete | DeleteTimeseries:
-        """Narrow a 0.12 delete, whose path also means everything below it, to the part that has series.
+        """Restrict a 0.12 delete, which covers both a path and its descendants, to whichever of the two has series.
 
         A 1.x grant covers either a path or what is below it. Dropping the empty part lets such a grant allow the same
         deletes as in the current dialect, and a series that is created there meanwhile is not deleted.

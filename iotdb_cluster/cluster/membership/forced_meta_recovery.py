@@ -103,7 +103,10 @@ class ForcedMetaRecovery:
 
     @property
     def _awaited_node(self) -> int:
-        """The node with the elected log if this node is waiting for it to be promoted to voter, and otherwise 0."""
+        """The id of the node that must promote this node to voter after a forced recovery, or 0 if there is none.
+
+        It is the node whose log the recovery elected.
+        """
         view, own_id = self._view, self._node.id
         waits = view.elected not in (0, own_id) and view.conf_state.voters == (view.elected,)
         return view.elected if waits else 0
@@ -118,7 +121,7 @@ class ForcedMetaRecovery:
         )
 
     async def run(self) -> None:
-        """Periodically log advice for the operator while the node with the elected log seems lost."""
+        """Periodically log advice for the operator while the node chosen to lead a forced recovery seems lost."""
         waited = False
         while True:
             await asyncio.sleep(CHECK_MS / 1000)
@@ -318,7 +321,10 @@ class ForcedMetaRecovery:
             await self._leave_generation(request, deadline)
 
     async def _leave_generation(self, request: messages.ForceMeta, deadline: Deadline) -> None:
-        """Leave the old meta generation permanently, keeping only committed entries. The elected log has the rest."""
+        """Move this node's meta replica permanently out of its old generation during a forced recovery.
+
+        Only committed entries are kept. The log that the recovery elected has the rest.
+        """
         own_id, generation, winner = self._node.id, request.generation, request.winner
         elected_end = request.term, request.last
         view = await self._replicas.stop_meta()

@@ -147,7 +147,7 @@ class ShardRecovery:
         layouts: Mapping[int, BucketLayout],
         roster: bytes,
     ) -> list[int]:
-        """Return the device hashes that the roster lost, by reading the devices of the surviving shards.
+        """Return the device hashes that a rollback removed from a database's roster, using its surviving shards.
 
         Partitions whose capacity the roster has already reached cannot depend on them, and are skipped.
         """

@@ -45,7 +45,7 @@ def pending_slot_decisions(
 
 
 def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
-    """Return fences for slots that moved away although this group has no fence, which a forced recovery lost.
+    """Recreate the fence entries that a forced recovery lost, for slots that have moved to another group.
 
     The fence carries an unused move id. Once it is applied, the slots are dropped like any others.
     """

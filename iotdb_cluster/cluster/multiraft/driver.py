@@ -356,7 +356,7 @@ class RaftDriver:
         self._ticker = self._loop.call_at(self._tick_at, self._tick_due)
 
     def _tick_due(self) -> None:
-        """Tick only after the loop has read its sockets.
+        """Schedule a due Raft tick to run after the event loop has read its sockets.
 
         After a pause of this process its timers are due at once, while the heartbeats that should have reset them are
         still in the sockets. A callback scheduled here runs before the loop polls those; one scheduled by that callback

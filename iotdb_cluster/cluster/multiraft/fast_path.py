@@ -282,7 +282,7 @@ class FastPath:
     # --- as either ----------------------------------------------------------------------------------------------------
 
     def _group_of(self, node: int, row: AppendRow | AckRow) -> RaftGroup | None:
-        """Return the group that a row addresses, with its clock brought up to date.
+        """Return the Raft group that an append or acknowledgement is for, advanced to the current tick.
 
         Returns None if the target replica is not on this node or the source replica is not on `node`.
         """

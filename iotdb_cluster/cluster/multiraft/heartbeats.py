@@ -240,7 +240,7 @@ class HeartbeatReceiver:
         self.rejected: dict[int, None] = {}  # groups whose local replica does not follow the peer in that term
 
     def accepted_groups(self) -> list[int]:
-        """Return the groups for which the peer's coalesced heartbeats count."""
+        """Return the quiesced groups whose local replicas accept the peer as their leader."""
         return [group for group in self.quiesced if group not in self.rejected]
 
     def receive(

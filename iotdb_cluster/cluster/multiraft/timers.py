@@ -45,7 +45,9 @@ class _Peer:
         self.heartbeats_alive = False  # whether that is recent enough to count
 
     def has_heartbeat_since(self, tick: int) -> bool:
-        """Return whether a follower that was last used in this tick must reset its election timer.
+        """Return whether the peer sent a heartbeat since `tick`, the tick in which a follower was last used.
+
+        If so, that follower must reset its election timer.
 
         A heartbeat of the same tick may have arrived after that use, so it counts unless the peer is gone.
         """
@@ -313,7 +315,7 @@ class Timers:
         return follows
 
     def _restart_timers(self, groups: Iterable[int], *, resumed: bool = True) -> None:
-        """Give groups deadlines again; election timers run from the last coalesced heartbeat.
+        """Restart the timers of quiesced groups, counting election timeouts from the last coalesced heartbeat.
 
         Unless the leader has `resumed` them, the groups stay quiesced, because the next heartbeat may still arrive.
         """

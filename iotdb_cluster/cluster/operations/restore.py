@@ -234,7 +234,10 @@ class Restore:
 
 
 def _skipped_paths(columns: Collection[TypedSeries]) -> list[str]:
-    """Return the paths to report as skipped: a table's device if all its rows were, and otherwise the series."""
+    """Return the sorted paths of the series that a restore skipped, for its report.
+
+    If all rows of a table's device were skipped, the device is listed instead of its series.
+    """
     devices = {device for device, name, _ in columns if name == ROW_MARKER and is_table_path(device)}
     series = {
         f"{device}.{name}"

@@ -185,7 +185,7 @@ class SlotMoves:
         return imported is not None and imported.ready is not None
 
     async def _require_files(self, move: Move, group: RaftGroup) -> None:
-        """Check that a majority of the voters has the final files that READY names, or raise CallerError.
+        """Raise CallerError unless a majority of the target's voters has the files of the move's READY log entry.
 
         READY may come from an attempt that timed out, or from the previous leader, and may have been committed after
         new rounds had begun. Then the move waits here until the source's fence times out.
@@ -265,7 +265,7 @@ class SlotMoves:
         return False
 
     async def _pause_after_fence(self, move: Move) -> None:
-        """Give clients some time between the fence of a cancelled move and the next one."""
+        """Delay fencing slots again after a cancelled move, so that the clients that it blocked can make progress."""
         since_ms = self._node.world.clock.monotonic_ms() - self._cancelled_ms.get((move.source, move.target), -1e18)
         if since_ms < FENCE_PAUSE_MS:
             await asyncio.sleep((FENCE_PAUSE_MS - since_ms) / 1000)

@@ -10,7 +10,7 @@ RELEASED_PER_TURN = 128  # logins in one iteration of the event loop
 
 
 class LoginQueue:
-    """A first-in, first-out semaphore whose waiters may turn out not to need a permit.
+    """A first-in, first-out semaphore for password checks. A waiting login may turn out not to need a permit.
 
     Such a waiter still passes only at the head of the queue and while a permit is free, so a correct guess succeeds no
     earlier than a wrong one is checked. But thousands of devices with one password pass in a few loop iterations.

@@ -43,7 +43,10 @@ class SchemaVersion:
 
     @property
     def directory_version(self) -> tuple[int, int]:
-        """A value that changes whenever a device may have gained a shard. The roster only grows."""
+        """The version of the database's shard directory, which changes whenever a device may have gained a shard.
+
+        The roster only grows, so its length identifies its content.
+        """
         return self.state.directory_changes, len(self.state.sharding.roster)
 
     def is_valid_at(self, node: NodeContext) -> bool:

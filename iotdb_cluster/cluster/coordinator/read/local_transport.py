@@ -75,7 +75,7 @@ class LocalTransport:
             self.unconfirmed.add(group)
 
     def confirm(self) -> None:
-        """Record that the unconfirmed groups are up to date."""
+        """Mark the data groups that were waiting for a read barrier as up to date."""
         self._confirmed |= self.unconfirmed
         self.unconfirmed = set()
 

@@ -73,7 +73,10 @@ class MemoryWatch:
             self._close_idle_result(now_ms)
 
     def _close_idle_result(self, now_ms: float) -> None:
-        """Close the largest idle result of the session whose idle results hold the most, unless all hold little."""
+        """Close one idle result set if the idle ones together hold over an eighth of the node's query memory.
+
+        The largest one of the session whose idle results hold the most memory is chosen.
+        """
         idle_ms: dict[ActiveQuery, float] = {}
         by_session: Counter[int] = Counter()
         for query in self._queries:

@@ -73,7 +73,7 @@ async def _find_routes(
 async def _divide(
     routing: RoutingContext, parts: Sequence[DevicePart], directories: Mapping[int, ShardDirectory]
 ) -> Division:
-    """Assign the devices of `parts` to the transport's targets, and count their shards as read."""
+    """Divide the devices of a request among read calls, and record their shards as read by the query."""
     routes = await _find_routes(routing, parts, directories)
     _count_as_read(routing, routes)
     return _targets(routing, routes)
@@ -139,7 +139,7 @@ async def _open_cursors(routing: RoutingContext, request: Scan) -> list[ScanStre
 
 
 def _count_shards_reached(routing: RoutingContext, cursor: int, rows: RowBatch | None) -> None:
-    """Count the shards up to the end of a cursor's batch as read, or all of them if it has ended."""
+    """Record the shards that a scan has reached as read by the query. `rows` is None once it has reached all."""
     database_id, shards, ascending = routing.unread_shards[cursor]
     reached = None if rows is None else int(rows.times[-1]) // routing.node.partition_interval
     while shards:

@@ -174,7 +174,10 @@ class QueryQueue:
     def _preempt_for(
         self, waiter: MemoryGrant, holders: Sequence[MemoryGrant], ranks: Mapping[MemoryGrant, int]
     ) -> None:
-        """Restart the longest holder of a reserve grant, if its time is up. Older queries' time weighs more."""
+        """Free reserve memory for a waiting query by restarting a query that has used up its time slice.
+
+        The query that has held its grant longest is chosen, with the time of older queries weighted more.
+        """
         now_ms = self._node.world.clock.monotonic_ms()
         elapsed = {grant: now_ms - grant.since_ms for grant in holders}
         costs = {grant: ms * ranks[grant] for grant, ms in elapsed.items() if ms >= QUANTUM_MS}

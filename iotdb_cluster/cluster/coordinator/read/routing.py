@@ -53,7 +53,7 @@ class ReadTransport(Protocol[Target]):
 
     @property
     def workers(self) -> Offloader:
-        """The destination of long computations."""
+        """The executor that runs the statement's long computations."""
 
     async def pause(self) -> None:
         """Let other tasks run."""

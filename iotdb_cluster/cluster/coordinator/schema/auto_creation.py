@@ -196,7 +196,7 @@ class AutoCreation:
 
     @asynccontextmanager
     async def _serialize_large_batch(self, database: DatabaseRef, devices: int) -> AsyncIterator[None]:
-        """Run large batches one at a time.
+        """Hold a lock per database, so that schema batches with many devices run one at a time.
 
         Each step of a batch takes milliseconds. If those of all clients shared every turn of the event loop, a query
         that needs ten turns would wait for ten steps of each client.

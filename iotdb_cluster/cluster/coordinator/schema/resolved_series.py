@@ -18,7 +18,10 @@ ALIGNMENT_MISMATCH, WRITE_FAILED = 609, 507  # codes for 1.0+ clients; 507 is th
 
 
 class RetrySeparately(CallerError):
-    """Signals that a combined write must wait or was refused, perhaps due to one call, so each must retry by itself."""
+    """Signals that client calls that were combined into one write must be retried individually.
+
+    The combined write must wait or was refused, perhaps because of only one of the calls.
+    """
 
 
 class DatabaseRef(NamedTuple):

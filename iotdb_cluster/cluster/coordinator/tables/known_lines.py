@@ -207,7 +207,10 @@ class KnownLines:
                         request.has_stored = True
 
     def _is_outdated(self, table: Table, compared: bool) -> bool:
-        """Return whether, during a write, the table was dropped, got truncated times or had a column recreated."""
+        """Return whether the table's definition has changed in a way that invalidates a write in progress.
+
+        That is the case if the table was dropped, was marked as having truncated timestamps, or had a column recreated.
+        """
         try:
             current = current_definition(self._node, table)
         except CallerError:

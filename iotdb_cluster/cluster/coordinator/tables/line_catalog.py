@@ -141,7 +141,7 @@ class LineCatalog:
 
 
 def _level_5_steps(target: LineTarget, columns: tuple[TableColumn, ...], is_truncated: bool) -> list[changes.AnyChange]:
-    """Return the changes that replace `DeclareLines` during an upgrade."""
+    """Return the catalog changes that are equivalent to `DeclareLines`, for a cluster still at level 5."""
     database, table = target.scope
     added = tuple(TableColumn(new.name, new.type, new.category) for new in columns if new.name not in target.columns)
     record = changes.RecordLineSource(

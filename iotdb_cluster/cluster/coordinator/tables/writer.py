@@ -187,7 +187,10 @@ class TableWriter:
 
 
 def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str]) -> Table | None:
-    """Return `earlier` with the new ids of the named columns that were dropped and added again; None if none was."""
+    """Update a table definition with the new ids of the named columns that were dropped and added again.
+
+    Returns an updated copy of `earlier`, or None if there are no such columns.
+    """
     remaining, recreated = {column.id for column in current.columns}, {}
     for name in map(str.lower, names):
         old, new = earlier.by_name[name], current.by_name.get(name)

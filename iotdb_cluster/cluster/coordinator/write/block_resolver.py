@@ -48,7 +48,7 @@ class BlockResolution:
         ]
 
     def routes(self, block: Block) -> list[RoutedRows]:
-        """Split the block into as few blocks as its results allow, without the rows that have nothing to write."""
+        """Split a block by target database and column conversion, dropping the rows that have nothing to write."""
         numbers: dict[object, int] = {}
         targets: list[ResolvedColumns | None] = []
         table = []

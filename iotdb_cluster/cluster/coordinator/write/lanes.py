@@ -25,7 +25,10 @@ R = TypeVar("R")
 
 
 class StartPolicy(Enum):
-    """How long a call waits for others to combine with. A call waits for a round in at most one of its stages."""
+    """The policy for how long a write waits to be combined with concurrent writes.
+
+    A call waits for a group commit round in at most one of its stages.
+    """
 
     NOW = "immediately"
     TURN = "with the other calls of this turn of the event loop"

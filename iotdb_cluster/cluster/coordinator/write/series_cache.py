@@ -44,7 +44,10 @@ class ShapeFit(NamedTuple):
 
 @dataclass(eq=False)
 class DeviceProfile:
-    """The (name, type) pairs that a device accepts, and for aliases and widened types the series that they go to."""
+    """The cached schema of a device: the (name, type) columns that it accepts in writes.
+
+    `conversions` has the target series of the columns that use an alias or need their type widened.
+    """
 
     database: DatabaseRef
     epoch: int
@@ -137,7 +140,10 @@ class SeriesCache:
         self.add(ColumnList(), devices, list(map(results.__getitem__, schemas)))
 
     def _sweep(self, profiles: Iterable[DeviceProfile], added: int) -> None:
-        """Evict devices of outdated schema epochs faster than new ones arrive. This is how removed devices leave."""
+        """Evict a batch of cached devices whose schema epoch is outdated, so that deleted devices leave the cache.
+
+        The sweep advances faster than new devices are added.
+        """
         for profile in profiles:
             if profile.epoch > (self._epochs.peek(profile.database.id) or 0):
                 self._epochs.put(profile.database.id, profile.epoch)

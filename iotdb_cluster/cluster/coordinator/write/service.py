@@ -113,7 +113,7 @@ class WriteService:
         return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options)
 
     def _to_authorize(self, user: str, blocks: Sequence[Block]) -> dict[tuple[str, tuple[str, ...]], None]:
-        """Return each (device, measurements) that no grant on a whole subtree covers."""
+        """Return the (device, measurements) pairs that need a privilege check, as no subtree grant covers them."""
         devices = [block.devices.names for block in blocks]
         unchecked = set(self._privileges.outside_granted_subtrees(user, list(chain.from_iterable(devices))))
         writes: dict[tuple[str, tuple[str, ...]], None] = {}

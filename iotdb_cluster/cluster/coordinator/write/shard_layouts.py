@@ -1,4 +1,4 @@
-"""Splits the parts of an insert by bucket, using cached copies of what the schema slots have decided."""
+"""Splits the rows of an insert among shards, using a cache of how devices are assigned to buckets."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ class ShardLayouts:
         return self._rosters.get(database.id) or _EMPTY
 
     def record(self, database: DatabaseRef, partition: int, listed: Any) -> None:
-        """Cache the layout and roster from the schema slot's response to listing a partition's bucket 0."""
+        """Cache a time partition's bucket layout and its database's device roster.
+
+        `listed` is the schema slot's response to adding the partition's bucket 0 to the shard directory.
+        """
         layout = BucketLayout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
         self._layouts.put((database.id, partition), (layout, listed.get("generation", 0)))
         packed = bytes.fromhex(listed.get("roster", ""))

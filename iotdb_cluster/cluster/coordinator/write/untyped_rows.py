@@ -293,7 +293,10 @@ class UntypedRowsWriter:
 
 
 def _single_rows(inserts: Sequence[UntypedRows]) -> SingleRows | None:
-    """Transpose a small call if all its inserts have one row and the same options."""
+    """Convert single-row inserts to parallel sequences of devices, measurements, timestamps and values.
+
+    Returns None unless the call is small and all its inserts have one row and the same options.
+    """
     if not 0 < sum([len(insert.columns) for insert in inserts]) <= CELLS_MAX:
         return None
     rows = [
@@ -328,7 +331,7 @@ def _failed_inserts(converted: _ConvertedInserts, failure: WriteFailure) -> dict
 
 
 def _rounds(inserts: Sequence[UntypedRows], indexes: Sequence[int]) -> list[tuple[WriteOptions, list[int]]]:
-    """Group inserts with equal options into as few writes as keep the order of each device's inserts."""
+    """Group inserts by their options into the fewest writes that preserve the order for each device."""
     rounds: list[tuple[WriteOptions, list[int]]] = []
     latest: dict[str, int] = {}
     for index in indexes:
