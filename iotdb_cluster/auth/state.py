@@ -87,7 +87,10 @@ def _grouped_rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple
 
 
 def _revoke_members(grants: _Grants, privilege: GroupedPrivilege, path: str) -> bool:
-    """Revoke the 0.12 members of a grouped privilege within the pattern `path`. Return whether any was granted."""
+    """Revoke the 0.12 privileges that make up a grouped privilege, on all paths within the pattern `path`.
+
+    Return whether any of them had been granted.
+    """
     glob, removed = Glob.parse(path), set(GROUP_MEMBERS.get(privilege, ()))
     revoked = False
     for grant_path, granted in grants.items():

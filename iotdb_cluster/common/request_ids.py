@@ -44,7 +44,10 @@ class Admission(Enum):
 
 
 class _NodeWindow:
-    """One node's deduplication state: its latest start number, `low`, and the applied sequences from `low` on."""
+    """Records which of one node's requests have been applied, so that duplicates can be detected.
+
+    It holds the node's latest start number, and the applied sequence numbers from the lowest pending one, `low`, on.
+    """
 
     __slots__ = ("chunks", "low", "start")
 

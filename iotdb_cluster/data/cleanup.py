@@ -10,7 +10,7 @@ from iotdb_cluster.storage import ShardId, Store
 
 
 def begin_cleanup(state: DatabaseState, body: BeginCleanup) -> None:
-    """Open the cleanup, unless another one is open or its number has been used."""
+    """Start a cleanup of empty partitions or expired devices, unless one is running or its number was used."""
     if state.cleanup is not None or body.number <= state.last_cleanup:
         return
     state.cleanup, state.last_cleanup = body, body.number
@@ -21,7 +21,7 @@ def begin_cleanup(state: DatabaseState, body: BeginCleanup) -> None:
 
 
 def remove_devices(state: DatabaseState, body: RemoveDevices, index: int) -> int:
-    """Remove devices if their cleanup is still open. Return their number."""
+    """Remove expired devices from the schema if the cleanup that locked them is still running. Return the count."""
     if state.cleanup is None or state.cleanup.number != body.number:
         return 0
     locked = compress(body.devices, state.cleanup.locks(body.devices))

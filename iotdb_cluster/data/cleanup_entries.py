@@ -20,7 +20,7 @@ ShardAddress: TypeAlias = tuple[Time, Slot, Count]  # key, slot and slot epoch
 
 
 def hash_devices(devices: Sequence[str]) -> Array:
-    """Return the hash of each path. Log entries depend on this function."""
+    """Return the hash of each device path. Log entries store these hashes, so the function must not change."""
     return np.fromiter(map(mmh3.hash, devices), HASH, len(devices))
 
 
@@ -53,7 +53,10 @@ class BeginCleanup(EntryBody, frozen=True):
 
 
 class MarkShards(EntryBody, frozen=True):
-    """An entry that watches shards for inserts, raises their floors, and bars openings from before the cleanup."""
+    """A log entry that marks the shards of a cleanup, so that later inserts into them are detected.
+
+    It also raises their minimum schema epoch to `floor`, and bars requests to open them that predate the cleanup.
+    """
 
     kind: ClassVar = EntryKind.MARK_SHARDS
     number: Count
@@ -62,7 +65,10 @@ class MarkShards(EntryBody, frozen=True):
 
 
 class CloseShards(EntryBody, frozen=True):
-    """An entry that drops the `empty` shards without an insert since their mark. Its result lists the closed shards."""
+    """A log entry that drops the `empty` shards of a cleanup, unless they were written after `MarkShards`.
+
+    Its result lists the closed shards.
+    """
 
     kind: ClassVar = EntryKind.CLOSE_SHARDS
     number: Count

@@ -168,11 +168,11 @@ class EnsureSets(EntryBody, frozen=True, rename={"database": "storage_group"}):
         ]
 
     def requests(self) -> list[tuple[list[str], tuple[str, ...]]]:
-        """Return (measurement names, devices) of each set."""
+        """Return the series to look up, as a (measurement names, devices) pair for each measurement set."""
         return [([self.measurements[index][0] for index in indexes], devices) for indexes, devices in self.sets]
 
     def creations(self) -> list[tuple[dict[str, SeriesDeclaration], tuple[str, ...]]]:
-        """Return (declarations by measurement, devices) of each set."""
+        """Return the series to create, as a (declarations by measurement, devices) pair for each measurement set."""
         declarations = self._declarations()
         return [(dict(map(declarations.__getitem__, indexes)), devices) for indexes, devices in self.sets]
 

@@ -159,7 +159,7 @@ def _no_epoch(slot: int) -> int:
 
 
 def check_floor(shard: ShardState, header: EntryHeader) -> None:
-    """Raise StaleSchema if the request's series were resolved under a schema epoch below the shard's floor."""
+    """Raise StaleSchema if a request used a schema epoch older than the minimum that the shard accepts."""
     if header.schema_epoch < shard.floor:
         raise StaleSchema(
             f"the series were resolved under schema epoch {header.schema_epoch}, but shard {header.shard_key} of "

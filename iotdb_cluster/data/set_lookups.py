@@ -53,7 +53,9 @@ def look_up_sets(state: DatabaseState, requests: Sequence[SetRequest]) -> SetLoo
 
 
 def ensure_sets(state: DatabaseState, body: EnsureSets, index: int, is_duplicate: bool) -> Any:
-    """Create the missing series; return the `SetLookup` from before, as JSON. A repeated entry creates nothing.
+    """Create the missing series of many devices, unless the log entry is a duplicate.
+
+    Return the series that existed beforehand, as a `SetLookup` in JSON form.
 
     A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """

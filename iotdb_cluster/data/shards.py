@@ -30,7 +30,7 @@ class ShardMap(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Sharding:
-    """The bucket layouts and the device roster of one database.
+    """Records how a database's time partitions are divided into buckets of devices.
 
     `layouts` has (buckets, fill) of each partition with several buckets. `roster` holds little-endian int32 hashes.
     """
@@ -56,7 +56,7 @@ class Sharding:
             self.further_shards += 1
 
     def remove(self, partition: int) -> None:
-        """Forget a retired partition. The roster stays, because coordinators have copies of it."""
+        """Remove a retired partition's bucket layout. The device roster stays, because coordinators have copies."""
         self.layouts.pop(partition, None)
         if (spread := self.spread.pop(partition, None)) is not None:
             self.further_shards -= len(spread.slots)

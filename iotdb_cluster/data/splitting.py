@@ -47,7 +47,7 @@ class BlockPiece:
     rows: RowSelection = None
 
     def rows_in_call(self, rows: RowSelection) -> RowSelection:
-        """Convert row numbers of this piece (None: all) to those of the call's block."""
+        """Convert row numbers within this piece (None: all) to row numbers in the write request's original block."""
         return self.rows if rows is None else rows if self.rows is None else self.rows[rows]
 
     def take(self, rows: Int64Array | slice) -> BlockPiece:
@@ -110,7 +110,10 @@ def coalesce_row_blocks(blocks: Sequence[Block]) -> list[Block]:
 
 
 def concat_blocks(blocks: Sequence[Block]) -> Block:
-    """Concatenate blocks of one shape. The result has no `named`, and is packed if all of them are."""
+    """Concatenate blocks that have the same columns, into a `RowBlock` if all are one, otherwise a `Tablet`.
+
+    The `named` field is not carried over.
+    """
     names: list[str] = []
     for block in blocks:
         names += block.devices.of_rows(len(block))

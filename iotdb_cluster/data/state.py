@@ -29,7 +29,7 @@ _READABLE_VERSIONS = (2, 3)  # 3 added slot moves
 
 
 def retired_shard(key: int) -> StaleSchema:
-    """Return the refusal of a request whose listing of a shard is outdated."""
+    """Return the error for a request to a shard that a cleanup may have removed since it was looked up."""
     return StaleSchema(f"shard {key_text(key)} may have been retired since it was looked up: try again")
 
 
@@ -175,7 +175,7 @@ class DatabaseState:
         return self._partitions
 
     def version(self, slot_epoch: int, generation: int) -> str:
-        """Return a string that is the same only for the same tree, on any replica and after slot moves."""
+        """Return the schema's version string. Equal versions imply equal schemas, across replicas and slot moves."""
         return f"{slot_epoch}.{generation}.{self.changed}"
 
     def add_shard(self, key: int, listed: ListedShard) -> None:

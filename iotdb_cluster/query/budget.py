@@ -32,7 +32,7 @@ COLUMN_OVERHEAD_BYTES = 300  # the Python objects of one column
 
 
 class MemoryLimits(Protocol):
-    """The node's settings. They are read at every use, so a reload applies to running queries."""
+    """The node's limits on query memory. They are read at every use, so a reload applies to running queries."""
 
     query_memory_bytes: int
     node_query_memory_bytes: int

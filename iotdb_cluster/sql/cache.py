@@ -31,7 +31,7 @@ _Replace: TypeAlias = Callable[[str], str]  # called with each variable number o
 
 
 class _NoTemplate(Exception):
-    """The statement may depend on its numbers in a way that substitution does not cover."""
+    """Raised if a parsed statement cannot safely be reused by substituting other numeric literals into it."""
 
 
 class _Entry(NamedTuple):
@@ -93,7 +93,10 @@ def _instantiate(template: Statement, pattern: re.Pattern[str], numbers: Iterato
 
 
 def _variables(statement: Statement, pattern: re.Pattern[str]) -> list[str]:
-    """Return the numbers of a statement that can be substituted. It is a template if its text has no others."""
+    """Return the numeric literals that can be replaced in a parsed statement.
+
+    The statement can be cached as a template if its text has no other numbers.
+    """
     numbers: list[str] = []
 
     def record(number: str) -> str:

@@ -39,7 +39,7 @@ def device_key(series: SeriesInfo) -> tuple[int, int, str]:
 
 
 def scan_parts(series: Sequence[SeriesInfo]) -> tuple[DevicePart, ...]:
-    """Return the parts of a cursor whose columns are these distinct series, in the same order."""
+    """Group distinct series into the `DevicePart`s of a scan request that returns them as columns, in order."""
     parts: list[DevicePart] = []
     previous = None
     for (database_id, visible_from, device), run in groupby(series, device_key):

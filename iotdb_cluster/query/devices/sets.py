@@ -119,7 +119,10 @@ def names_at(names: Sequence[str], positions: Array) -> list[str]:
 
 
 class SelectedSets(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a `Fleet` that one database has, with sorted devices. An empty list of numbers means all zeros."""
+    """The sorted devices that a statement matches in one database, with their measurement sets.
+
+    This is one database's share of a `Fleet`. An empty `set_of` or `origins` means all zeros.
+    """
 
     devices: list[str]
     set_of: list[int]

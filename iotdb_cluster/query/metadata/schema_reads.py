@@ -265,7 +265,7 @@ class _PrefixRead(SchemaRead[R], frozen=True):
         return self.parse(self.pattern)
 
     def depth(self, tree: SchemaView) -> int:
-        """Return how many of the nodes before the first wildcard exist."""
+        """Return how many of the pattern's path nodes before its first wildcard exist in the schema."""
         return tree.existing_depth(self.prefix.literal_prefix)
 
     def exists(self, depths: Sequence[int]) -> bool:

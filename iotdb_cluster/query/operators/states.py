@@ -24,7 +24,7 @@ STATE_COPIES = 2  # copies of a request's states that exist at once: encoded and
 StateReader: TypeAlias = Callable[
     [Sequence[SeriesInfo], Sequence[Needs], Int64Array, Int64Array], Steps[list[Partials]]
 ]
-"""A replacement for `read_states`, for series that are merged from others or already in memory."""
+"""A function that reads aggregation states, like `read_states`, for merged or in-memory series."""
 
 
 def windows_per_run(series_count: int) -> int:

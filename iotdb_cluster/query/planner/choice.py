@@ -95,7 +95,7 @@ def _spans_devices(query: Query) -> bool:
 
 
 def _may_match_many(query: Query, context: QueryContext) -> bool:
-    """Return whether the paths may match enough series for a plan by set."""
+    """Return whether a query may match so many series that its devices should be grouped by measurement set."""
     if "*" not in "".join(_patterns(query)):
         return len(query.from_) >= PREFIXES_MIN and (query.last or bool(query.levels))
     return not context.dialect.exact_patterns or bool(query.levels) or _spans_devices(query)
@@ -146,7 +146,7 @@ def _apply_series_limit(query: Query, context: QueryContext, series: SeriesByPat
 
 
 def _has_column_per_series(query: Query) -> bool:
-    """Return whether each matched series gives one column and has no other use."""
+    """Return whether each series that a query matches yields one result column and is used by no other clause."""
     others = expressions_of(query)[len(query.items) :]
     unnamed = all(item.alias is None for item in query.items)
     return lists_series(query) and unnamed and not query.levels and not any(map(paths_of, others))

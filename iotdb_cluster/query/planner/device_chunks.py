@@ -233,7 +233,7 @@ class DeviceChunks(Operator):
         return _Merged(self._fleet.devices, results, self._layout, demand.descending)
 
     def _advance(self, count: int, positions: Sequence[Int64Array], pages: Sequence[ScanPage]) -> int:
-        """Move to the first device that the pages lack, and size the next chunk so that it probably fits."""
+        """Advance to the first device that the scan did not return, and size the next request to fit its byte limit."""
         end = self._position + count
         unread = [
             int(set_positions[page.done])

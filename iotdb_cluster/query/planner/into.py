@@ -135,7 +135,10 @@ def _target_path(target: IntoTarget, measurement: str, device: Sequence[str], na
 
 
 def _column_targets(targets: Sequence[IntoTarget], columns: int) -> list[tuple[IntoTarget, str]]:
-    """Return the target and measurement of each column. A single measurement with a placeholder serves all."""
+    """Return the INTO target device and measurement for each result column.
+
+    If INTO names only one measurement and it has a placeholder, it applies to every column.
+    """
     if any(COPY in target.names and len(target.names) > 1 for target in targets):
         raise invalid_query(
             "select into: the correspondence between the placeholder and the raw time series could not be established: "

@@ -183,7 +183,7 @@ class LastRows(Operator):
     """Produces the rows of SELECT LAST: one for each series that has a point within the intervals."""
 
     def __init__(self, series: LastSeries, intervals: Intervals, expected_rows: int | None) -> None:
-        """Size the first request. `expected_rows` is how many rows will probably be read, if that is known."""
+        """Prepare to read the latest points. `expected_rows`, if known, determines the size of the first request."""
         self.types = (DataType.TEXT,) * 3
         self._series, self._intervals = series, intervals
         self._size = CHUNK_SERIES_MAX if expected_rows is None else max(expected_rows, CHUNK_SERIES_FIRST)

@@ -89,7 +89,10 @@ def counts_twice(query: Query, context: QueryContext, matched: FleetMatch) -> bo
 
 
 class MergedSeries:
-    """A statement's merged series: synthetic series that each represent many. Their `database_id` is their number."""
+    """The synthetic series of a GROUP BY LEVEL or TAGS query, each of which aggregates many stored series.
+
+    They are numbered, and each has its number in its `database_id` field.
+    """
 
     def __init__(self, query: Query, fleet: Fleet, groups: Int64Array) -> None:
         """Start without merged series. `groups` has each device's group number within its measurement set."""
@@ -104,7 +107,7 @@ class MergedSeries:
         return key in self._numbers
 
     def number(self, key: object, example: SeriesInfo | None) -> int:
-        """Return the number of a merged series. A new one needs an example, whose name and type it takes."""
+        """Return the number of the merged series for `key`, creating it with the name and type of `example` if new."""
         if example is not None and key not in self._numbers:
             self._numbers[key] = len(self.series)
             self.series.append(structs.replace(example, database_id=len(self.series)))
@@ -182,7 +185,7 @@ def plan_by_level(query: Query, context: QueryContext, matched: FleetMatch) -> Q
 
 
 def _merges_measurements(query: Query, context: QueryContext, path: str) -> bool:
-    """Return whether all columns of a path merge its series regardless of their measurements."""
+    """Return whether GROUP BY LEVEL merges the series of a select path even if their measurement names differ."""
     if context.dialect.query.selects_series:
         return all(counts_all(item) for item in query.items if path in paths_of(item.expression))
     return split_path(path)[-1] in ("*", "**")

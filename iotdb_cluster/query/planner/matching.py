@@ -107,7 +107,10 @@ def list_series(query: Query, context: QueryContext, matched: FleetMatch, limit:
 
 
 def _series_matching(fleet: Fleet, positions: Sequence[Sequence[int]], globs: Sequence[Glob]) -> Iterator[SeriesInfo]:
-    """Yield the series at each set's `positions` that match a pattern's `globs`, or all if there are none."""
+    """Yield the series of the fleet's devices that match any of `globs`, or all of them if `globs` is empty.
+
+    For devices of measurement set i, only the measurements at `positions[i]` are considered.
+    """
     low, high = 0, len(fleet)
     if globs and (literal := list(takewhile(lambda node: "*" not in node, globs[0].nodes[:-1]))):
         low, high = (bisect_left(fleet.devices, join_path(literal) + suffix) for suffix in ("", "/"))

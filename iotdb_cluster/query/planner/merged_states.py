@@ -38,7 +38,10 @@ def states_of_windows(
 
 
 class MergeMember(NamedTuple):
-    """One measurement of a set to merge. A device's points go to `targets[its group]`, unless that is negative."""
+    """A measurement whose aggregation states are merged across devices, with the outputs that receive them.
+
+    The points of a device in group g go to `targets[g]`, unless that is negative.
+    """
 
     position: int
     needs: Needs

@@ -143,7 +143,10 @@ def rows_of_part(
     span: tuple[int, int] = ALL_TIME[0],
     windows: tuple[int, int] | None = None,
 ) -> Operator:
-    """Return the rows of one part, which reads its own series. `span` restricts raw rows, `windows` aggregations."""
+    """Build the operator that reads the series of one device or tag group and computes its result rows.
+
+    `span` restricts the times of a raw query, and `windows` the windows of an aggregation.
+    """
     values, positions = layout.locate_values(part)
     if is_aggregation(query):
         source = aggregated_rows(

@@ -77,7 +77,10 @@ def level_name(path: str, levels: Sequence[int], last: str) -> str:
 
 # --- lists of series (`QueryOptions.selects_series`) ------------------------------------------------------------------
 def single_path(node: Expression) -> str | None:
-    """Return the path of a series, or of a call that has a result for each series of its only argument."""
+    """Return the path in an expression of the form `path` or `function(path)`, otherwise None.
+
+    Aggregations that count rows also give None, because they do not have a result for each series.
+    """
     if isinstance(node, Call) and len(node.arguments) == 1:
         function = aggregate_of(node)
         node = node if function is not None and function.counts_rows else node.arguments[0]
@@ -100,7 +103,7 @@ def counts_all(item: SelectItem) -> bool:
 
 
 def listed_series(query: Query, find: SeriesFinder) -> list[tuple[int, NamedSeries]]:
-    """Return the series of each item, with the item's position. Raises CallerError."""
+    """Return (position in the select list, series) for each series that a query selects. Raises CallerError."""
     listed: list[tuple[int, NamedSeries]] = []
     with Reservation("the columns that its wildcards match") as reservation:
         for position, item in enumerate(interruptible(query.items)):

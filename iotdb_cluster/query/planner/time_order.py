@@ -108,7 +108,7 @@ class RowsInTimeOrder(_SortedRanges):
         self._missing_before = limit  # rows that were missing when the previous range began
 
     def _convert(self, low: int, high: int) -> tuple[int, int]:
-        """Convert a range of timestamps to ranks, or back."""
+        """Convert a range of timestamps to ranks, which ascend in the query's sort direction, or the reverse."""
         return (~high, ~low) if self._descending else (low, high)
 
     def _next_range(self) -> Steps[Operator | None]:
@@ -134,7 +134,7 @@ class RowsInTimeOrder(_SortedRanges):
         return self._read(self._fleet.take(np.flatnonzero(self._lowest_ranks <= high)), demand)
 
     def _estimate_width(self) -> Steps[int]:
-        """Estimate the duration of the missing rows from the sampling interval of the device that comes first."""
+        """Estimate how long a time range must be read to reach the LIMIT, from the first device's sampling interval."""
         first_device, first = (
             self._fleet.take(self._lowest_ranks.argmin(axis=0, keepdims=True)),
             int(self._lowest_ranks.min()),
@@ -144,7 +144,10 @@ class RowsInTimeOrder(_SortedRanges):
         return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._fleet)))
 
     def _first_ranks(self, fleet: Fleet, low: int) -> Steps[tuple[Int64Array, Int64Array]]:
-        """Return the positions of the devices that have rows from rank `low` on, and the lowest such rank of each."""
+        """Find each device's first row at or after `low`. Return the positions of devices with one, and its time.
+
+        Both `low` and the returned times are ranks; see `_convert`.
+        """
         ranks, present = np.full(len(fleet), INT64_MAX), np.zeros(len(fleet), np.bool_)
         sets = self._measurements.values()
         size_max = max(1, min(CHUNK_DEVICES_MAX, scale_to_budget(CHUNK_SERIES_MAX) // max(map(len, sets))))

@@ -55,7 +55,7 @@ def is_plain_aggregation(query: Query) -> bool:
 
 
 class _ColumnSource:
-    """The columns of one aggregation of one measurement of a set: one for each of the devices at `positions`."""
+    """Describes the result columns that aggregate the same measurement, one for each device at `positions`."""
 
     def __init__(
         self, item: int, function: AggregateFunction, set_number: int, position: int, positions: Int64Array

@@ -51,7 +51,10 @@ def device_batches(
 def _yield_while_pages_fit(
     batches: Iterator[RowBatch], reservation: Reservation, device_count: int, estimate: Callable[[RowBatch], int]
 ) -> Generator[RowBatch, None, RowBatch | None]:
-    """Yield batches until a page cannot be kept, then return a copy of the next rows; None at the end."""
+    """Yield row batches as long as the decoded page behind each fits in the query's spare memory.
+
+    If a page does not fit, return a copy of the next rows. Return None if all batches were yielded.
+    """
     for rows in batches:
         page_bytes = estimate(rows)
         if not reservation.resize_if_spare(page_bytes):

@@ -57,7 +57,10 @@ class ContinuousRules:
         return {"skips": words[-1].type == "_DISCARD"}
 
     def begin(self) -> None:
-        """Switch to the current grammar for the body, except for INTO, because it is stored without its dialect."""
+        """Switch to the newest grammar for a continuous query's body, which is stored without the client's dialect.
+
+        The INTO clause keeps the syntax of that dialect.
+        """
         source = SOURCE.get()
         source.grammar = replace(CURRENT_DIALECT.grammar, into_paths=source.grammar.into_paths)
         source.window = ANY_WINDOW

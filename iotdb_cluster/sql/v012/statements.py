@@ -38,7 +38,7 @@ def _level(text: str) -> int:
 
 
 def _constructor_rule(kind: type[msgspec.Struct], *first: Any) -> Rule:
-    """Return a rule that constructs `kind` from `first` and then as many children as it has further fields."""
+    """Return a grammar callback that builds a `kind` node, filling its fields from `first`, then from children."""
     count = len(kind.__struct_fields__) - len(first)
     return lambda *parts: kind(*first, *(str(part) if isinstance(part, Token) else part for part in parts[:count]))
 

@@ -69,7 +69,7 @@ class _EncodingPlan:
 
     @property
     def weight(self) -> float:
-        """The factor by which the size of a trial is multiplied, to account for the time to decode it."""
+        """The penalty factor on this encoding's size when encodings are compared; above 1 if it decodes slowly."""
         return SLOW_PLAN_FACTOR if self.trend or self.delta in (None, 2) else 1.0
 
 
@@ -151,7 +151,7 @@ class NumberEncoder:
 
 
 class FastNumberEncoder(NumberEncoder):
-    """Uses bit packing for pages that entropy coding would not make much smaller. For columns of many pages."""
+    """A number encoder for long columns that bit-packs a page unless entropy coding makes it much smaller."""
 
     def __init__(self, level: int, hints: EncodingHints | None = None, name: str = "") -> None:
         super().__init__(level, hints, name)
@@ -349,7 +349,7 @@ def _decode_stride(data: bytes, out: Array) -> None:
 
 
 def encode_lines(times: Array, level: int) -> Encoded | None:
-    """Encode INT64 as several long lines with a common step; return None if they do not have that form."""
+    """Encode INT64 values as several long arithmetic sequences with one step, or return None if they are not."""
     if len(times) < 2 * LINE_CELLS_MIN:
         return None
     steps = times[1:] - times[:-1]

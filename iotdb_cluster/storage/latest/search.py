@@ -106,7 +106,7 @@ class _Search:
         return points
 
     def search_history(self, readers: Sequence[ShardReader]) -> list[SeriesPoints]:
-        """Finish the search in the remaining shards, or reuse the result of an equal search."""
+        """Search the remaining shards for the series that have no point yet, or reuse a cached result."""
         bounds, cache = self._bounds, readers[0].latest_cache
         digest = blake2b(repr((self._names, self._wanted, len(self._devices))).encode() + np.packbits(self._done).data)
         cache_key = readers[0].snapshot.instance_id, bounds.earliest, digest.digest()

@@ -169,7 +169,10 @@ def _choose_when_idle(
 
 
 def _is_sparse(shard: Shard) -> bool:
-    """Return whether a shard has its own files for very little data, as after a slot move or the first release."""
+    """Return whether a shard is small enough for a shared file, but still has files of its own.
+
+    This happens after a slot move, and with data that the first release wrote.
+    """
     has_own = any(isinstance(file, ChunkFile) for file in shard.files)
     return has_own and shard.adopted_index is None and sum(file.info.bytes for file in shard.files) <= TIER_BYTES
 

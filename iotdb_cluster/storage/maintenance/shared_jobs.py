@@ -248,7 +248,7 @@ class SharedCompactionJob(SteppedJob):
 
     @property
     def shard(self) -> ShardId:
-        """The first shard, or the corrupt one if the job has failed with `CorruptData`."""
+        """The shard that identifies this job: its first, or the corrupt one if it has failed with `CorruptData`."""
         return self._current.id
 
     @property

@@ -69,7 +69,10 @@ class Summarizer:
         return totals, located.where(~covered)
 
     def compute(self, located: LocatedDevices) -> DeviceTotals | None:
-        """Return computed totals for the devices that `split` left over, if their source is within one window."""
+        """Compute per-device statistics for the devices whose stored totals `split` could not use.
+
+        Return None if their rows must be read instead, as when their source is not within one window.
+        """
         group = located.source.device_set
         if self.counts_only or not isinstance(group, MultiDeviceGroup):
             return None
@@ -97,7 +100,10 @@ class Summarizer:
                 covered[touched[deleted]] = False
 
     def _counts_rows(self, device_set: DeviceSetRows) -> bool:
-        """Return whether only counts of columns without nulls are wanted, from which deleted rows can be subtracted."""
+        """Return whether row counts suffice for the aggregation, because it only counts columns without nulls.
+
+        Deleted rows can then be subtracted from the counts.
+        """
         keys = (key for key in self.wanted if key in device_set.keys)
         return self.counts_only and all(device_set.cell_count(key) == device_set.starts[-1] for key in keys)
 

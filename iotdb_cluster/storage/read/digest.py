@@ -90,7 +90,7 @@ def _series_records(
 
 
 def _in_steps(inventory: Inventory, first: int = 0, step: int = 0) -> Iterator[list[InventoryGroup]]:
-    """Yield the groups of devices, restricted to successive ranges of names from position `first` on."""
+    """Yield an inventory's device groups in batches of `step` devices, in name order from position `first` on."""
     groups, step = inventory.groups(), step or DEVICES_PER_STEP
     for begin in range(first, len(inventory.names), step):
         parts = [slice(*group.positions.searchsorted((begin, begin + step))) for group in groups]

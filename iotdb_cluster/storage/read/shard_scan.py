@@ -207,7 +207,7 @@ class _ShardScan:
                     yield from self._emit(piece) if with_times else (DeviceRows.of(piece, scan.wanted),)
 
     def _emit(self, piece: ScanPiece) -> Iterator[DeviceRows]:
-        """Yield a piece, or hold it back to combine it with other small ones."""
+        """Yield a batch of scanned rows or, if it is small, buffer it to be combined with other small batches."""
         cells = max(len(piece.times) * (1 + len(piece.columns)), piece.rows.nbytes // 8)
         if cells >= SMALL_PIECE_CELLS:
             yield DeviceRows.of(piece, self._skipper.wanted)

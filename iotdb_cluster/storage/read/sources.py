@@ -72,7 +72,7 @@ class ScanPiece:
         return RowSet(self.times, self.columns)
 
     def where(self, keep: BoolArray) -> ScanPiece | None:
-        """Return the marked rows; None if there are none."""
+        """Return a piece with only the rows for which `keep` is true, or None if there are none."""
         (rows,) = keep.nonzero()
         if len(rows) in (0, len(keep)):
             return self if len(rows) else None
@@ -84,7 +84,7 @@ class ScanPiece:
         return ScanPiece(self.positions[present], counts[present], self.times[rows], columns, ranks)
 
     def where_runs(self, keep: BoolArray, *, with_times: bool) -> ScanPiece | None:
-        """Return the marked rows like `where`, but faster if they form long runs. The times may be left out."""
+        """Filter rows by the mask `keep`, faster than `where` if it has long runs. The times may be left out."""
         (dropped,) = (~keep).nonzero()
         if len(dropped) in (0, len(keep)):
             return None if len(dropped) else self
