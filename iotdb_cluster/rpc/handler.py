@@ -253,7 +253,7 @@ class ClientHandler(Protocol):
         timeout_ms: int,
         query_id: int,
     ) -> ResultSet | Completion | None:
-        """Run a statement; the result is Done or None if it has no result set.
+        """Run a statement and return its result set or, if it has none, a `Completion` or None.
 
         A statement that is not of `kind` is refused with code 400 ("Statement is not a query statement." or
         "Statement is a query statement."). `query_id` is the id by which the client refers to the query.

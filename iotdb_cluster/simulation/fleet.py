@@ -40,7 +40,10 @@ WEIGHTS = {
 
 @dataclass(frozen=True)
 class FleetDevice:
-    """A device that has a row at some of its `times`. It is `narrow` if they are all in one time partition."""
+    """A device of the many-device workload, with the timestamps at which clients may write its rows.
+
+    It is `narrow` if those timestamps are all in one time partition.
+    """
 
     path: str
     site: str
@@ -85,7 +88,10 @@ class _Total:
 
 
 class FleetSessions:
-    """A client's sessions with one node: 0.12 for changes, whose status codes `Status` has, and 2.0 for queries."""
+    """A client's two sessions with one node: a 0.12 session for changes and a 2.0 session for queries.
+
+    Changes use 0.12 because `Status` has the status codes of that version.
+    """
 
     def __init__(self, world: World, node: str, timeout_ms: float) -> None:
         self.changes = SimulatedClient(world, node, CLIENT_PORT, timeout_ms)

@@ -107,7 +107,10 @@ class _WatchedMachine:
 
 
 class InvariantChecker:
-    """The invariant checker of a run. `turn`, called before each loop turn, and the wrapped state machines raise."""
+    """Checks Raft's safety invariants on all replicas during a simulation run.
+
+    A violation raises from `turn`, which is called before each loop turn, or from a wrapped state machine.
+    """
 
     def __init__(self, simulation: Simulation, running: Mapping[str, ClusterNode]) -> None:
         self._simulation = simulation

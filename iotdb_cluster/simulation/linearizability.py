@@ -190,9 +190,11 @@ def _cells(action: Action) -> tuple[int, int]:
 
 
 def _may_follow(pending_cells: tuple[int, int] | None, change: Action) -> bool:
-    """Return whether a change is worth ordering right after an unknown change of `pending_cells`.
+    """Return whether the search should try `change` right after a change whose outcome is unknown.
 
-    It is not if the unknown change could equally come after it, or be left out.
+    `pending_cells` is the cell range of the unknown change.
+
+    The order is skipped if the unknown change could equally come after `change`, or be left out.
     """
     if pending_cells is None:
         return True

@@ -164,7 +164,7 @@ class WrittenPoints:
 
 
 async def _fleet_points(client: SimulatedClient) -> dict[str, dict[int, float]]:
-    """Return the points below all fleet nodes, by series."""
+    """Query the points of all devices below `root.*.<FLEET_NODE>`, and return them by series and time."""
     points: dict[str, dict[int, float]] = {}
     for row in await client.select(f"SELECT * FROM root.*.{FLEET_NODE}.** ALIGN BY DEVICE"):
         device, time = row.pop("Device").decode(), row.pop("Time")

@@ -79,7 +79,7 @@ class RegisterWorkload:
 
 @dataclass
 class RegisterClients:
-    """The register clients of a run, with their histories and the counter that orders all their events."""
+    """The clients that write and read single series, with their histories and a counter that orders events."""
 
     registers: Sequence[Register]
     workload: RegisterWorkload

@@ -40,7 +40,10 @@ def key_of(measurement: MeasurementInfo) -> FieldKey:
 
 
 def makes_rows(devices: DeviceList, measurement: MeasurementInfo) -> bool:
-    """Return whether each point of the measurement is a row. In a view, the point of any field is."""
+    """Return whether a point of this measurement implies that a table row exists at its time.
+
+    This is true of a table's row marker series, and of every field of a view.
+    """
     return devices.table.view is not None or measurement.name == ROW_MARKER
 
 

@@ -40,13 +40,13 @@ class TableRows:
 
 
 def stored_shape(fields: Sequence[TableColumn]) -> Shape:
-    """Return the shape of the fields' series and the row marker."""
+    """Return the names and types of the series that store these fields, and of the one that marks each row."""
     names, types = map(measurement_name, fields), (field.type for field in fields)
     return client_shape((*names, ROW_MARKER), (*types, ClientType.BOOLEAN))
 
 
 def compared_shape(stored: Shape) -> Shape:
-    """Return a stored shape extended by the series of timestamp remainders."""
+    """Extend a tablet's shape with the series that stores the nanoseconds truncated from its timestamps."""
     return client_shape((*stored.measurements, REMAINDER), (*stored.client_types, ClientType.INT32))
 
 

@@ -63,7 +63,10 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
 
 
 class NamedTableDevices(SchemaRead[list[Any]], frozen=True):
-    """Lists, like `TableDevices`, as many of these devices as have about `chars_max` characters of attributes."""
+    """A schema read of the attributes of the named devices, which stops after about `chars_max` characters.
+
+    The result has the same form as that of `TableDevices`.
+    """
 
     devices: tuple[str, ...]
     chars_max: int

@@ -90,7 +90,7 @@ def _widen(states: Partials, kind: DataType) -> Partials:
 
 
 class _AlignedStates:
-    """Spreads the states of a field over the rows of a batch, which have the ascending keys `cells`."""
+    """A field's partial aggregates, aligned with the result rows whose ascending keys are `cells`."""
 
     def __init__(self, states: States, cells: Int64Array) -> None:
         rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
@@ -108,7 +108,7 @@ class _AlignedStates:
 
 
 def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
-    """Yield the name and type of each column of a field, after its count."""
+    """Yield the name and type of each partial aggregate column that a field needs, except the count."""
     if Needs.SUM in needs:
         yield "sum", ClientType.DOUBLE
         if kind in (ClientType.INT32, ClientType.INT64):

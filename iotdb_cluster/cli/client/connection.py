@@ -98,7 +98,7 @@ class LoginOptions:
     tls: ssl.SSLContext | None = None
 
     def connect(self, dialect: Dialect, tables: bool = False) -> ServerConnection:
-        """Open a connection and log in. Raises Disconnected or Refused."""
+        """Open a connection and log in. Raises `Disconnected` or `RequestRefused`."""
         connection = ServerConnection(self.host, self.port, compact=self.compact, tls=self.tls)
         try:
             connection.open(self.user, self.password, self.zone, dialect, tables)
@@ -218,7 +218,7 @@ class ServerConnection:
         )
 
     def raise_for_status(self, status: Any) -> None:
-        """Raise Refused unless the status is a success for this session's dialect."""
+        """Raise `RequestRefused` unless the status is a success for this session's dialect."""
         failure = first_failure(status, self.dialect)
         if failure is not None:
             raise RequestRefused(failure.code, failure.message or "")

@@ -141,7 +141,10 @@ def _declared_types(
 
 
 def _common_type(current: ServerConnection, select: Query, measurement: str) -> ClientType | None:
-    """Look a measurement up by its full paths, for names that ALIGN BY DEVICE does not accept, such as `root`."""
+    """Return the type that all selected series of a measurement share, or None if there is no single type.
+
+    This queries full paths, so it works for names that ALIGN BY DEVICE does not accept, such as `root`.
+    """
     paths = [f"{prefix}{levels}.{measurement}" for prefix in select.from_ for levels in ("", ".**")]
     types = set(_probe_types(current, paths, ROOT, by_device=False) or ())
     return types.pop() if len(types) == 1 else None

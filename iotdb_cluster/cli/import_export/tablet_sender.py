@@ -144,9 +144,11 @@ class TabletSender:
         self._in_flight: deque[tuple[_TabletGroup[Any], list[int]]] = deque()
 
     def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[RejectedValues]]]:
-        """Yield each group's tag with its rejected values, in order, once all its other values are confirmed.
+        """Send groups of tablets, and yield the caller's tag and the rejected values of each group, in order.
 
-        Raises Unconfirmed if the server gives no final response within the session's retry time.
+        A group is yielded once the server has confirmed all its other values.
+
+        Raises `RetriesExhausted` if the server gives no final response within the session's retry time.
         """
         waiting: deque[_TabletGroup[_Tag]] = deque()
 

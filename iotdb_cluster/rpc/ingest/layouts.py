@@ -78,7 +78,11 @@ class RowLayout(NamedTuple):
 
 
 class RowLayoutCache:
-    """A cache of layouts. Families last as long as it does, which keeps a device's shape stable between calls."""
+    """A cache of row layouts, keyed by measurement names and types.
+
+    The column numberings that similar layouts share (families) last as long as the cache, which keeps a device's shape
+    stable between calls.
+    """
 
     def __init__(self) -> None:
         self._cache = ComputedCache(self._create, lambda key: len(key[0]) + _LAYOUT_CELLS, LAYOUT_CELLS_MAX)
@@ -104,7 +108,7 @@ class RowLayoutCache:
         return RowLayout(family, names, bytes(codes), array("h", columns).tobytes(), summary, used)
 
     def _assign_family(self, series: list[_Series], is_distinct: bool) -> tuple[_Family, list[int]]:
-        """Return the family for these series, and their columns in it."""
+        """Find or create a shared column numbering for these series. Return it and their column numbers."""
         if not is_distinct:
             return _Family(), list(range(len(series)))
         family = self._most_similar(series)

@@ -71,7 +71,7 @@ class Download:
         return self._response
 
     async def fail(self, explanation: bytes) -> web.StreamResponse:
-        """Send the explanation, and close the connection without the chunk that marks a complete body."""
+        """Abort a streamed response: send the error text, then close without the final HTTP chunk."""
         with suppress(CallerError):  # the client has disconnected
             await self.write(explanation)
         if (transport := self._request.transport) is not None:

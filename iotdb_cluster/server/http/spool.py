@@ -69,7 +69,7 @@ def _next_chunk(pieces: Iterable[bytes], size_min: int) -> bytes:
 
 
 class Spool:
-    """A queue of blocks, whose memory is charged to a transfer."""
+    """A queue of a response's unsent blocks, in memory or on disk. The memory counts against a budget."""
 
     def __init__(self, budget: TransferBudget, transfer: Transfer, space: SpoolSpace) -> None:
         self._budget, self._transfer, self._space = budget, transfer, space

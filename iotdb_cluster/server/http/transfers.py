@@ -1,4 +1,4 @@
-"""A memory budget for request bodies and responses that stalled clients cannot hold."""
+"""A memory budget for HTTP request bodies and responses, which reclaims memory from stalled clients."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class TransferBudget:
         self._released.clear()
 
     def must_yield(self, stalled: Transfer, holds_scarce_disk: bool = False) -> bool:
-        """Return whether others need what a stalled transfer holds, and log it if so."""
+        """Return whether a stalled transfer must end to free memory or disk for other requests; log it if so."""
         if not (holds_scarce_disk or (self._waiting and stalled.reserved_bytes)):
             return False
         self._log.reached(_KEY, "ending stalled transfers", stalled.client)

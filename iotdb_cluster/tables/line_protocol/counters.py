@@ -84,7 +84,7 @@ class LineCounters:
             logger.warning("%s so far; last: %s; %s", summary, example, remedy)
 
     def _describe(self, reason: str) -> tuple[str, str]:
-        """Return a reason's count in words, and its remedy."""
+        """Return a message that says how many lines or inserts were counted under `reason`, and the remedy."""
         count = self.counts[reason]
         if reason == FAR_FUTURE:
             return f"{count:,} insert{'s' * (count > 1)} with timestamps after the year 2286", _FAR_FUTURE_REMEDY
@@ -92,7 +92,7 @@ class LineCounters:
         return f"{count:,} Influx line{'s' * (count > 1)} {outcome}", remedy
 
     def findings(self, now_ms: float) -> Iterator[tuple[bool, str, str]]:
-        """Yield for each recent reason whether it is a problem, its description and its remedy."""
+        """Yield (is a problem, description, remedy) for each recent kind of rejected, adjusted or suspect write."""
         for reason, (time_ms, example) in self._latest.items():
             if (age_ms := now_ms - time_ms) < REPORTED_MS:
                 summary, remedy = self._describe(reason)

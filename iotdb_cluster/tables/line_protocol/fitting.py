@@ -154,7 +154,10 @@ class _Fitter:
         return rows[np.isin(self._weeks[rows], weeks or ())]
 
     def _assign(self, keys: Mapping[LineKey, tuple[int, int]]) -> None:
-        """Choose the columns for the keys of one line, given their first and last weeks. Raises CallerError."""
+        """Choose or declare a table column for each tag and field of one line. Raises CallerError.
+
+        `keys` maps each tag and field to the first and last week in which it occurs.
+        """
         chosen, added = {}, 0
         declared: dict[str, TableColumn] = {}
         columns = ChainMap(declared, self._columns)

@@ -23,7 +23,10 @@ class FindTarget(msgspec.Struct, frozen=True, tag=True):
 
 
 class Declare(FindTarget, frozen=True):
-    """Claim the source's table and declare columns, unless its id has changed; then find the target."""
+    """A request to assign a table to a line protocol measurement, declare columns, and return the table.
+
+    Nothing is changed if the table's id is no longer `table_id`.
+    """
 
     table_id: int
     columns: tuple[TableColumn, ...]

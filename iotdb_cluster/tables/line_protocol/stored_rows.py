@@ -43,7 +43,7 @@ def has_repeated_rows(devices: Sequence[str], times: Iterable[int]) -> bool:
 
 
 def _may_be_stored(reader: SnapshotReader, devices: Devices, times: Int64Array) -> BoolArray:
-    """Return for each row whether the shard may have one of its device that is at least as new."""
+    """Return a mask of the rows whose device may already have a stored row at the same or a later time."""
     snapshot = reader.snapshot
     newest = np.full(len(devices.names), max([file.info.last_time for file in snapshot.files], default=INT64_MIN))
     for memtable in snapshot.memtables:

@@ -42,7 +42,7 @@ def legacy_target(database: str, source: LineSource, precision: str) -> LineTarg
 
 
 def table_scope(database: str, table: str) -> GrantScope:
-    """Return the identifier of a table, for clients, which do not import `auth`."""
+    """Return the `GrantScope` that identifies a table, so that client code need not import `auth`."""
     return GrantScope(database, table)
 
 

@@ -61,7 +61,7 @@ def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:
 
 
 def position(number: int, count: int, clause: str) -> int:
-    """Return the index for a position in the select list, which counts from 1."""
+    """Convert a 1-based select list position, as in ORDER BY 2, to an index. Raise if it is out of range."""
     if not 1 <= number <= count:
         raise semantic_error(f"{clause} position {number} is not in the select list, which has {count} columns")
     return number - 1

@@ -77,7 +77,7 @@ class LimitedCursor:
             self._count = self._seen.shape[1]
 
     def _next_range(self) -> Steps[tuple[int, int] | None]:
-        """Take the next range from the unread times. It begins at a row, so gaps cost nothing."""
+        """Return the next time range to scan, or None if no rows remain. Periods without rows are skipped."""
         newest, bins = self._limit.newest, self._limit.bins
         bound = self._high if newest else self._low
         if bins is not None and not self._width and INT64_MIN < bound < INT64_MAX:  # usually there are rows nearby

@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 
 class ClusterRead(NamedTuple):
-    """Steps for the coordinator to run. The first step of an `inline` read runs on the event loop."""
+    """A read from the cluster, as steps for the coordinator. If `inline`, the first runs on the event loop."""
 
     steps: Steps[Any]
     inline: bool = False

@@ -110,7 +110,10 @@ def is_per_device(sql: str, origins: Mapping[str, ColumnOrigin]) -> bool:
 
 
 def is_local(sql: str, source: Relation) -> bool:
-    """Return whether an expression depends only on the current row: a subquery always has other names."""
+    """Return whether an expression depends only on the current row of `source`.
+
+    An expression with a subquery does not, because a subquery always has other column names.
+    """
     return all(name in source.origins for name in names_in(sql))
 
 

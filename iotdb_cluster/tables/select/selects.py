@@ -401,7 +401,7 @@ class SelectTranslator:
     def _apply_fill(
         self, node: Fill, body: str, values: list[SqlValue], order: list[OrderTerm], row_order: list[OrderTerm]
     ) -> tuple[str, list[SqlValue], list[OrderTerm], list[OrderTerm]]:
-        """Apply FILL, and return the new body, values, order and row order.
+        """Apply FILL, and return the new FROM clause, result columns, ORDER BY terms and implicit row order.
 
         FILL works on the result columns, so these are first computed in a subquery.
         """

@@ -42,7 +42,10 @@ def _column(cursor: BatchCursor, name: str) -> Steps[Int64Array]:
 
 @dataclass(frozen=True, slots=True)
 class WindowGrid:
-    """The windows of `bins`, clipped to [low, high]. Calendar windows are listed: `starts` has all but the first."""
+    """The time windows of a `date_bin` grouping, clipped to [low, high].
+
+    For calendar windows, `starts` lists the start of each window except the first.
+    """
 
     low: int
     high: int

@@ -201,7 +201,7 @@ class ColumnEvidence:
         return bool(self.non_numeric) and self.cells >= 5 and self.non_numeric * 5 <= self.cells and not self.has_codes
 
     def classes(self) -> set[ValueClass]:
-        """Return the classes of the values; none if the column is empty."""
+        """Return the kinds of value (boolean, integer, text and so on) in the column; none if it is empty."""
         seen = {
             ValueClass.BOOLEAN: self.booleans,
             ValueClass.LONG if self.is_long else ValueClass.INTEGER: self.numbers and not self.has_decimals,

@@ -135,7 +135,7 @@ class ImportPlan:
         return destinations
 
     def column_name(self, key: TagKey, target: ColumnTarget) -> str:
-        """Return the column of the table that gets a target's cells; "" if the key names no measurement."""
+        """Return the table column for an input column and a row's tags; "" if the measurement tag is missing."""
         if self.tags.quantity is None:
             return target.measurement
         quantity = self.nodes.get(key[len(self.tags.devices)], "")

@@ -192,7 +192,7 @@ def line_chunks(path: Path, encoding: str) -> Iterator[bytes]:
 
 
 def read_text(path: Path) -> str:
-    """Return the whole text of a file without a byte order mark. Raise Unclear if its encoding is unknown."""
+    """Return a file's text without a byte order mark. Raise `DataFileError` if its encoding is unknown."""
     return b"".join(line_chunks(path, _detect_encoding(path, None))).decode()
 
 

@@ -60,7 +60,7 @@ class TagTypes:
         self._counts[counter] += np.bincount(keys[rows], minlength=self._counts.shape[1])
 
     def classes(self, key: int, *, quotes_mean_text: bool) -> set[ValueClass]:
-        """Return the classes of this key's values; none if all its cells are empty."""
+        """Return the kinds of value, such as integer or text, in the non-empty cells of one tag combination."""
         cells, numbers, decimals, long, booleans, codes, quoted = self._counts[:, key].tolist()
         if quotes_mean_text and quoted >= max(cells, 1):
             return {ValueClass.TEXT}

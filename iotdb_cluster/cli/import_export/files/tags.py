@@ -55,7 +55,7 @@ class TagColumns:
         return tuple(index for index in (*self.devices, self.quantity, self.type) if index is not None)
 
     def names_in(self, key: TagKey) -> TagKey:
-        """Return the cells of a key that become path nodes."""
+        """Return the tag values of a row that become path nodes: all except the one that gives the data type."""
         return key if self.type is None else key[:-1]
 
 
