@@ -172,11 +172,15 @@ class PrivilegeChecker:
             if not self._meta.state.auth.may_auto_create(user, operation, path):
                 raise CreationDenied(no_grouped_permission(operation, path).message)
 
+    def needs_database(self, path: str) -> bool:
+        """Return whether creating a series at this path may create a database, or re-create a dropped one."""
+        database = self._meta.state.database_of(path)
+        return database is None or database.dropping
+
     def require_databases(self, session: Session, paths: Iterable[str]) -> None:
         """Raise 602 if creating these series would create a database that the user may not create."""
         if self.is_restricted(session.user):
-            without_database = [path for path in paths if self._meta.state.database_of(path) is None]
-            self.require_creation(session.user, "SET_STORAGE_GROUP", without_database)
+            self.require_creation(session.user, "SET_STORAGE_GROUP", filter(self.needs_database, paths))
 
     async def require_new_series(
         self, session: Session, operation: str, paths: Sequence[str], deadline: Deadline

@@ -80,10 +80,10 @@ class AutoCreation:
         Raises a path error instead if no grant would help, so that the write is not kept pending forever.
         """
         meta, nodes = self._node.meta, split_path(device)
-        if user is None or user == meta.state.auth.administrator or meta.state.database_of(device) is not None:
+        if user is None or user == meta.state.auth.administrator or not self._privileges.needs_database(device):
             return
         await meta.barrier(deadline)
-        if meta.state.database_of(device) is None and self._node.settings.auto_create_schema:
+        if self._privileges.needs_database(device) and self._node.settings.auto_create_schema:
             database_for(nodes, self._node.settings.storage_group_level)
             names = list(names)
             illegal = _name_errors(device, names)

@@ -130,7 +130,7 @@ class SchemaCatalog:
         if hidden and is_table_path(device):
             return self.table_storage(device)
         record = self._node.meta.state.database_of(device)
-        if record is None:
+        if record is None or record.dropping:  # another node may have acknowledged the creation or the drop
             await self._node.meta.barrier(deadline)
             record = self._node.meta.state.database_of(device)
         if record is None:
