@@ -84,6 +84,9 @@ class NaiveReader:
     def shared_parts(self) -> None:
         return None
 
+    def file_spans(self) -> list[tuple[int, int]]:
+        return []
+
     def series_totals(self, series: Sequence[Any]) -> list[None]:
         return [None] * len(series)
 

@@ -59,6 +59,10 @@ class ReadInterface(Protocol):
         """Return the shard's parts of shared files, or None if it also has own files, memtables or tombstones."""
         ...
 
+    def file_spans(self) -> Sequence[tuple[int, int]]:
+        """Return the first and last time of each of the shard's files."""
+        ...
+
     def series_totals(self, series: Sequence[tuple[str, str, DataType]]) -> Sequence[bytes | None]:
         """Return, for each series, ascending statistics blocks (BLOCK records) that summarize all its points.
 

@@ -177,6 +177,10 @@ class ShardReader:
         parts = [file for file in snapshot.files if isinstance(file, FilePart)]
         return parts if len(parts) == len(snapshot.files) else None
 
+    def file_spans(self) -> list[tuple[int, int]]:
+        """Return the first and last time of each of the shard's files."""
+        return [(file.info.first_time, file.info.last_time) for file in self.snapshot.files]
+
     def series_totals(self, series: Sequence[tuple[str, str, DataType]]) -> list[bytes | None]:
         """Return for each series the statistics blocks that cover all its points, or None if they must be read."""
         with self._guard():

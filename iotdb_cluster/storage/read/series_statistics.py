@@ -63,7 +63,8 @@ def _add_shard_totals(
         if parts is not None:
             shared.add(number, parts)
             continue
-        for index, totals in enumerate(reader.series_totals(series), number * len(series)):
+        shard_totals = [None] * len(series) if _spans_windows(reader, plan) else reader.series_totals(series)
+        for index, totals in enumerate(shard_totals, number * len(series)):
             if totals is None:
                 remaining.setdefault(index % len(series), []).append(reader)
             elif totals:
@@ -87,6 +88,14 @@ def _add_shard_totals(
     collector.first_key = keys[owner % len(series)]
     collector.add_blocks(plan, blocks, window)
     return remaining
+
+
+def _spans_windows(reader: ReadInterface, plan: SeriesWindowPlan) -> bool:
+    """Return whether a file of the shard has several window edges, so that its totals are not worth computing."""
+    if len(plan.starts) < 2:
+        return False
+    edges = (plan.starts.searchsorted(span, "right").tolist() for span in reader.file_spans())
+    return any(last - first > 1 for first, last in edges)
 
 
 class _SharedParts:
