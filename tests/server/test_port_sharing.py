@@ -11,6 +11,7 @@ from http.client import HTTPConnection
 
 import pytest
 
+from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.common.limits import KIB, MIB
 from tests.support import mqtt_packets as mqtt
@@ -27,7 +28,7 @@ KEYS = {
     "web_max_requests": 2,
     "client_buffer_memory_mb": 1,
 }
-HEADERS = {"Authorization": "Basic cm9vdDpyb290", "Content-Type": "application/json"}
+HEADERS = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 ACCEPTED, UNAVAILABLE = b"\x20\x02\x00\x00", b"\x20\x02\x00\x03"
 
 

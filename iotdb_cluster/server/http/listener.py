@@ -23,11 +23,11 @@ from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX, WEB_SMALL_BODY_BYTES
+from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
-from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, ExecutorOffloader, run_by_cost
+from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload, workload_of_route
@@ -286,8 +286,7 @@ class _Site:
 
     def _parse(self, read: Callable[[bytes], T], body: bytes) -> Awaitable[T]:
         """Parse a JSON body. Large bodies are parsed one at a time."""
-        workers = ExecutorOffloader(self._large_json) if len(body) > WEB_SMALL_BODY_BYTES else DEFAULT_EXECUTOR
-        return run_by_cost(workers, len(body) / SMALL_REQUEST_BYTES, read, body)
+        return run_by_cost(self._resources.json_workers(len(body)), len(body) / SMALL_REQUEST_BYTES, read, body)
 
     def close(self) -> None:
         self._large_json.shutdown(wait=False, cancel_futures=True)

@@ -20,7 +20,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, WEB_SMALL_BODY_BYTES, WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
-from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, ExecutorOffloader, run_by_cost
+from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, ExecutorOffloader, Offloader, run_by_cost
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.server.http.downloads import JSON_HEADERS, Download
 from iotdb_cluster.server.http.rest import failure
@@ -42,6 +42,10 @@ class ResponseResources:
     disk: SpoolSpace
     large_json: Executor
 
+    def json_workers(self, size: int) -> Offloader:
+        """Return the threads that convert JSON of this many bytes. Large conversions share one, to limit memory."""
+        return ExecutorOffloader(self.large_json) if size > WEB_SMALL_BODY_BYTES else DEFAULT_EXECUTOR
+
 
 class QueryResponse:
     """The response to one query. `release_permit` is called before it starts to wait for the client."""
@@ -55,7 +59,7 @@ class QueryResponse:
         release_permit: Callable[[], Awaitable[None]],
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._large_json, self._make_encoder, self._release_permit = resources.large_json, make_encoder, release_permit
+        self._resources, self._make_encoder, self._release_permit = resources, make_encoder, release_permit
         spool = self._spool = Spool(resources.memory, transfer, resources.disk)
         self._download = Download(request, lambda: resources.memory.must_yield(transfer, spool.holds_scarce_space))
         self._encoder: JsonEncoder | None = None
@@ -118,9 +122,8 @@ class QueryResponse:
             return SpoolBlock.of(self._encoder_for(header).encode(concat_rows(batches)))
 
         size = sum(batch.nbytes for batch in batches)
-        workers = ExecutorOffloader(self._large_json) if size > WEB_SMALL_BODY_BYTES else DEFAULT_EXECUTOR
         cost = max(size / INLINE_BYTES_MAX, len(header.columns) / INLINE_COLUMNS_MAX)
-        block = await run_by_cost(workers, cost, encode)
+        block = await run_by_cost(self._resources.json_workers(size), cost, encode)
         self._value_bytes += size
         self._section_bytes += np.diff(block.offsets)
         await self._spool.append(block)

@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet
 import pytest
 
+from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.import_export.exporter import write_pages
 from iotdb_cluster.cli.import_export.files import ExportStyle
@@ -24,7 +25,7 @@ from tests.support.write_interfaces import connect, until
 
 pytestmark = pytest.mark.slow(seconds=6)
 
-HEADERS = {"Authorization": "Basic cm9vdDpyb290", "Content-Type": "application/json"}
+HEADERS = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 ROWS, NOTE = 300, "x" * 1_000
 PAIRS = "SELECT a.n, b.n, a.note FROM d.t a, d.t b"  # 90 MB
 FAILS_LATE = "SELECT 1 / (a.n * b.n * c.n - 299 * 299 * 9) AS v FROM d.t a, d.t b, d.t c WHERE c.n < 10"

@@ -7,10 +7,11 @@ from http.client import HTTPConnection
 
 import pytest
 
+from bench.harness.http import AUTHORIZATION
 from tests.support.processes import Processes
 from tests.support.write_interfaces import connect, until
 
-HEADERS = {"Authorization": "Basic cm9vdDpyb290", "Content-Type": "application/json"}
+HEADERS = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 ENDLESS_QUERY = "SELECT max(a.n + b.n * c.n + e.n) FROM d.t a, d.t b, d.t c, d.t e"
 
 

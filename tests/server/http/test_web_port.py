@@ -18,6 +18,7 @@ from urllib.error import HTTPError
 
 import pytest
 
+from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.operations.metrics import Metric
 from iotdb_cluster.rpc.accounts import UserAccount
@@ -52,7 +53,7 @@ class Node:
 
 def get(port: int, path: str, scheme: str = "http", **options: Any) -> bytes:
     request = urllib.request.Request(f"{scheme}://127.0.0.1:{port}{path}")
-    request.add_header("Authorization", "Basic cm9vdDpyb290")
+    request.add_header("Authorization", AUTHORIZATION)
     with urllib.request.urlopen(request, timeout=20, **options) as response:
         return bytes(response.read())
 
