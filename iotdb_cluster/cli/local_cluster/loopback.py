@@ -24,6 +24,7 @@ from typing import IO, Any
 import click
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
@@ -282,14 +283,14 @@ class LoopbackCluster:
                     UNREACHABLE,
                 )
             time.sleep(0.05)
-        last_reported = -1
+        last_reported = ""
         while True:
             status = self._membership_status([member, *others])
             if status["change"] is None:
                 return
-            if status["slots_left"] != last_reported:
-                last_reported = status["slots_left"]
-                click.echo(f"node {member.number} has joined; {last_reported} slots left to move", err=True)
+            if (progress := format_work_left(status)) != last_reported:
+                last_reported = progress
+                click.echo(f"node {member.number} has joined; {progress}", err=True)
             if time.monotonic() > data_deadline:
                 raise StartError(
                     f"node {member.number} has not received its data after {timeout_s:.0f} s: "

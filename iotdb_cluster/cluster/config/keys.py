@@ -341,18 +341,18 @@ _CLUSTER: list[ConfigKey] = [
     ),
     _c(
         "snapshot_bandwidth_mb",
-        "64",
+        "1024",
         "snapshot_bytes_per_s",
         "megabytes",
-        "rate limit for the snapshots that a node sends, in MiB/s",
+        "rate limit for the snapshots that a node sends, in MiB/s; below it, the rate adapts to client latency",
     ),
     _c(
         "migration_bandwidth_mb",
         "1024",
         "migration_bytes_per_s",
         "megabytes",
-        "rate limit for the data that a node sends, and receives, in moves and repairs, in MiB/s; at most 8 while it"
-        " serves clients",
+        "rate limit for the data that a node sends, and receives, in moves and repairs, in MiB/s; below it, the rate"
+        " adapts to client latency",
     ),
     _c(
         "disk_free_min_bytes",

@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.slowdown import ClientLatencies
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
@@ -61,6 +62,8 @@ class NodeContext:
     exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     line_counters: LineCounters = field(default_factory=LineCounters)
+    write_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # one sample per insert call
+    query_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # until a query's first rows
 
     @property
     def id(self) -> int:

@@ -28,7 +28,7 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger("iotdb_cluster.cluster.migration.moves")
 
 ROUND_MS = 100
-STEP_MS = 5_000  # timeout of one proposal
+STEP_MS = 5_000  # timeout of one proposal, or of a request that waits for the disk
 FENCE_CALL_MS = 20_000  # the source may have to finish a flush first
 RETRY_MS = 100
 FENCE_PAUSE_MS = 2_000  # minimum interval between a cancelled fence and the next one
@@ -196,7 +196,7 @@ class SlotMoves:
 
         async def has_files(node: int) -> bool:
             try:
-                staged = await self._node.send(node, messages.MOVE_STAGED, request, REQUEST_TIMEOUT_MS)
+                staged = await self._node.send(node, messages.MOVE_STAGED, request, STEP_MS)
             except CallerError as error:
                 logger.info("move %d: cannot check the staged files of node %d: %s", move.id, node, error.message)
                 return False

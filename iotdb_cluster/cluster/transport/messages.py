@@ -341,7 +341,18 @@ SNAPSHOT_FINISH = PeerMethod("snapshot finish", SnapshotCall, NoneType)
 # --- status of nodes --------------------------------------------------------------------------------------------------
 
 
-class GossipUpdate(PeerMessage, frozen=True):
+class ClientLoad(PeerMessage, frozen=True):
+    """A node's client requests in the last second, as (count, latency as a multiple of the usual one).
+
+    `disturbs` is set if the node's transfers may have slowed down the clients of any node.
+    """
+
+    writes: tuple[int, float] = (0, 1.0)
+    queries: tuple[int, float] = (0, 1.0)
+    disturbs: bool = False
+
+
+class GossipUpdate(PeerMessage, frozen=True, omit_defaults=True):
     """The status that a node periodically sends to its peers.
 
     `applied` lists the groups in which the sender has almost nothing left to apply. `water` has the low-water marks of
@@ -353,6 +364,7 @@ class GossipUpdate(PeerMessage, frozen=True):
     node: int
     water: Mapping[str, tuple[int, int]]
     applied: Sequence[int] = ()
+    load: ClientLoad | None = None
 
 
 class ReplicaReport(PeerMessage, frozen=True, rename={"corrupt": "damaged"}):

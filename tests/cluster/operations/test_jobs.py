@@ -14,7 +14,7 @@ import pytest
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.operations.backup import COPIES_MAX, COPY_IDLE_MS_MAX, Backup
 from iotdb_cluster.cluster.operations.jobs import Job, JobRunner
-from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.replicas import Bandwidth
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, GroupRequest
@@ -86,7 +86,7 @@ class BackupSource(Backup):
             meta=SimpleNamespace(state=state, index=1, barrier=barrier),
             leaders=SimpleNamespace(run=lambda _, attempt, deadline, **__: attempt(1, deadline)),
         )
-        bandwidth = Bandwidth(self.context, lambda: 0)
+        bandwidth = Bandwidth(self.context)
         self.copies = CopyServer(self.context, bandwidth)
         super().__init__(self.context, self._create_copy, self.copies, FileFetcher(self.context, bandwidth))
         self.files: tuple[CopiedFile, ...] = ()
