@@ -17,7 +17,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -124,6 +124,10 @@ bench-scale: env ## one database on 1 to 12 nodes against its targets; ROWS="sha
 
 bench-restart: env ## restart a killed node with MB=1024 MiB of log to replay: recovery time, CPU, memory
 	$(PY) -m bench.cluster.restart --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
+
+bench-rebalance: env ## a join of 2 GB under writes, compared with the previous release; the idle log's size; SIDES="previous here"; DATA=dir; REPLICATION=1
+	$(PY) -m bench.cluster.rebalance --seed $(SEED) $(if $(SIDES),--sides $(SIDES)) $(if $(DATA),--data $(DATA)) \
+		$(if $(PREVIOUS),--previous $(PREVIOUS)) $(if $(REPLICATION),--replication $(REPLICATION)) $(ARGS)
 
 bench: env       ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
 	$(PY) -m bench.requests.cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
