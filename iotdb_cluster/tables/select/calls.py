@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
+from typing import Any
 
-from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import Type, common_type, type_name
+from iotdb_cluster.tables.select.types import POSTGRES_STRINGS, Type, common_type, type_name
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, evaluate_once, widen
 
 
@@ -30,7 +30,7 @@ class Parameter:
 
     name: str
     accepts: tuple[Type, ...] = ()
-    converted: ClientType | None = None
+    converted: Type = None
     shared: bool = False
     optional: bool = False
 
@@ -75,11 +75,14 @@ class TableSqlFunction:
     compiler translates. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
     last parameter repeats. A `fallible` function can fail for some values. If `build` writes an argument of a scalar
     function twice, the entry must set `repeats`. An aggregate that returns a value of one row has `pick` instead.
+
+    An aggregate with `compose` is an expression over other aggregates. It is passed the type rules, the arguments, and
+    a callback that applies an aggregate to values with the modifiers of the call.
     """
 
     name: str
     parameters: tuple[Parameter, ...]
-    returns: ClientType | None
+    returns: Type
     build: str | Callable[[SqlCall], str] | None
     description: str
     example: str
@@ -88,6 +91,7 @@ class TableSqlFunction:
     fallible: bool = False
     repeats: bool = False
     pick: Callable[[SqlCall], RowPick] | None = None
+    compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
 
     @property
     def signature(self) -> str:
@@ -99,11 +103,11 @@ class TableSqlFunction:
         """Validate arguments and convert them to their parameters' types. Raises CallerError."""
         required = sum(not parameter.optional for parameter in self.parameters)
         if len(values) < required or (len(values) > len(self.parameters) and not self.variadic):
-            raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}")
+            raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}", "42883")
         pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
         for parameter, value in pairs:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
-                accepted = ", ".join(map(type_name, parameter.accepts))
+                accepted = ", ".join(type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS)
                 raise semantic_error(
                     f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
                 )

@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.select.calls import SqlCall
 from iotdb_cluster.tables.select.expressions import SqlAggregate
-from iotdb_cluster.tables.select.functions import FUNCTIONS, extreme_of
+from iotdb_cluster.tables.select.functions import extreme_of
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.plans import Reduction, RowPredicate
 from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
 from iotdb_cluster.tables.select.scopes import Relation, Workspace
 from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
 from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
-from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, Type, client_type
+from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, SQL_TYPES, STRING, Type, client_type
 from iotdb_cluster.tables.select.values import SqlValue, column_value
 
 PARTIAL_COLUMNS_MAX = 256
@@ -57,7 +57,9 @@ def push_reduction(
     source.scan.filters += conditions
     over = f"OVER (PARTITION BY {', '.join(merged_keys)})" if keys else "OVER ()"
     deviations = ", ".join(f"{sql} {over} AS {name}" for sql, name in splitter.deviations.items())
-    body = f"FROM (SELECT *, {deviations} FROM {source.sql})" if deviations else f"FROM {source.sql}"
+    decoded = ", ".join(f"CAST({name} AS {kind}) AS {name}" for name, kind in splitter.reduction.sent_as_text.items())
+    rows = f"(SELECT * REPLACE ({decoded}) FROM {source.sql})" if decoded else source.sql
+    body = f"FROM (SELECT *, {deviations} FROM {rows})" if deviations else f"FROM {rows}"
     return AggregateMerge(merged_keys, list(filter(None, merged)), body)
 
 
@@ -80,7 +82,7 @@ class _Splitter:
 
     def split(self, aggregate: SqlAggregate) -> str | RowPick | None:
         """Add an aggregate's partial columns and return the expression that merges them, or None if it cannot split."""
-        name, function = aggregate.name, FUNCTIONS[aggregate.name]
+        name, function = aggregate.name, aggregate.function
         call = replace(aggregate.call, values=function.check_arguments(aggregate.call.values))
         kind = call.values[0].type
         if aggregate.pick is not None:
@@ -91,6 +93,8 @@ class _Splitter:
             return function.translate(replace(call, values=columns, filter="")).sql
         if name in ("count", "count_if"):
             return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
+        if name == "exact_sum":
+            return f"sum({self._partial(aggregate.sql, aggregate.column.type)})"
         if name in ("min", "max"):
             return self._reaggregate(name, call, kind)
         if name in ("sum", "avg"):
@@ -152,4 +156,6 @@ class _Splitter:
     def _new_column(self, kind: Type) -> str:
         name = self._workspace.new_column(kind).sql
         self.reduction.types[name] = client_type(kind)
+        if SQL_TYPES[kind] != SQL_TYPES[client_type(kind)]:
+            self.reduction.types[name], self.reduction.sent_as_text[name] = STRING, SQL_TYPES[kind]
         return name

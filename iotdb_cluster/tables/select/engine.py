@@ -16,14 +16,16 @@ import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 from duckdb.func import PythonUDFType
-from duckdb.sqltypes import BIGINT, BOOLEAN
+from duckdb.sqltypes import BIGINT, BOOLEAN, VARCHAR
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
-from iotdb_cluster.runtime.cancellation import counter_lock
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.runtime.cancellation import counter_lock, interruptible
+from iotdb_cluster.tables.arrays import array_of
+from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
+from iotdb_cluster.tables.select.decimals import calculate_text
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 
 _SETTINGS: dict[str, Any] = {
@@ -52,6 +54,7 @@ LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB 
 WIDE_COLUMNS = 64
 COLUMN_BLOCK_BYTES = 256 * KIB  # what an operator may allocate per column; a few rows touch little of it
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
+_FAILURE = re.compile(r"iotdb(\w{5})?: (.*)", re.DOTALL)  # from `values.failure`
 _ERROR = re.compile(r"(?:([A-Za-z ]+) Error: )?(.*?)(?:\n\n.*)?", re.DOTALL)
 
 
@@ -103,6 +106,9 @@ class Engine:
         self._database = duckdb.connect(":memory:", config=config)
         self._database.create_function(
             "reserve_strings", _reserve_strings, [BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
+        )
+        self._database.create_function(
+            "exact_numeric", _exact_numeric, [VARCHAR] * 3, VARCHAR, type=PythonUDFType.ARROW
         )
         # These cannot be given together with the spill directory.
         self._database.execute(
@@ -179,6 +185,14 @@ def _reserve_strings(lengths: pa.ChunkedArray) -> pa.ChunkedArray:
     return pc.is_valid(lengths)
 
 
+def _exact_numeric(operations: pa.ChunkedArray, left: pa.ChunkedArray, right: pa.ChunkedArray) -> pa.Array:
+    """Compute one vector of the decimal results that DuckDB's types cannot. DuckDB calls this as a SQL function."""
+    with _current_connection.get().keeping_errors():
+        operands = list(zip(operations.to_pylist(), left.to_pylist(), right.to_pylist(), strict=True))
+        results = {key: calculate_text(*key) for key in interruptible(dict.fromkeys(operands))}
+        return array_of([results[key] for key in operands], ClientType.STRING)
+
+
 def _with_string_reservations(sql: str, types: Sequence[ClientType]) -> str:
     """Wrap a query so that it calls `reserve_strings` before long strings are copied into the result."""
     strings = [index for index, kind in enumerate(types) if not kind.stored_type.width]
@@ -244,8 +258,14 @@ class EngineConnection:
 
     def reserve_strings(self, size: int) -> None:
         self._unread_bytes += size
-        try:
+        with self.keeping_errors():
             self._strings.resize(max(self._strings.size, self._unread_bytes))
+
+    @contextmanager
+    def keeping_errors(self) -> Iterator[None]:
+        """Keep the error of a function that DuckDB calls, which DuckDB would reduce to text."""
+        try:
+            yield
         except CallerError as failure:
             self._failures.append(failure)
             raise
@@ -313,8 +333,8 @@ class EngineConnection:
         """Translate a DuckDB error message into an error for the client, without the generated SQL."""
         parts = _ERROR.fullmatch(text)
         kind, message = (parts[1] or "", parts[2]) if parts else ("", text)
-        if message.startswith("iotdb: "):  # from `values.failure`
-            return semantic_error(message.removeprefix("iotdb: "))
+        if failure := _FAILURE.fullmatch(message):
+            return postgres_error(failure[2], failure[1]) if failure[1] else semantic_error(failure[2])
         if kind in ("INTERNAL", "FATAL"):
             self._engine.is_broken = True
             return CallerError(Status.INTERNAL_SERVER_ERROR, f"the query engine failed: {shorten(message)}")
@@ -323,7 +343,7 @@ class EngineConnection:
         if message.startswith("Overflow") or "out of range for the destination" in message:
             return table_error(TableStatus.NUMERIC_OVERFLOW, f"numeric overflow: {shorten(message)}")
         if message.startswith("More than one row returned"):
-            return semantic_error("a subquery that is used as a value returned more than one row")
+            return semantic_error("a subquery that is used as a value returned more than one row", "21000")
         self.is_exhausted = kind in ("IO", "Out of Memory")
         if "max_temp_directory_size" in text or kind == "IO":
             return out_of_disk()

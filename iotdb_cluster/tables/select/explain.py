@@ -9,9 +9,9 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.explain import counter_lines
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.dialect import to_sql
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.inputs import OpenInput
+from iotdb_cluster.tables.select.parser import to_sql
 from iotdb_cluster.tables.select.plans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.translator import Translation
 

@@ -1,9 +1,10 @@
-"""Translates expressions. `_TRANSLATIONS` is the allow-list: any other kind of node is refused by name."""
+"""Translates expressions. The dialect's `nodes` are the allow-list: any other kind of node is refused by name."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from sqlglot import exp
@@ -11,14 +12,15 @@ from sqlglot import exp
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
-from iotdb_cluster.tables.select.arithmetic import arithmetic, negative
 from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
-from iotdb_cluster.tables.select.dialect import Conversion, allow_only, operands, unsupported_node
+from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import shorten, unsupported
-from iotdb_cluster.tables.select.functions import FUNCTIONS, function_named
+from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.scopes import ColumnScope, OrderTerm, Relation, Workspace, only_field, order_by
 from iotdb_cluster.tables.select.times import Bins
 from iotdb_cluster.tables.select.types import (
@@ -41,7 +43,6 @@ from iotdb_cluster.tables.select.values import (
     condition,
     constant,
     evaluate_once,
-    unify,
 )
 from iotdb_cluster.tables.select.windows import over_clause
 
@@ -73,6 +74,7 @@ class SqlAggregate:
     sql: str
     column: SqlValue
     pick: RowPick | None
+    function: TableSqlFunction
 
 
 @dataclass(slots=True)
@@ -110,6 +112,16 @@ class SqlCompiler:
     windows: Mapping[str, dict[str, Any]] | None = None
     rows: SqlCompiler | None = None
 
+    @property
+    def rules(self) -> TypeRules:
+        return self.workspace.rules
+
+    def arguments(self, call: exp.Anonymous, *counts: int) -> list[SqlValue]:
+        """Translate the arguments of a call, whose number must be one of `counts` if any are given."""
+        if counts and len(call.expressions) not in counts:
+            raise semantic_error(f"wrong number of arguments for {call.name}: {len(call.expressions)}", "42883")
+        return [self.value(argument) for argument in call.expressions]
+
     def value(self, node: exp.Expr) -> SqlValue:
         value = self.value_or_months(node)
         if value.months:
@@ -119,13 +131,13 @@ class SqlCompiler:
     def value_or_months(self, node: exp.Expr) -> SqlValue:
         """Translate an expression, also allowing a duration in months or years."""
         interruption_point()
-        translation = _TRANSLATIONS.get(type(node))
+        translation = self.workspace.dialect.nodes.get(type(node))
         if translation is None:
             raise unsupported_node(node)
         return translation(self, node)
 
     def condition(self, node: exp.Expr) -> SqlValue:
-        return condition(self.value(node), self.clause)
+        return self.rules.condition(self.value(node), self.clause)
 
     def as_column(self, value: SqlValue) -> SqlValue:
         """Return a column that holds the value for each input row, or for each group."""
@@ -155,7 +167,7 @@ class SqlCompiler:
         """Translate a one-column subquery, and return its column and its SQL."""
         relation = self.relation(node)
         if len(relation.fields) != 1:
-            raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}")
+            raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}", "42601")
         return relation.fields[0].value, relation.sql
 
 
@@ -168,17 +180,19 @@ def _structure(part: Any, workspace: Workspace) -> Hashable:
     return literal_of(part, workspace) or (part.key, *part.args, _structure(list(part.args.values()), workspace))
 
 
-def calls_in(node: exp.Expr) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
+def calls_in(node: exp.Expr, dialect: SqlDialect) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
     """Yield the calls of known functions in an expression, except those in its subqueries."""
     for inner in node.walk(prune=lambda inner: isinstance(inner, exp.Query)):
-        if isinstance(inner, exp.Anonymous) and (function := function_named(inner.name)) is not None:
+        if isinstance(inner, exp.Anonymous) and (function := dialect.functions.get(inner.name.lower())) is not None:
             yield function, inner
 
 
-def has_aggregate(node: exp.Expr) -> bool:
+def has_aggregate(node: exp.Expr, dialect: SqlDialect) -> bool:
     if isinstance(node, exp.Column):  # the usual entry of a select list needs no walk
         return False
-    return any(function.kind is SqlFunctionKind.AGGREGATE and not _has_over(call) for function, call in calls_in(node))
+    return any(
+        function.kind is SqlFunctionKind.AGGREGATE and not _has_over(call) for function, call in calls_in(node, dialect)
+    )
 
 
 def _has_over(node: exp.Expr) -> bool:
@@ -194,7 +208,7 @@ def _literal(compiler: SqlCompiler, node: exp.Literal) -> SqlValue:
 def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
     is_now = node.name.lower() == "current_timestamp" and not node.table and not node.this.quoted
     if is_now and only_field(compiler.scope.fields, node.name) is None:
-        return _call_with(compiler, FUNCTIONS["now"], [])
+        return call_function(compiler, FUNCTIONS["now"], [])
     return compiler.scope.resolve(node).value
 
 
@@ -202,12 +216,12 @@ def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
     literal = literal_of(node.this, compiler.workspace)
     if literal is not None and literal.kind == "integer":  # the least INT32 and INT64 have no positive counterpart
         return literal_value(literal, compiler.workspace, "-")
-    return negative(compiler.value(node.this))
+    return compiler.rules.negative(compiler.value(node.this))
 
 
 def _arithmetic(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     left, right = compiler.value_or_months(node.this), compiler.value_or_months(node.expression)
-    value = arithmetic(_ARITHMETIC[type(node)], left, right, compiler.workspace.calendar)
+    value = compiler.rules.arithmetic(_ARITHMETIC[type(node)], left, right)
     literal = literal_of(node.expression, compiler.workspace)
     date = literal.miswritten_date if literal is not None and isinstance(node.this, exp.Literal) else ""
     date = date or left.ambiguous_text
@@ -218,16 +232,16 @@ def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     symbol, left, right = COMPARISONS[type(node)], compiler.value(node.this), node.expression
     if isinstance(right, exp.All | exp.Any):
         return _quantified(compiler, left, symbol, right.this, is_all=isinstance(right, exp.All))
-    return operators.compare(symbol, left, compiler.value(right), compiler.workspace.calendar)
+    return compiler.rules.compare(symbol, left, compiler.value(right))
 
 
 def _quantified(compiler: SqlCompiler, value: SqlValue, symbol: str, query: exp.Expr, *, is_all: bool) -> SqlValue:
-    return operators.quantified(symbol, is_all, value, *compiler.single_column(query), compiler.workspace.calendar)
+    return compiler.rules.quantified(symbol, is_all, value, *compiler.single_column(query))
 
 
 def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     sides = compiler.value(node.this), compiler.value(node.expression)
-    left, right = operators.comparable(*sides, compiler.workspace.calendar, "IS DISTINCT FROM")
+    left, right = compiler.rules.comparable(*sides, "IS DISTINCT FROM")
     return computed_value(
         f"{left.sql} IS {'NOT ' * isinstance(node, exp.NullSafeEQ)}DISTINCT FROM {right.sql}", BOOLEAN
     )
@@ -236,7 +250,7 @@ def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
 def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     allow_only(node, "this", "low", "high")
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
-    return operators.between(value, low, high, compiler.workspace.calendar)
+    return operators.between(value, low, high, compiler.rules)
 
 
 def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
@@ -245,7 +259,7 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
         return _quantified(compiler, value, "=", node.args["query"], is_all=False)
     if not node.expressions:
         raise syntax_error("IN needs values or a subquery in parentheses")
-    return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.workspace.calendar)
+    return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.rules)
 
 
 def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
@@ -257,7 +271,8 @@ def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
     if isinstance(other, exp.Null):
         sql = f"{value.sql} IS NULL"
     elif isinstance(other, exp.Boolean):
-        sql = f"{condition(value, 'IS TRUE or IS FALSE').sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
+        test = compiler.rules.condition(value, "IS TRUE or IS FALSE")
+        sql = f"{test.sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
     else:
         raise syntax_error("IS must be followed by [NOT] NULL, TRUE, FALSE or DISTINCT FROM")
     return _negate_if(computed_value(sql, BOOLEAN), node.args.get("negate"))
@@ -273,15 +288,15 @@ def _like(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
 
 
 def _case(compiler: SqlCompiler, node: exp.Case) -> SqlValue:
-    branches, calendar = node.args["ifs"], compiler.workspace.calendar
+    branches, rules = node.args["ifs"], compiler.rules
     outcomes = [*(branch.args["true"] for branch in branches), node.args.get("default") or exp.Null()]
     values = [compiler.value(branch.this) for branch in branches]
-    values += unify([compiler.value(outcome) for outcome in outcomes], "CASE")
+    values += rules.unify([compiler.value(outcome) for outcome in outcomes], "CASE")
 
     def template(subject: SqlValue | None, *parts: SqlValue) -> str:
         whens = []
         for when, then in zip(parts, parts[len(branches) : -1], strict=False):
-            test = condition(when, "WHEN") if subject is None else operators.compare("=", subject, when, calendar)
+            test = rules.condition(when, "WHEN") if subject is None else rules.compare("=", subject, when)
             whens.append(f"WHEN {test.sql} THEN {then.sql}")
         return f"CASE {' '.join(whens)} ELSE {parts[-1].sql} END"
 
@@ -330,7 +345,9 @@ def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
 
 def _position(compiler: SqlCompiler, node: exp.StrPosition) -> SqlValue:
     allow_only(node, "this", "substr")
-    return _call_with(compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])])
+    return call_function(
+        compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])]
+    )
 
 
 def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -340,10 +357,10 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     if not isinstance(node, exp.Anonymous):
         raise semantic_error("OVER, FILTER and IGNORE NULLS must follow an aggregate or window function, once each")
     name, arguments = node.name.lower(), list(node.expressions)
-    if name == "mod" and len(arguments) == 2 and not modifiers:
-        left, right = map(compiler.value, arguments)
-        return arithmetic("%", left, right, compiler.workspace.calendar)
-    function = function_named(name)
+    dialect = compiler.workspace.dialect
+    if name in dialect.calls and not modifiers:
+        return dialect.calls[name](compiler, node)
+    function = dialect.functions.get(name)
     if function is None:
         raise semantic_error(f"unknown function '{shorten(node.name)}'; see docs/table-functions.md")
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
@@ -367,11 +384,11 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
         compiler.value_or_months(argument) if is_bin and index == 0 else compiler.value(argument)
         for index, argument in enumerate(arguments)
     ]
-    return _call_with(compiler, function, values)
+    return call_function(compiler, function, values)
 
 
-def _call_with(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
-    values, workspace = function.check_arguments(arguments), compiler.workspace
+def call_function(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
+    values, workspace = function.check_arguments(compiler.rules.arguments(function, arguments)), compiler.workspace
     if function.name == "now":
         workspace.uses_now = True
         return constant(workspace.now, TIMESTAMP)
@@ -391,15 +408,15 @@ def _aggregate_or_window(
     name, window, over = function.name, modifiers.get(exp.Window), ""
     if window is not None:
         if compiler.windows is None:
-            raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}")
+            raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
         inner = replace(compiler, windows=None, clause="a window function")
         over = over_clause(window, compiler.windows, inner.row_operand)
         compiler.select_state.has_window = True
         compiler.workspace.record_operation("window")
     elif function.kind is SqlFunctionKind.WINDOW:
-        raise semantic_error(f"the window function {name} needs OVER")
+        raise semantic_error(f"the window function {name} needs OVER", "42809")
     elif compiler.rows is None:
-        raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}")
+        raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
     else:
         inner = compiler.rows
     if (
@@ -414,25 +431,27 @@ def _aggregate_or_window(
     if name in _BY_TIME and len(values) == len(function.parameters) - 1:
         values.append(inner.scope.time(name))
     clause = modifiers.get(exp.Filter)
-    where = "" if clause is None else condition(inner.row_operand(clause.expression.this), "FILTER").sql
-    call = SqlCall(
-        function.check_arguments(values),
-        compiler.workspace.calendar,
-        distinct,
-        where,
-        exp.IgnoreNulls in modifiers,
-        over,
-    )
+    where = "" if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
+    call = SqlCall((), compiler.workspace.calendar, distinct, where, exp.IgnoreNulls in modifiers, over)
+    return _apply_aggregate(compiler, call, function, *compiler.rules.arguments(function, values))
+
+
+def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFunction, *values: SqlValue) -> SqlValue:
+    """Apply an aggregate or window function to values, with the modifiers of `call`."""
+    call = replace(call, values=function.check_arguments(values))
+    if function.compose is not None:
+        return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call))
     value, pick = function.translate(call), function.pick(call) if function.pick else None
-    if window is not None and pick is not None:
+    if call.over and pick is not None:
         return compiler.select_state.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))
-    if window is not None:
+    if call.over:
         return value
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
         call = replace(call, values=values)
-        aggregates[value.sql] = SqlAggregate(name, call, value.sql, compiler.workspace.new_column(value.type), pick)
+        column = compiler.workspace.new_column(value.type)
+        aggregates[value.sql] = SqlAggregate(function.name, call, value.sql, column, pick, function)
     return aggregates[value.sql].column
 
 
@@ -463,7 +482,7 @@ def _date_bin(
 def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
     if compiler.order is None or (compiler.rows is not None and compiler.windows is None):
         raise semantic_error(f"diff is not allowed in {compiler.clause}")
-    if any(_has_over(call) for argument in arguments for _, call in calls_in(argument)):
+    if any(_has_over(call) for argument in arguments for _, call in calls_in(argument, compiler.workspace.dialect)):
         raise semantic_error("a window function is not allowed in diff")
     value, *skip_nulls = function.check_arguments([compiler.row_operand(argument) for argument in arguments])
     if skip_nulls and skip_nulls[0].constant is None:
@@ -479,11 +498,22 @@ def _operand_values(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
     return [compiler.value(operand) for operand in operands(node, type(node))]
 
 
+def _conditions(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
+    return [compiler.rules.condition(value, node.key.upper()) for value in _operand_values(compiler, node)]
+
+
+def _operator(compiler: SqlCompiler, node: Operator) -> SqlValue:
+    translation = compiler.workspace.dialect.operators.get(node.args["symbol"])
+    if translation is None:
+        raise unsupported(f"the operator {node.args['symbol']}")
+    return translation(compiler.rules, compiler.value(node.this), compiler.value(node.expression))
+
+
 def _star(_compiler: SqlCompiler, _node: exp.Star) -> SqlValue:
     raise syntax_error("* is only valid by itself in the select list, and in count(*)")
 
 
-_TRANSLATIONS: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     **dict.fromkeys(_ARITHMETIC, _arithmetic),
     **dict.fromkeys(COMPARISONS, _comparison),
     **dict.fromkeys((exp.Anonymous, *_MODIFIERS), _call),
@@ -496,14 +526,15 @@ _TRANSLATIONS: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.Star: _star,
     exp.Paren: lambda compiler, node: compiler.value_or_months(node.this),
     exp.Neg: _negative,
-    exp.And: lambda compiler, node: operators.all_of(_operand_values(compiler, node)),
-    exp.Or: lambda compiler, node: operators.any_of(_operand_values(compiler, node)),
-    exp.Not: lambda compiler, node: _negate_if(compiler.value(node.this)),
-    exp.DPipe: lambda compiler, node: _call_with(compiler, FUNCTIONS["concat"], _operand_values(compiler, node)),
+    exp.And: lambda compiler, node: operators.all_of(_conditions(compiler, node)),
+    exp.Or: lambda compiler, node: operators.any_of(_conditions(compiler, node)),
+    exp.Not: lambda compiler, node: _negate_if(compiler.rules.condition(compiler.value(node.this), "NOT")),
+    exp.DPipe: lambda compiler, node: call_function(compiler, FUNCTIONS["concat"], _operand_values(compiler, node)),
     exp.Between: _between,
     exp.In: _in,
     exp.Is: _is,
     exp.Case: _case,
+    Operator: _operator,
     Conversion: _conversion,
     exp.Extract: _extract,
     exp.StrPosition: _position,

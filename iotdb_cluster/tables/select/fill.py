@@ -15,8 +15,8 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.arithmetic import arithmetic
 from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
 from iotdb_cluster.tables.select.constants import integer_literal, position
-from iotdb_cluster.tables.select.dialect import Fill
 from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.parser import Fill
 from iotdb_cluster.tables.select.scopes import OrderTerm, Workspace, ascending, order_by
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (

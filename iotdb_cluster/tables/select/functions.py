@@ -330,9 +330,15 @@ _WINDOW = (
 # fmt: on
 
 FUNCTIONS = {function.name: function for function in (*_SCALAR, *_AGGREGATE, *_WINDOW)}
-_ALIASES = {"ceiling": "ceil", "pow": "power", "substr": "substring", "stddev_samp": "stddev", "var_samp": "variance"}
+FUNCTION_ALIASES = {
+    "ceiling": "ceil",
+    "pow": "power",
+    "substr": "substring",
+    "stddev_samp": "stddev",
+    "var_samp": "variance",
+}
 
 
 def function_named(name: str) -> TableSqlFunction | None:
     name = name.lower()
-    return FUNCTIONS.get(_ALIASES.get(name, name))
+    return FUNCTIONS.get(FUNCTION_ALIASES.get(name, name))

@@ -7,7 +7,7 @@ import re
 import struct
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
@@ -50,6 +50,14 @@ LOOKUP_CANDIDATES_MIN = 10
 FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
 
 
+class ComparisonRules(Protocol):
+    """The part of a dialect's `TypeRules` from which BETWEEN and IN are built."""
+
+    def comparable(self, left: SqlValue, right: SqlValue, context: str) -> tuple[SqlValue, SqlValue]: ...
+
+    def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue: ...
+
+
 def comparable(left: SqlValue, right: SqlValue, calendar: Calendar, context: str) -> tuple[SqlValue, SqlValue]:
     """Convert the sides of a comparison to one type. The conversions depend only on their types."""
     first, second = unify(
@@ -78,7 +86,7 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
         symbol, left, right = MIRRORED[symbol], right, left
     larger = left if symbol[0] == ">" else right
     may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and larger.constant is None
-    bounds = _bounds(symbol, left, right)
+    bounds = value_bounds(symbol, left, right)
     left, right = comparable(left, right, calendar, f"the comparison {symbol}")
 
     def without_nan(first: SqlValue, second: SqlValue) -> str:  # DuckDB orders NaN above all numbers
@@ -87,13 +95,13 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
         return f"{first.sql} {symbol} {second.sql} AND (NOT isnan({high.sql}){unknown})"
 
     sql = evaluate_once((left, right), without_nan) if may_be_nan else f"{left.sql} {symbol} {right.sql}"
-    facts = _comparison_facts(symbol, left, right)
+    facts = comparison_facts(symbol, left, right)
     return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
 
 
-def between(value: SqlValue, low: SqlValue, high: SqlValue, calendar: Calendar) -> SqlValue:
+def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRules) -> SqlValue:
     def both(subject: SqlValue, start: SqlValue, end: SqlValue) -> SqlValue:
-        return all_of((compare(">=", subject, start, calendar), compare("<=", subject, end, calendar)))
+        return all_of((rules.compare(">=", subject, start), rules.compare("<=", subject, end)))
 
     if value.is_repeatable:
         return both(value, low, high)
@@ -120,7 +128,7 @@ def quantified(
     return computed_value(bind(body, v=value.sql, s=summary), BOOLEAN)
 
 
-def _bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tuple[float, float]]:
+def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tuple[float, float]]:
     """Return the range that a comparison with a constant implies for a numeric column.
 
     It is widened to hold in whichever numeric type the sides are compared, and for both signs of zero.
@@ -139,7 +147,7 @@ def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound,
     bounds[name] = max(low, current[0]), min(high, current[1])
 
 
-def _comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> ConditionFacts:
+def comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> ConditionFacts:
     if not column.is_column or symbol == "<>":
         return NO_FACTS
     if other.is_column and symbol == "=":
@@ -154,13 +162,13 @@ def _comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> Conditi
     return ConditionFacts({column.sql: (low, high)}, exact=True)
 
 
-def is_in(value: SqlValue, candidates: Sequence[SqlValue], calendar: Calendar) -> SqlValue:
+def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRules) -> SqlValue:
     """Translate IN with a list, converting the value and each candidate as `=` does."""
 
     def lists(subject: SqlValue, *others: SqlValue) -> list[SqlValue]:
         by_conversion: dict[str, tuple[SqlValue, list[SqlValue]]] = {}
         for other in others:
-            converted, candidate = comparable(subject, other, calendar, "IN")
+            converted, candidate = rules.comparable(subject, other, "IN")
             by_conversion.setdefault(converted.sql, (converted, []))[1].append(candidate)
         return [_in_list(*pair) for pair in by_conversion.values()]
 

@@ -39,6 +39,7 @@ class Reduction:
     keys: dict[str, str] = field(default_factory=dict)
     aggregates: dict[str | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
+    sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
 
 
 @dataclass(frozen=True, slots=True)

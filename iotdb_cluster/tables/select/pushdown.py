@@ -13,7 +13,6 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.constants import literal_of
 from iotdb_cluster.tables.select.expressions import COMPARISONS
 from iotdb_cluster.tables.select.fragment_sql import fragment_of
-from iotdb_cluster.tables.select.functions import function_named
 from iotdb_cluster.tables.select.operators import narrow_bounds
 from iotdb_cluster.tables.select.plans import DevicePredicate, RowPredicate, ScanPlan, TimeLimit
 from iotdb_cluster.tables.select.scopes import ColumnOrigin, OrderTerm, Relation, Workspace
@@ -97,7 +96,7 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     if (literal := literal_of(node, workspace)) is not None:
         return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
     if isinstance(node, exp.Anonymous):
-        function = function_named(node.name)
+        function = workspace.dialect.functions.get(node.name.lower())
         return function is not None and not function.fallible
     if isinstance(node, exp.Neg):
         return literal_of(node.this, workspace) is not None

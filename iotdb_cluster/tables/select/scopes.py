@@ -9,15 +9,18 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
-from iotdb_cluster.tables.select.dialect import allow_only
+from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
-from iotdb_cluster.tables.select.values import SqlValue, column_value
+from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +55,9 @@ def ascending(value: SqlValue) -> OrderTerm:
 
 def order_by(keys: Sequence[OrderTerm]) -> str:
     typed = [key for key in keys if key.type is not None]  # DuckDB refuses a bare NULL
-    terms = [key.sql + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed]
+    terms = [
+        comparison_key(key.sql, key.type) + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed
+    ]
     return " ORDER BY " + ", ".join(terms) if terms else ""
 
 
@@ -102,7 +107,7 @@ def only_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str,
         if column.label is not None and column.label.lower() == folded and column.belongs_to(qualifier)
     ]
     if any(match.value.sql != matches[0].value.sql for match in matches):
-        raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it")
+        raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it", "42702")
     return matches[0] if matches else None
 
 
@@ -150,6 +155,7 @@ class Workspace:
     are what DuckDB does, for EXPLAIN.
     """
 
+    dialect: SqlDialect
     statement: QueryText
     calendar: Calendar
     now: int
@@ -162,7 +168,22 @@ class Workspace:
     definitions: dict[str, str] = field(default_factory=dict)
     operations: dict[str, None] = field(default_factory=dict)
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
+    session: PostgresSession | None = None
+    parameters: Sequence[BoundParameter] = ()
+    is_describing: bool = False  # the parameters have no values yet
+    uses_session: bool = False
+    rules: TypeRules = field(init=False)
     _columns: int = 0
+
+    def __post_init__(self) -> None:
+        self.rules = self.dialect.rules(self.calendar)
+
+    def read_session(self) -> PostgresSession:
+        """Return the session's state. The translation is then not cached."""
+        if self.session is None:
+            raise semantic_error("this function needs a session of the PostgreSQL port")
+        self.uses_session = True
+        return self.session
 
     def new_column(self, kind: Type) -> SqlValue:
         self._columns += 1

@@ -10,12 +10,12 @@ from sqlglot import exp
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.constants import integer_literal, position
-from iotdb_cluster.tables.select.dialect import Fill, allow_only, operands
-from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
 from iotdb_cluster.tables.select.fill import translate_fill
 from iotdb_cluster.tables.select.grouping import GroupByTranslator, times_last
 from iotdb_cluster.tables.select.operators import all_of
+from iotdb_cluster.tables.select.parser import Fill, allow_only, operands
 from iotdb_cluster.tables.select.picks import Ranking, RowPick, select_with_picks
 from iotdb_cluster.tables.select.plans import DirectRead, RowPredicate, WindowRead
 from iotdb_cluster.tables.select.pushdown import (
@@ -37,7 +37,8 @@ from iotdb_cluster.tables.select.scopes import (
     qualifier_of,
 )
 from iotdb_cluster.tables.select.state_pushdown import push_states
-from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
+from iotdb_cluster.tables.select.types import INT64
+from iotdb_cluster.tables.select.values import NULL, SqlValue, names_in, substitute, widen
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -151,8 +152,7 @@ class SelectTranslator:
             elif isinstance(node, exp.Alias):
                 items.append(_Item(node.alias, node.this))
             else:
-                inner = operands(node, exp.Paren)[0]
-                label = inner.name if isinstance(inner, exp.Column) else None
+                label = self._workspace.dialect.label(node)
                 items.append(_Item(node.alias if isinstance(node, exp.Subquery) and node.alias else label, node))
         return items
 
@@ -181,7 +181,8 @@ class SelectTranslator:
         tests = [(node, compiler.condition(node)) for node in operands(where.this, exp.And)]
         self._conditions = [test for _, test in tests]
         pushed = tests
-        if any(function.name == "diff" for function, _ in calls_in(where)):  # it sees all rows of the selected devices
+        # diff sees all rows of the selected devices.
+        if any(function.name == "diff" for function, _ in calls_in(where, self._workspace.dialect)):
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = self._push_conditions(pushed, source.origins)
@@ -233,7 +234,11 @@ class SelectTranslator:
         node, group = self._node, self._node.args.get("group")
         others = [item.source for item in items if not isinstance(item.source, RelationField)]
         others += filter(None, (node.args.get("order"), *(node.args.get("windows") or ())))
-        if group is None and not node.args.get("having") and not any(map(has_aggregate, others)):
+        if (
+            group is None
+            and not node.args.get("having")
+            and not any(has_aggregate(other, self._workspace.dialect) for other in others)
+        ):
             return None
         if not isinstance(node, exp.Select):
             raise semantic_error("an aggregate function is not allowed in ORDER BY here")
@@ -270,10 +275,13 @@ class SelectTranslator:
             return []
         allow_only(clause, "expressions")
         self._workspace.record_operation("sort")
-        compiler = replace(compiler, scope=ColumnScope(fields, compiler.scope), clause="ORDER BY")
+        inputs = replace(compiler, clause="ORDER BY")
+        results = replace(inputs, scope=ColumnScope(fields, compiler.scope))
         order = []
         for key in clause.expressions:
             number = integer_literal(key.this, self._workspace)
+            is_name = isinstance(operands(key.this, exp.Paren)[0], exp.Column)
+            compiler = inputs if self._workspace.dialect.is_postgres and not is_name else results
             value = (
                 compiler.value(key.this) if number is None else fields[position(number, len(fields), "ORDER BY")].value
             )
@@ -291,6 +299,16 @@ class SelectTranslator:
         if count is None or isinstance(count, exp.Var):  # FETCH FIRST ROW ONLY, or LIMIT ALL
             return 1 if count is None else None
         number = integer_literal(count, self._workspace)
+        if number is None and self._workspace.dialect.is_postgres:
+            value = self._rows.rules.cast(replace(self._rows, clause=clause.upper()).value(count), INT64)
+            if value.sql == widen(NULL, INT64).sql:
+                return None
+            if (number := value.constant) is None:
+                raise unsupported(f"{clause.upper()} with a value that is not a constant")
+            if number < 0:
+                raise semantic_error(
+                    f"{clause.upper()} must not be negative", "2201W" if clause == "limit" else "2201X"
+                )
         if number is None:
             raise syntax_error(f"{clause.upper()} needs a number of rows")
         self._workspace.record_operation(clause)
@@ -396,7 +414,7 @@ class SelectTranslator:
         allow_only(self._node.args["distinct"])
         self._workspace.record_operation("distinct")
         if any(not set(names_in(substitute(key.sql, names))) <= set(names.values()) for key in order):
-            raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list")
+            raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list", "42P10")
 
     def _apply_fill(
         self, node: Fill, body: str, values: list[SqlValue], order: list[OrderTerm], row_order: list[OrderTerm]

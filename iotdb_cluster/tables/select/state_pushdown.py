@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.plans import RowPredicate, StateScanPlan
 from iotdb_cluster.tables.select.pushdown import is_per_device
 from iotdb_cluster.tables.select.scopes import ColumnOrigin, Relation, Workspace
 from iotdb_cluster.tables.select.sums import merged_integer_sum
-from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, TIMESTAMP
+from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, SQL_TYPES, TIMESTAMP
 from iotdb_cluster.tables.select.values import SqlValue, names_in
 
 
@@ -125,6 +125,9 @@ class _Merger:
         if name == "extreme":
             low, high = (self._merge(side, self._column(side, value, Needs.EXTREMES)) for side in ("min", "max"))
             return extreme_of(low, high, value.type in FLOATS)
+        if name == "exact_sum":
+            parts = (f"CAST({self._column(part, value, Needs.SUM)} AS HUGEINT)" for part in ("sum", "remainder"))
+            return f"CAST({self._merge('sum', ' + '.join(parts))} AS {SQL_TYPES[aggregate.column.type]})"
         if name in ("sum", "avg"):
             total = self._sum(value)
             return total if name == "sum" else f"{total} / {self._count(value)}"

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
-from iotdb_cluster.tables.select.dialect import Conversion, parse
 from iotdb_cluster.tables.select.functions import STRING_GROWTH_BYTES_MAX, function_named
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.parser import Conversion, parse
 
 FORMATTED_BYTES = 32  # size of a number or timestamp that is cast to a string
 # Any other function is assumed to copy its longest argument.

@@ -35,6 +35,7 @@ class Calendar:
 
     zone: tzinfo
     precision: str
+    is_postgres: bool = False
 
     @property
     def per_second(self) -> int:

@@ -8,14 +8,15 @@ from functools import cached_property
 
 from sqlglot import exp
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.dialect import Fill, allow_only, parse, unsupported_node
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.joins import cross_join, join
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.parser import Fill, allow_only, parse, unsupported_node
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.pushdown import finish_scans
 from iotdb_cluster.tables.select.scopes import (
@@ -28,8 +29,8 @@ from iotdb_cluster.tables.select.scopes import (
     ascending,
 )
 from iotdb_cluster.tables.select.selects import SelectTranslator
-from iotdb_cluster.tables.select.types import client_type
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, unify
+from iotdb_cluster.tables.select.types import Type, client_type
+from iotdb_cluster.tables.select.values import SQL_CHARS_MAX
 
 SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 QUERIES_MAX = 1_000  # subqueries, counted in the same way
@@ -43,7 +44,10 @@ TableName = tuple[str | None, str]
 
 @dataclass(frozen=True, slots=True)
 class Translation:
-    """A query that is ready to run. Unless it `uses_now`, it is valid while `tables` keep their definitions."""
+    """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
+
+    `columns` have the nearest types that can be stored, and `types` the exact ones.
+    """
 
     statement: QueryText
     sql: str
@@ -51,8 +55,9 @@ class Translation:
     scans: Sequence[ScanPlan]
     tables: Mapping[TableName, Table]
     operations: Sequence[str]
-    uses_now: bool
+    is_reusable: bool
     direct: DirectRead | WindowRead | None
+    types: Sequence[Type]
 
 
 @dataclass(slots=True)
@@ -83,14 +88,22 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
         result = translator.query(tree, _Context(ColumnScope(()), {}), derived=False)
     except RecursionError:
         raise too_complex() from None
+    except CallerError as error:
+        error.message = workspace.dialect.message(error.message)
+        raise
+    values = [field.value for field in result.fields]
+    outputs = [workspace.rules.output(value) for value in values]
+    if outputs != values:
+        result = Relation(f"(SELECT {', '.join(value.sql for value in outputs)} FROM {result.sql})", result.fields)
     sql, scans = finish_scans(workspace, result.sql)
     columns = [
-        (f"_col{index}" if field.label is None else field.label, client_type(field.value.type))
-        for index, field in enumerate(result.fields)
+        (f"_col{index}" if field.label is None else field.label, client_type(value.type))
+        for index, (field, value) in enumerate(zip(result.fields, outputs, strict=True))
     ]
-    operations = tuple(workspace.operations)
+    operations, types = tuple(workspace.operations), [value.type for value in outputs]
+    is_reusable = not (workspace.uses_now or workspace.uses_session)
     return Translation(
-        workspace.statement, sql, columns, scans, translator.tables, operations, workspace.uses_now, result.direct
+        workspace.statement, sql, columns, scans, translator.tables, operations, is_reusable, result.direct, types
     )
 
 
@@ -178,6 +191,10 @@ class _Translator:
         return result
 
     def _table(self, node: exp.Expr, context: _Context) -> Relation:
+        relation: Relation | None
+        for translation in self._workspace.dialect.relations:
+            if (relation := translation(self._compiler(context), node)) is not None:
+                return self._apply_joins(_apply_alias(relation, node), node, context)
         if isinstance(node, exp.Table):
             relation = self._resolve_table(node, context)
         elif isinstance(node, exp.Subquery) and _is_table(node.this):
@@ -209,7 +226,7 @@ class _Translator:
         workspace = self._workspace
         if len(workspace.scans) >= SCANS_MAX:
             raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
-        qualifier = table.database, table.name
+        qualifier = "public" if workspace.dialect.is_postgres and not table.is_system else table.database, table.name
         fields = [
             RelationField(
                 column.name, workspace.new_column(column.type), qualifier, is_time=column.category is Category.TIME
@@ -238,9 +255,15 @@ class _Translator:
             for row in node.expressions
         ]
         if not rows[0] or any(len(row) != len(rows[0]) for row in rows):
-            raise semantic_error("all rows of VALUES must have the same number of columns")
-        columns = [unify(column, "VALUES") for column in zip(*rows, strict=True)]
-        fields = [RelationField(None, self._workspace.new_column(column[0].type)) for column in columns]
+            raise semantic_error("all rows of VALUES must have the same number of columns", "42601")
+        columns = [compiler.rules.unify(column, "VALUES") for column in zip(*rows, strict=True)]
+        fields = [
+            RelationField(
+                f"column{number}" if self._workspace.dialect.is_postgres else None,
+                self._workspace.new_column(column[0].type),
+            )
+            for number, column in enumerate(columns, 1)
+        ]
         cells = ", ".join(f"({', '.join(cell.sql for cell in row)})" for row in zip(*columns, strict=True))
         names = ", ".join(field.value.sql for field in fields)
         return Relation(f"(SELECT * FROM (VALUES {cells}) AS cells({names}))", fields)
@@ -249,11 +272,13 @@ class _Translator:
         operation = _SET_OPERATIONS[type(node)] + ("" if node.args.get("distinct") else " ALL")
         left, right = (self.query(side, context, derived=False) for side in (node.this, node.expression))
         if len(left.fields) != len(right.fields):
-            raise semantic_error(f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns")
+            raise semantic_error(
+                f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns", "42601"
+            )
         self._workspace.record_operation(operation.lower())
         fields, left_columns, right_columns = [], [], []
         for first, second in zip(left.fields, right.fields, strict=True):
-            values = unify((first.value, second.value), operation)
+            values = self._workspace.rules.unify((first.value, second.value), operation)
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             right_columns.append(values[1].sql)

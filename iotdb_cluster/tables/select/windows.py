@@ -8,8 +8,8 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.dialect import allow_only
 from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.scopes import OrderTerm, order_by
 from iotdb_cluster.tables.select.types import AS_NUMBER, INTEGERS, TIMESTAMP
 from iotdb_cluster.tables.select.values import SqlValue

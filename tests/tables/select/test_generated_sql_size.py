@@ -1,5 +1,7 @@
 """Nesting any function or operator gives SQL, and a plan in DuckDB, that grow linearly with the statement."""
 
+from __future__ import annotations
+
 from zoneinfo import ZoneInfo
 
 import duckdb
@@ -9,6 +11,7 @@ from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import DOUBLE, SQL_TYPES
@@ -73,7 +76,8 @@ def sizes():
 
     def measure(text):
         query = translate(
-            Workspace(split_statement(text), CALENDAR, 0, push_states=False, push_fragments=False), db.table
+            Workspace(TABLE_DIALECT, split_statement(text), CALENDAR, 0, push_states=False, push_fragments=False),
+            db.table,
         )
         for scan in query.scans:
             columns = "".join(f", {name} {SQL_TYPES[column.type]}" for name, column in scan.columns.items())
@@ -114,5 +118,5 @@ def test_query_with_thousand_aggregates_succeeds(call):
     db = MemoryTables().create("t", definition, [(1, *[0] * 1_000), (2, *row)])
     text = f"SELECT {', '.join(map(call.format, names))} FROM t"
     # The memory for FILTER is quadratic, and outside DuckDB's limit.
-    assert "FILTER" not in translate(Workspace(split_statement(text), CALENDAR, 0), db.table).sql
+    assert "FILTER" not in translate(Workspace(TABLE_DIALECT, split_statement(text), CALENDAR, 0), db.table).sql
     assert db.query(text)[1] == [row]

@@ -16,7 +16,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.devices import table_devices, view_devices
-from iotdb_cluster.tables.errors import no_database_selected
+from iotdb_cluster.tables.errors import no_database_selected, unknown_table
 from iotdb_cluster.tables.fragment_scans import FragmentCursor
 from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.row_scans import RowCursor
@@ -83,3 +83,13 @@ class _Reader:
         start = from_ms(query.start_ms, self._node.settings.timestamp_precision)
         seconds = max(0, self._now_ms - query.start_ms) / 1000
         return str(query.id), start, query.id // QUERY_IDS_PER_NODE, seconds, query.statement
+
+
+class PostgresReader(_Reader):
+    """The reader of a PostgreSQL session, in which the tables of the session's database form the schema `public`."""
+
+    def table(self, database: str | None, name: str) -> Table:
+        """Return a table. `database` is the name of its schema, if the query has one."""
+        if database not in (None, "public"):
+            raise unknown_table(database, name)
+        return super().table(None, name)

@@ -74,9 +74,9 @@ class TableStatements:
         attributes = AttributeWriter(services.catalog, schema)
         self.influx = InfluxStatements(node, privileges, audit)
         self.writer = TableWriter(services, privileges, writes, attributes)
-        self._queries = TableQueries(services, queries)
-        self._inserts = TableInserts(node, self.writer, self._queries)
-        self._devices = DeviceStatements(services, schema, self._queries)
+        self.queries = TableQueries(services, queries)
+        self._inserts = TableInserts(node, self.writer, self.queries)
+        self._devices = DeviceStatements(services, schema, self.queries)
         self.dropped_columns = DroppedColumnPurger(node, services.catalog, schema, attributes)
 
     def _deadline(self) -> Deadline:
@@ -130,7 +130,7 @@ class TableStatements:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
         match statement:
             case st.TableSelect(text):
-                return await self._queries.execute(replace(call, text=text))
+                return await self.queries.execute(replace(call, text=text))
             case st.TableInsertStatement():
                 await self._inserts.execute(call, statement, context)
                 return None

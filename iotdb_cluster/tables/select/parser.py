@@ -1,4 +1,4 @@
-"""The sqlglot dialect of table queries. It parses a statement's shape, in which numbers replace all literals.
+"""The sqlglot grammar of queries. It parses a statement's shape, in which numbers replace all literals.
 
 All function calls are parsed as `exp.Anonymous`, so only `functions` decides which exist. Trees are cached and shared
 between threads: never modify one.
@@ -13,6 +13,7 @@ from typing import Any, ClassVar
 from sqlglot import exp
 from sqlglot.dialects.dialect import Dialect
 from sqlglot.errors import SqlglotError
+from sqlglot.generator import Generator
 from sqlglot.parser import Parser
 from sqlglot.tokenizer_core import Token, TokenType
 from sqlglot.tokens import Tokenizer
@@ -37,6 +38,8 @@ _KEYWORDS = re.split(
     "ROLLUP,ROW,ROWS,SELECT,SOME,TABLE,TABLESAMPLE,THEN,TRUE,UNION,UNNEST,USING,VALUES,WHEN,WHERE,WINDOW,WITH",
 )
 _FILL = TokenType.PREWHERE  # token types cannot be added, so FILL METHOD borrows an unused one
+OPERATOR_TOKEN = TokenType.IRLIKE  # likewise for the operators that become an `Operator`
+_MATCH_OPERATORS = ("~*", "!~", "!~*")
 _CLAUSES = (TokenType.WHERE, TokenType.GROUP_BY, TokenType.HAVING, TokenType.WINDOW, _FILL, TokenType.ORDER_BY)
 _LIMITS = (TokenType.LIMIT, TokenType.OFFSET, TokenType.FETCH)
 _NOT_BEFORE_COMMA = {TokenType.COMMA, TokenType.L_PAREN, TokenType.SELECT, TokenType.GROUP_BY, TokenType.ORDER_BY}
@@ -50,7 +53,6 @@ _FOREIGN_SYNTAX = {
     r"\bAT\s+TIME\s+ZONE\b": "AT TIME ZONE",
     r"\bSIMILAR\s+TO\b": "SIMILAR TO",
     r"\bCOLLATE\b": "COLLATE",
-    r"::": "the operator :: (use CAST)",
     r"\bFOR\s+(?:UPDATE|SHARE)\b": "row locking",
 }
 
@@ -64,19 +66,30 @@ class Fill(exp.Expression):
 class Conversion(exp.Expression):
     """CAST or TRY_CAST; `to` is the name of the type."""
 
-    arg_types: ClassVar = {"this": True, "to": True, "safe": False}
+    arg_types: ClassVar = {"this": True, "to": True, "safe": False, "modifiers": False}
 
 
-class _Tokenizer(Tokenizer):
-    KEYWORDS: ClassVar = {**{word: Tokenizer.KEYWORDS[word] for word in _KEYWORDS}, "FILL METHOD": _FILL}
+class Operator(exp.Expression):
+    """A binary operator that is looked up in `SqlDialect.operators` by its `symbol`."""
+
+    arg_types: ClassVar = {"this": True, "expression": True, "symbol": True}
+
+
+class QueryTokenizer(Tokenizer):
+    KEYWORDS: ClassVar = {
+        **{word: Tokenizer.KEYWORDS[word] for word in _KEYWORDS},
+        **dict.fromkeys(_MATCH_OPERATORS, OPERATOR_TOKEN),
+        "::": TokenType.DCOLON,
+        "FILL METHOD": _FILL,
+    }
     COMMANDS = set()  # noqa: RUF012
 
 
-def _ordered_clause_parser(clause: TokenType) -> Callable[[_Parser], Any]:
+def _ordered_clause_parser(clause: TokenType) -> Callable[[QueryParser], Any]:
     """Return the parser of a clause. sqlglot accepts clauses in any order; this one does not."""
     earlier = _CLAUSES[: _CLAUSES.index(clause)] if clause in _CLAUSES else _CLAUSES
 
-    def parse(parser: _Parser) -> Any:
+    def parse(parser: QueryParser) -> Any:
         standard: Callable[[Parser], Any] = Parser.QUERY_MODIFIER_PARSERS[clause]
         parsed = ("fill", parser.fill()) if clause is _FILL else standard(parser)
         if parser._curr.token_type in earlier:
@@ -86,7 +99,11 @@ def _ordered_clause_parser(clause: TokenType) -> Callable[[_Parser], Any]:
     return parse
 
 
-class _Parser(Parser):
+class QueryParser(Parser):
+    """Parses the queries of table sessions. Other dialects extend it."""
+
+    OPERATORS: ClassVar = frozenset(("~", *_MATCH_OPERATORS))
+    COLUMN_OPERATORS: ClassVar = {TokenType.DOT: None}
     FUNCTIONS: ClassVar = {}
     NO_PAREN_FUNCTION_PARSERS: ClassVar = {"CASE": Parser.NO_PAREN_FUNCTION_PARSERS["CASE"]}
     FUNCTION_PARSERS: ClassVar = {
@@ -131,14 +148,54 @@ class _Parser(Parser):
 
     def conversion(self, *, safe: bool) -> Conversion:
         value = self._required(self._parse_disjunction())
-        if not self._match(TokenType.ALIAS) or not self._match(TokenType.VAR):
+        if not self._match(TokenType.ALIAS):
             self.raise_error("Expected AS and a type")
+        conversion = self.converted(value)
+        conversion.set("safe", safe)
+        return conversion
+
+    def converted(self, value: exp.Expr) -> Conversion:
+        """Parse the name of a type, and return the conversion of a value to it."""
+        if not self._match(TokenType.VAR):
+            self.raise_error("Expected a type")
         name = self._prev.text.upper()
         if name == "DOUBLE":
             self._match_text_seq("PRECISION")
         if self._match(TokenType.L_PAREN):
             raise unsupported(f"the type {name} with a length or precision")
-        return Conversion(this=value, to=name, safe=safe)
+        return Conversion(this=value, to=name, safe=False)
+
+    def operand(self, *args: Any, **options: Any) -> exp.Expr | None:
+        """Parse a literal, column, call or parenthesized expression."""
+        return super()._parse_type(*args, **options)
+
+    def postfix(self, value: exp.Expr) -> exp.Expr | None:
+        """Parse one operator that follows an operand, if there is one."""
+        return self.converted(value) if self._match(TokenType.DCOLON) else None
+
+    def infix(self, left: exp.Expr) -> exp.Expr | None:
+        """Parse an operator with the precedence of || and its right operand, if there is one."""
+        token = self._curr
+        if self._match(TokenType.DPIPE):
+            return self.expression(exp.DPipe(this=left, expression=self._parse_term()))
+        if token.text in self.OPERATORS and token.token_type is not TokenType.IDENTIFIER:
+            self._advance()
+            return self.expression(Operator(this=left, expression=self._parse_term(), symbol=token.text))
+        if self._match_set(self.BITWISE):
+            return self.expression(self.BITWISE[token.token_type](this=left, expression=self._parse_term()))
+        return None
+
+    def _parse_type(self, *args: Any, **options: Any) -> exp.Expr | None:
+        value = self.operand(*args, **options)
+        while value is not None and (applied := self.postfix(value)) is not None:
+            value = applied
+        return value
+
+    def _parse_bitwise(self) -> exp.Expr | None:
+        value = self._parse_term()
+        while value is not None and (applied := self.infix(value)) is not None:
+            value = applied
+        return value
 
     def trim(self) -> exp.Anonymous:
         side = self._prev.text.upper() if self._match_texts(("BOTH", "LEADING", "TRAILING")) else "BOTH"
@@ -185,35 +242,47 @@ class _Parser(Parser):
         return node or exp.Null()
 
 
-class _TableDialect(Dialect):
+class _Generator(Generator):
+    TRANSFORMS: ClassVar = {
+        **Generator.TRANSFORMS,
+        Conversion: lambda self, node: f"CAST({self.sql(node, 'this')} AS {node.args['to']})",
+        Operator: lambda self, node: f"{self.sql(node, 'this')} {node.args['symbol']} {self.sql(node, 'expression')}",
+    }
+
+
+class TableGrammar(Dialect):
+    """The sqlglot dialect of table sessions."""
+
     NULL_ORDERING = "nulls_are_last"
     SUPPORTS_LIMIT_ALL = True
     SUPPORTS_USER_DEFINED_TYPES = False
-    Tokenizer = _Tokenizer
-    Parser = _Parser
+    Tokenizer = QueryTokenizer
+    Parser = QueryParser
+    Generator = _Generator
 
 
-_DIALECT = _TableDialect()
-_trees: Cache[str, exp.Expr] = Cache("table_query_trees", bytes_max=PARSE_CACHE_CHARS)
+_TABLE_GRAMMAR = TableGrammar()
+_trees: Cache[tuple[type, str], exp.Expr] = Cache("table_query_trees", bytes_max=PARSE_CACHE_CHARS)
 
 
 def parse(statement: QueryText) -> exp.Expr:
     """Parse a statement, or return its cached syntax tree. Raises CallerError."""
     shape = statement.shape
-    tree = _trees.get(shape)
+    key = type(statement.grammar), shape
+    tree = _trees.get(key)
     if tree is None:
         tree = _parse(statement)
         if len(shape) <= STATEMENT_CACHE_CHARS_MAX:
-            _trees.put(shape, tree, len(shape))
+            _trees.put(key, tree, len(shape))
     return tree
 
 
 def _parse(statement: QueryText) -> exp.Expr:
-    shape = statement.shape
+    shape, grammar = statement.shape, statement.grammar or _TABLE_GRAMMAR
     try:
-        tokens = _DIALECT.tokenize(shape)
+        tokens = grammar.tokenize(shape)
         _check_tokens(statement, tokens)
-        trees = _DIALECT.parser(max_nodes=NODES_MAX).parse(tokens, shape)
+        trees = grammar.parser(max_nodes=NODES_MAX).parse(tokens, shape)
     except SqlglotError as error:
         details = (getattr(error, "errors", None) or [{}])[0]
         if isinstance(error.__context__, RecursionError) or "Maximum number" in str(details.get("description")):
@@ -292,4 +361,4 @@ def operands(node: exp.Expr, operator: type[exp.Expr]) -> list[exp.Expr]:
 
 def to_sql(node: exp.Expr) -> str:
     """Return an expression as SQL, for EXPLAIN."""
-    return node.sql(dialect=_DIALECT, normalize_functions=False)
+    return node.sql(dialect=_TABLE_GRAMMAR, normalize_functions=False)

@@ -1,0 +1,40 @@
+"""The dialect of the PostgreSQL port."""
+
+from __future__ import annotations
+
+import re
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.dialects import SqlDialect
+from iotdb_cluster.tables.select.expressions import COMMON_NODES
+from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.postgres.aggregates import POSTGRES_AGGREGATES
+from iotdb_cluster.tables.select.postgres.lexer import split_query
+from iotdb_cluster.tables.select.postgres.names import column_label, decode_names
+from iotdb_cluster.tables.select.postgres.nodes import POSTGRES_NODES
+from iotdb_cluster.tables.select.postgres.rules import PostgresRules
+
+
+def _message(text: str) -> str:
+    return re.sub(r"docs/table-\w+\.md", "docs/postgres-sql.md", decode_names(text))
+
+
+POSTGRES_DIALECT = SqlDialect(
+    split=split_query,
+    rules=PostgresRules,
+    nodes={
+        **{node: translation for node, translation in COMMON_NODES.items() if node is not exp.Extract},
+        **POSTGRES_NODES,
+    },
+    operators={},
+    functions={
+        **{name: FUNCTIONS[name] for name in ("coalesce", "greatest", "least")},
+        **POSTGRES_AGGREGATES,
+    },
+    calls={},
+    relations=(),
+    label=column_label,
+    message=_message,
+    is_postgres=True,
+)

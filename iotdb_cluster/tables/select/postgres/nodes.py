@@ -1,0 +1,119 @@
+"""Translates the literals, parameters, casts and other syntax nodes that have their own meaning in PostgreSQL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import UTC
+from typing import Any
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select import operators
+from iotdb_cluster.tables.select.constants import LITERAL_CHARS_MAX, integer_literal
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler
+from iotdb_cluster.tables.select.operators import any_of, between
+from iotdb_cluster.tables.select.parser import Conversion, operands
+from iotdb_cluster.tables.select.postgres.casts import apply_modifiers
+from iotdb_cluster.tables.select.postgres.names import decode_names
+from iotdb_cluster.tables.select.postgres.rules import is_unknown, rules_of, shared_type
+from iotdb_cluster.tables.select.postgres.text_input import parse_input
+from iotdb_cluster.tables.select.postgres.type_names import type_of_name, type_of_oid
+from iotdb_cluster.tables.select.types import BOOLEAN, INSTANTS, INT32, INT64, NUMERIC, STRING, fits
+from iotdb_cluster.tables.select.values import NULL, SqlValue, computed_value, constant, evaluate_once, names_in
+
+PARAMETERS_MAX = 65_535
+_BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
+
+
+def _untyped(text: str) -> SqlValue:
+    if len(text) > LITERAL_CHARS_MAX:
+        raise semantic_error(f"a literal or parameter may have at most {LITERAL_CHARS_MAX} characters", "54000")
+    return replace(constant(text, STRING), is_untyped=True)
+
+
+def _literal(compiler: SqlCompiler, node: exp.Expr, sign: str = "") -> SqlValue:
+    kind, text, _ = compiler.workspace.statement.literals[int(node.name)]
+    if kind == "string":
+        return _untyped(text[1:-1].replace("''", "'"))
+    if kind == "parameter":
+        return _parameter(compiler, int(text[1:]))
+    value = parse_input(sign + text, NUMERIC, UTC)
+    if kind == "integer" and fits(number := int(value.constant), INT64):
+        return constant(number, INT32 if fits(number, INT32) else INT64)
+    return value
+
+
+def _parameter(compiler: SqlCompiler, number: int) -> SqlValue:
+    workspace, rules = compiler.workspace, rules_of(compiler)
+    if not 1 <= number <= (PARAMETERS_MAX if workspace.is_describing else len(workspace.parameters)):
+        raise semantic_error(f"there is no parameter ${number}", "42P02")
+    oid, text = workspace.parameters[number - 1] if number <= len(workspace.parameters) else (0, None)
+    value = NULL if text is None else _untyped(text)
+    if workspace.is_describing:
+        value = replace(_untyped(""), placeholder=number)
+    if (kind := type_of_oid(oid)) is None:
+        kind = rules.parameter_types.get(number)
+    return value if kind is None else rules.adapt(value, kind)
+
+
+def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
+    operand = operands(node.this, exp.Paren)[0]
+    if integer_literal(operand, compiler.workspace) is not None:
+        return _literal(compiler, operand, "-")
+    return compiler.rules.negative(compiler.value(operand))
+
+
+def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
+    name, sizes = node.args["to"], [compiler.value(size) for size in node.args.get("modifiers") or ()]
+    if any(size.type is not INT32 or size.constant is None for size in sizes):
+        raise syntax_error("the length or precision of a type must be an integer")
+    modifiers = [size.constant for size in sizes]
+    if name == "float" and len(modifiers) == 1 and 1 <= modifiers[0] <= 53:
+        name = "float4" if modifiers.pop() <= 24 else "float8"
+    value, target, rules = compiler.value(node.this), type_of_name(name), rules_of(compiler)
+    if not modifiers:
+        return rules.adapt(value, target)
+    return apply_modifiers(rules.cast(value, target) if target in INSTANTS else rules.adapt(value, target), modifiers)
+
+
+def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
+    """Translate IN. If several candidates have no columns, they first get a type in common with the value."""
+    if len(node.expressions) < 2:
+        return COMMON_NODES[exp.In](compiler, node)
+    rules, value = rules_of(compiler), compiler.value(node.this)
+    candidates = [compiler.value(item) for item in node.expressions]
+    fixed = [candidate for candidate in candidates if not names_in(candidate.sql)]
+    kind = shared_type([each.type for each in (value, *fixed) if not is_unknown(each)] or [STRING])
+    if len(fixed) > 1 and kind is not None:
+        candidates = [each if names_in(each.sql) else rules.adapt(each, kind) for each in candidates]
+    return operators.is_in(value, candidates, rules)
+
+
+def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
+    def either(value: SqlValue, *bounds: SqlValue) -> str:
+        return any_of([between(value, low, high, compiler.rules) for low, high in (bounds, bounds[::-1])]).sql
+
+    if not node.args.get("symmetric"):
+        return COMMON_NODES[exp.Between](compiler, node)
+    return computed_value(
+        evaluate_once([compiler.value(node.args[part]) for part in ("this", "low", "high")], either), BOOLEAN
+    )
+
+
+def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:
+    if decode_names(node.expression.name) not in _BYTE_ORDER_COLLATIONS:
+        raise unsupported(f"the collation {node.expression.name}")
+    return compiler.value(node.this)
+
+
+POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+    exp.Literal: _literal,
+    exp.Neg: _negative,
+    Conversion: _conversion,
+    exp.In: _in,
+    exp.Between: _between,
+    exp.Collate: _collate,
+}

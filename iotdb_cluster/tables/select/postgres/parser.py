@@ -1,0 +1,200 @@
+"""The syntax that only the PostgreSQL dialect has. The lexer has folded unquoted words to lower case."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, ClassVar
+
+from sqlglot import exp
+from sqlglot.tokenizer_core import TokenType
+
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.parser import (
+    OPERATOR_TOKEN,
+    Conversion,
+    Operator,
+    QueryParser,
+    QueryTokenizer,
+    TableGrammar,
+)
+
+POSTGRES_OPERATORS = frozenset(
+    (*QueryParser.OPERATORS, "&", "|", "#", "<<", ">>", "@>", "<@", "&&", "^@", "~~", "~~*", "!~~", "!~~*")
+)
+
+_KEYWORD_FUNCTIONS = (
+    *("current_catalog", "current_date", "current_role", "current_schema", "current_time", "current_timestamp"),
+    *("current_user", "localtime", "localtimestamp", "session_user", "user"),
+)
+_TYPE_ALIASES = {
+    "boolean": "bool",
+    "smallint": "int2",
+    "int": "int4",
+    "integer": "int4",
+    "bigint": "int8",
+    "real": "float4",
+    "decimal": "numeric",
+    "dec": "numeric",
+    "char": "bpchar",
+    "character": "bpchar",
+}
+_STANDARD_OPERATORS: dict[str, type[exp.Expr]] = {
+    "=": exp.EQ,
+    "<>": exp.NEQ,
+    "!=": exp.NEQ,
+    "<": exp.LT,
+    "<=": exp.LTE,
+    ">": exp.GT,
+    ">=": exp.GTE,
+    "+": exp.Add,
+    "-": exp.Sub,
+    "*": exp.Mul,
+    "/": exp.Div,
+    "%": exp.Mod,
+    "||": exp.DPipe,
+}
+_QUANTIFIERS = {TokenType.ANY: exp.Any, TokenType.SOME: exp.Any, TokenType.ALL: exp.All}
+_TABLE_KEYWORDS = ("FILL METHOD", "ASOF", "QUALIFY")
+
+
+class _Tokenizer(QueryTokenizer):
+    KEYWORDS: ClassVar = {
+        **{word: token for word, token in QueryTokenizer.KEYWORDS.items() if word not in _TABLE_KEYWORDS},
+        **{symbol: OPERATOR_TOKEN for symbol in POSTGRES_OPERATORS if len(symbol) > 1},
+        "ISNULL": TokenType.ISNULL,
+        "NOTNULL": TokenType.NOTNULL,
+        "SIMILAR TO": TokenType.SIMILAR_TO,
+    }
+
+
+class PostgresParser(QueryParser):
+    """Parses PostgreSQL's operators, type names, arrays and keyword functions."""
+
+    OPERATORS: ClassVar = POSTGRES_OPERATORS
+    BRACKETS: ClassVar = frozenset()
+    FUNCTION_PARSERS: ClassVar = {
+        name: parse for name, parse in QueryParser.FUNCTION_PARSERS.items() if name != "TRY_CAST"
+    }
+
+    def operand(self, *args: Any, **options: Any) -> exp.Expr | None:
+        if self._match_text_seq("PG_CATALOG", ".") and self._next.token_type not in (
+            TokenType.L_PAREN,
+            TokenType.STRING,
+        ):
+            self._retreat(self._index - 2)
+        token, following = self._curr, self._next.token_type
+        if token.token_type in _QUANTIFIERS and following is TokenType.L_PAREN:
+            self._advance()
+            inner = self._required(self._parse_paren())
+            return _QUANTIFIERS[token.token_type](this=inner.this if isinstance(inner, exp.Paren) else inner)
+        if token.token_type is TokenType.VAR:
+            if token.text == "array" and following in (TokenType.L_PAREN, TokenType.L_BRACKET):
+                return self._array()
+            if self._is_typed_literal():
+                conversion = self.converted(exp.Null())
+                conversion.set("this", self._required(self._parse_string()))
+                return conversion
+        return super().operand(*args, **options)
+
+    def postfix(self, value: exp.Expr) -> exp.Expr | None:
+        if self._match(TokenType.L_BRACKET):
+            index = self._parse_disjunction()
+            if self._match(TokenType.COLON):
+                index = exp.Slice(this=index, expression=self._parse_disjunction())
+            self._close_bracket()
+            return self.expression(exp.Bracket(this=value, expressions=[self._required(index)]))
+        if self._match_text_seq("COLLATE"):
+            self._match_text_seq("PG_CATALOG", ".")
+            return self.expression(exp.Collate(this=value, expression=self._required(self._parse_id_var())))
+        return super().postfix(value)
+
+    def infix(self, left: exp.Expr) -> exp.Expr | None:
+        if not self._match_text_seq("OPERATOR", "("):
+            return super().infix(left)
+        self._match_text_seq("PG_CATALOG", ".")
+        symbol = self._curr.text
+        self._advance()
+        self._match_r_paren()
+        build = _STANDARD_OPERATORS.get(symbol) or partial(Operator, symbol=symbol)
+        return self.expression(build(this=left, expression=self._parse_term()))
+
+    def converted(self, value: exp.Expr) -> Conversion:
+        self._match_text_seq("PG_CATALOG", ".")
+        if not self._match_set((TokenType.VAR, TokenType.IDENTIFIER)):
+            self.raise_error("Expected a type")
+        name = self._prev.text
+        if self._prev.token_type is TokenType.VAR:
+            name = _TYPE_ALIASES.get(name, name)
+        if name == "double" and self._match_text_seq("PRECISION"):
+            name = "float8"
+        if name == "bpchar" and self._match_text_seq("VARYING"):
+            name = "varchar"
+        modifiers = self._parse_wrapped_csv(self._parse_unary) if self._curr.token_type is TokenType.L_PAREN else []
+        if name == "float" and not modifiers:
+            name = "float8"
+        if name in ("time", "timestamp") and not self._match_text_seq("WITHOUT", "TIME", "ZONE"):
+            name += "tz" if self._match_text_seq("WITH", "TIME", "ZONE") else ""
+        if name == "interval" and self._match_texts(("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")):
+            raise unsupported("a cast to an interval with fields")
+        if self._match_pair(TokenType.L_BRACKET, TokenType.R_BRACKET):
+            name += "[]"
+        return self.expression(Conversion(this=value, to=name, safe=False, modifiers=modifiers))
+
+    def trim(self) -> exp.Anonymous:
+        call = super().trim()
+        call.set("this", "btrim" if call.name == "trim" else call.name)
+        return call
+
+    def _is_typed_literal(self) -> bool:
+        if self._next.token_type is TokenType.STRING:
+            return self._curr.text != "interval"
+        words = self._curr.text, self._next.text
+        if words[0] in ("time", "timestamp") and words[1] in ("with", "without"):
+            return True
+        return words in (("double", "precision"), ("character", "varying"))
+
+    def _array(self) -> exp.Array:
+        self._advance(2)
+        if self._prev.token_type is TokenType.L_BRACKET:
+            elements = self._parse_csv(self._parse_disjunction)
+            self._close_bracket()
+        else:
+            elements = [self._required(self._parse_select())]
+            self._match_r_paren()
+        return exp.Array(expressions=elements)
+
+    def _close_bracket(self) -> None:
+        if not self._match(TokenType.R_BRACKET):
+            self.raise_error("Expected ]")
+
+    def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
+        """Leave subscripts to `postfix`: sqlglot would adjust their literals, which are placeholders here."""
+        return this
+
+    def _parse_column(self) -> exp.Expr | None:
+        token = self._curr
+        is_keyword = token.token_type is TokenType.VAR and token.text in _KEYWORD_FUNCTIONS
+        if not is_keyword or self._next.token_type is TokenType.L_PAREN:
+            return super()._parse_column()
+        self._advance()
+        return exp.Anonymous(this=token.text, expressions=[])
+
+    def _parse_factor_operand(self) -> exp.Expr | None:
+        value = self._parse_at_time_zone(self._parse_unary())
+        while self._match(TokenType.CARET):
+            value = self.expression(Operator(this=value, expression=self._parse_unary(), symbol="^"))
+        return value
+
+    def _parse_unary(self) -> exp.Expr | None:
+        if self._match(TokenType.TILDE):  # it binds less tightly than arithmetic
+            return self.expression(exp.BitwiseNot(this=self._parse_term()))
+        return super()._parse_unary()
+
+
+class _PostgresGrammar(TableGrammar):
+    NULL_ORDERING = "nulls_are_large"
+    Tokenizer = _Tokenizer
+    Parser = PostgresParser
+
+
+POSTGRES_GRAMMAR = _PostgresGrammar()
