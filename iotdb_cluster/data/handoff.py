@@ -17,6 +17,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status,
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB
 from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
+from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.moves import (
     DiscardImport,
     Dissolve,
@@ -67,6 +68,7 @@ class SlotExport:
             "dropped": sorted(state.dropped.items()),
             "requests": state.requests.dump(),
             **state.cleanups_json(),
+            **state.trackers.to_json(),
         }
         self._trees: list[TreeSnapshot] = [database.tree.snapshot() for _, database in databases]
 
@@ -89,13 +91,15 @@ class _DecodedExport:
     dropped: dict[int, int]
     requests: RequestWindow
     cleanups: dict[int, int]
+    trackers: ChangeTrackers
 
 
 def _decode_export(content: bytes) -> _DecodedExport:
     """Decode the export of a slot move. Raises CorruptData if it is invalid."""
     try:
         head, trees = unpack(content)
-        decoded = _DecodedExport({}, {}, {}, RequestWindow.load(head["requests"]), dict(head.get("cleanups", ())))
+        requests, cleanups = RequestWindow.load(head["requests"]), dict(head.get("cleanups", ()))
+        decoded = _DecodedExport({}, {}, {}, requests, cleanups, ChangeTrackers.from_json(head))
         decoded.dropped.update((int(schema_id), int(meta_index)) for schema_id, meta_index in head["dropped"])
         for database_id, shard_key, *shard in head["units"]:
             decoded.shards[database_id, shard_key] = ShardState.from_json(shard)
@@ -276,6 +280,10 @@ class Handoff:
         for database_id, meta_index in sorted(decoded.dropped.items()):
             self.drop_database(state, index, database_id, meta_index)
         state.requests.merge(decoded.requests)
+        for view in decoded.trackers.by_view.keys() & state.dropped.keys():
+            decoded.trackers.drop(view)
+        arriving = {*decoded.databases, *(database_id for database_id, _ in decoded.shards)}
+        state.trackers.adopt(decoded.trackers, arriving, set(state.stored_databases()))
         for database_id in sorted(decoded.cleanups.keys() - state.dropped.keys()):
             state.note_cleanup(database_id, decoded.cleanups[database_id])
         for database_id, database in sorted(decoded.databases.items()):
@@ -323,6 +331,7 @@ class Handoff:
         state.dropped[database_id] = meta_index
         state.databases.pop(database_id, None)
         state.cleanups.pop(database_id, None)
+        state.trackers.drop(database_id)
         for key in sorted(key for key in state.shards if key[0] == database_id):
             epoch = state.slots[state.shards.pop(key).slot].epoch
             self._store.drop_shard(ShardId(*key), (epoch, index))

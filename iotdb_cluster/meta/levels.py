@@ -25,6 +25,7 @@ class Features(NamedTuple):
     cleanup: bool  # removal of empty shards, devices without points and dropped columns
     exempt_partitions: bool  # a full database still accepts current and restored partitions
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
+    materialized_views: bool  # their definitions, and change tracking in the data groups
     packed_comparisons: bool  # inserts with truncated timestamps may have packed rows
     page_statistics: bool  # chunk files with bounds per page and totals per device
     unified_reads: bool  # the scan, aggregate and latest requests

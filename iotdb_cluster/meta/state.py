@@ -537,12 +537,14 @@ def _create_user(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.auth.create_user(fields.text("user"), fields.text("password"))
     if state.features.account_ids:  # an earlier release may have dropped a user of this name
         state.continuous.disown(fields.text("user"))
+        state.tables.disown(fields.text("user"))
 
 
 def _drop_user(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.auth.drop_user(fields.text("user"))
     if state.features.account_ids:
         state.continuous.disown(fields.text("user"))
+        state.tables.disown(fields.text("user"))
 
 
 def _alter_password(state: MetaState, _: int, fields: CommandFields) -> Any:
