@@ -280,12 +280,12 @@ class Handoff:
         for database_id, meta_index in sorted(decoded.dropped.items()):
             self.drop_database(state, index, database_id, meta_index)
         state.requests.merge(decoded.requests)
+        for database_id in sorted(decoded.cleanups.keys() - state.dropped.keys()):
+            state.note_cleanup(database_id, decoded.cleanups[database_id])
         for view in decoded.trackers.by_view.keys() & state.dropped.keys():
             decoded.trackers.drop(view)
         arriving = {*decoded.databases, *(database_id for database_id, _ in decoded.shards)}
         state.trackers.adopt(decoded.trackers, arriving, set(state.stored_databases()))
-        for database_id in sorted(decoded.cleanups.keys() - state.dropped.keys()):
-            state.note_cleanup(database_id, decoded.cleanups[database_id])
         for database_id, database in sorted(decoded.databases.items()):
             if database_id not in state.dropped:
                 check(

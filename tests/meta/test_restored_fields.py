@@ -236,7 +236,7 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
     for group in target.databases(dropping=True, hidden=True):
         apply(target, commands.finish_drop(NO_REQUEST, group.id))
         states.append(target.restoring)
-    assert states == [True, True, True, False]
+    assert states == [True, True, True, True, False]
 
 
 @pytest.mark.parametrize(
