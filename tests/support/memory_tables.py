@@ -219,7 +219,7 @@ def fragment_results(scan):
         if scan.low <= row["time"] <= scan.high
     ]
     for name, (low, high) in fragment.bounds.items():
-        rows = [row for row in rows if row[name] is not None and low <= row[name] <= high]
+        rows = [row for row in rows if row[name] is not None and not (row[name] < low or row[name] > high)]
     schema = pa.schema(
         {"device": pa.int32()} | {name: ARROW_TYPES[column.type] for name, column in fragment.inputs.items()}
     )

@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSql
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
 from iotdb_cluster.tables.select.dialects import SqlDialect
-from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.picks import RowPick
@@ -281,9 +281,11 @@ def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
 def _like(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     escape = compiler.value(node.expression) if isinstance(node, exp.Escape) else None
     like = node if escape is None else node.this
-    if not isinstance(like, exp.Like):
+    if not isinstance(like, exp.Like | exp.ILike):
         raise unsupported_node(like)
-    matches = operators.like(compiler.value(like.this), compiler.value(like.expression), escape)
+    matches = operators.like(
+        compiler.value(like.this), compiler.value(like.expression), escape, ignores_case=isinstance(like, exp.ILike)
+    )
     return _negate_if(matches, like.args.get("negate"))
 
 
@@ -362,7 +364,7 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
         return dialect.calls[name](compiler, node)
     function = dialect.functions.get(name)
     if function is None:
-        raise semantic_error(f"unknown function '{shorten(node.name)}'; see docs/table-functions.md")
+        raise compiler.rules.unknown_function(node.name)
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
         modifiers[type(arguments[-1])], arguments[-1] = arguments[-1], arguments[-1].this
     distinct = len(arguments) == 1 and isinstance(arguments[0], exp.Distinct)
@@ -518,7 +520,7 @@ COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     **dict.fromkeys(COMPARISONS, _comparison),
     **dict.fromkeys((exp.Anonymous, *_MODIFIERS), _call),
     **dict.fromkeys((exp.NullSafeEQ, exp.NullSafeNEQ), _distinct_from),
-    **dict.fromkeys((exp.Like, exp.Escape), _like),
+    **dict.fromkeys((exp.Like, exp.ILike, exp.Escape), _like),
     exp.Literal: _literal,
     exp.Boolean: lambda _, node: constant(bool(node.this), BOOLEAN),
     exp.Null: lambda *_: NULL,

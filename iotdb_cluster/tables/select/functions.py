@@ -6,10 +6,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.operators import compare
 from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.string_functions import (
+    STRING_FUNCTIONS,
+    STRING_GROWTH_BYTES_MAX,
+    limit_growth,
+    string_parameter,
+)
 from iotdb_cluster.tables.select.sums import avg_sql, sum_sql
 from iotdb_cluster.tables.select.types import (
     AS_DURATION,
@@ -29,19 +34,12 @@ from iotdb_cluster.tables.select.types import (
 )
 from iotdb_cluster.tables.select.values import bind, failure
 
-# DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
-STRING_GROWTH_BYTES_MAX = 16 * KIB
-
 X, Y = Parameter("x"), Parameter("y")
 SHARED = Parameter("x", shared=True)
 NUMBER = Parameter("x", AS_NUMBER)
 REAL = Parameter("x", AS_NUMBER, DOUBLE)
 TEST = Parameter("condition", (BOOLEAN,))
 WIDTH = Parameter("width", AS_DURATION)
-
-
-def _text(name: str, *, optional: bool = False) -> Parameter:
-    return Parameter(name, STRING_TYPES, STRING, optional=optional)
 
 
 def _integer(name: str, *, optional: bool = False) -> Parameter:
@@ -52,7 +50,7 @@ def _time(name: str, *, optional: bool = False) -> Parameter:
     return Parameter(name, AS_TIME, TIMESTAMP, optional=optional)
 
 
-S = _text("s")
+S = string_parameter("s")
 
 
 def _sign(call: SqlCall) -> str:
@@ -66,11 +64,6 @@ def _round(call: SqlCall) -> str:
     scale = f"pow(10, {places[0]})" if places else "1"
     # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
     return f"CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
-
-
-def _limit_growth(name: str, growth: str, sql: str) -> str:
-    refusal = failure(f"{name} may lengthen a string by at most {STRING_GROWTH_BYTES_MAX} bytes")
-    return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
 
 
 def _bytes(text: str) -> int:
@@ -88,7 +81,7 @@ def _concat(call: SqlCall) -> str:
         return sql
     lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
     longest = f"greatest({max(sizes, default=0)}, {', '.join(lengths)})"
-    return _limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
+    return limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
 
 
 def _replace(call: SqlCall) -> str:
@@ -98,7 +91,7 @@ def _replace(call: SqlCall) -> str:
     if len(call.values) == 2 or (None not in constants and _bytes(constants[1]) <= _bytes(constants[0])):
         return sql
     matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
-    return _limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
+    return limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
 
 
 def _substring(call: SqlCall) -> str:
@@ -110,10 +103,11 @@ def _substring(call: SqlCall) -> str:
 
     if not length:
         return f"CASE WHEN {start} IS NOT NULL THEN substring({text}, {clamped(start)}) END"
+    negative = failure("the length of a substring must not be negative", sqlstate="22011" * call.calendar.is_postgres)
     end = clamped(f"CAST({start} AS HUGEINT) + {length[0]}")
     return (
         f"CASE WHEN {text} IS NULL OR {start} IS NULL OR {length[0]} IS NULL THEN NULL "
-        f"WHEN {length[0]} < 0 THEN {failure('the length of a substring must not be negative')} "
+        f"WHEN {length[0]} < 0 THEN {negative} "
         f"ELSE substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
     )
 
@@ -178,7 +172,7 @@ def _math(name: str, description: str, results: str, argument: str = "x") -> Tab
 _aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
 _window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW)
 _OPTIONAL_TIME = _time("time", optional=True)
-_CHARACTERS = _text("characters", optional=True)
+_CHARACTERS = string_parameter("characters", optional=True)
 _OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
 _BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
 _PAIR = (replace(REAL, name="y"), REAL)
@@ -230,18 +224,19 @@ _SCALAR = (
     TableSqlFunction("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
              "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
              "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True),
-    TableSqlFunction("replace", (S, _text("old"), _text("new", optional=True)), STRING, _replace,
+    TableSqlFunction("replace", (S, string_parameter("old"), string_parameter("new", optional=True)), STRING, _replace,
              "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True,
              repeats=True),
-    TableSqlFunction("strpos", (S, _text("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
+    TableSqlFunction("strpos", (S, string_parameter("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
              "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
-    TableSqlFunction("strcmp", (S, _text("other")), INT32, "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
+    TableSqlFunction("strcmp", (S, string_parameter("other")), INT32,
+             "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
              "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True),
-    TableSqlFunction("starts_with", (S, _text("prefix")), BOOLEAN, "starts_with", "Tests the start.",
+    TableSqlFunction("starts_with", (S, string_parameter("prefix")), BOOLEAN, "starts_with", "Tests the start.",
              "starts_with(s, 'pu') -> true, false, null"),
-    TableSqlFunction("ends_with", (S, _text("suffix")), BOOLEAN, "ends_with", "Tests the end.",
+    TableSqlFunction("ends_with", (S, string_parameter("suffix")), BOOLEAN, "ends_with", "Tests the end.",
              "ends_with(s, 'an') -> false, true, null"),
-    TableSqlFunction("regexp_like", (S, _text("pattern")), BOOLEAN, "regexp_full_match",
+    TableSqlFunction("regexp_like", (S, string_parameter("pattern")), BOOLEAN, "regexp_full_match",
              "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
              "regexp_like(s, '[a-z]+') -> true, false, null"),
     TableSqlFunction("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null.",
@@ -329,7 +324,7 @@ _WINDOW = (
 )
 # fmt: on
 
-FUNCTIONS = {function.name: function for function in (*_SCALAR, *_AGGREGATE, *_WINDOW)}
+FUNCTIONS = {function.name: function for function in (*_SCALAR, *STRING_FUNCTIONS, *_AGGREGATE, *_WINDOW)}
 FUNCTION_ALIASES = {
     "ceiling": "ceil",
     "pow": "power",

@@ -70,6 +70,7 @@ class QueryText:
     analyze: bool
     pushdown: bool
     grammar: Dialect | None = None
+    parameter_bytes: int = 0  # the size of the longest parameter value
 
     def restore(self, shape: str) -> str:
         """Substitute the literals for their placeholders in a piece of the query, for use in messages."""

@@ -38,6 +38,7 @@ from iotdb_cluster.tables.select.values import (
     condition,
     constant,
     evaluate_once,
+    failure,
     text_sql,
     unify,
     widen,
@@ -47,6 +48,7 @@ Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
 LOOKUP_CANDIDATES_MIN = 10
+_DANGLING_ESCAPE = "a LIKE pattern must not end with its escape character"
 FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
 
 
@@ -228,7 +230,7 @@ def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
     return computed_value(sql, BOOLEAN, ConditionFacts(ranges, choices, bounds=bounds))
 
 
-def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None) -> SqlValue:
+def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores_case: bool = False) -> SqlValue:
     if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
         raise semantic_error(f"LIKE needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
     if escape is not None and not (isinstance(escape.constant, str) and len(escape.constant) == 1):
@@ -237,12 +239,28 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None) -> SqlValu
     # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
     if pattern.constant is not None:
         expression = text_sql(_like_expression(pattern.constant, escape.constant if escape else ""))
-    elif escape is None:
-        escaped = f"regexp_escape({widen(pattern, STRING).sql})"
-        expression = rf"'(?s)' || replace(replace({escaped}, '\%', '.*'), '_', '.')"
     else:
-        raise semantic_error("LIKE with ESCAPE needs a constant pattern")
+        expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
+    if ignores_case:
+        text, expression = f"lower({text})", f"lower({expression})"
     return computed_value(f"regexp_full_match({text}, {expression})", BOOLEAN)
+
+
+def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
+    """Translate ~, ~*, !~ or !~* with a pattern in RE2's syntax."""
+    if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
+        raise semantic_error(f"{symbol} needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
+    arguments = f"{widen(value, STRING).sql}, {widen(pattern, STRING).sql}" + ", 'i'" * ("*" in symbol)
+    return computed_value(f"{'NOT ' * ('!' in symbol)}regexp_matches({arguments})", BOOLEAN)
+
+
+def _like_expression_sql(pattern: str, escape: str) -> str:
+    if not escape:
+        return rf"'(?s)' || replace(replace(regexp_escape({pattern}), '\%', '.*'), '_', '.')"
+    tokens = f"regexp_extract_all(p, {text_sql(f'(?s){re.escape(escape)}?.')})"
+    cases = f"WHEN {text_sql(escape)} THEN {failure(_DANGLING_ESCAPE)} WHEN '%' THEN '.*' WHEN '_' THEN '.'"
+    parts = f"list_transform({tokens}, lambda t: CASE t {cases} ELSE regexp_escape(right(t, 1)) END)"
+    return bind(f"'(?s)' || array_to_string({parts}, '')", p=pattern)
 
 
 def _like_expression(pattern: str, escape: str) -> str:
@@ -252,7 +270,7 @@ def _like_expression(pattern: str, escape: str) -> str:
         if character == escape:
             escaped = next(characters, None)
             if escaped is None:
-                raise semantic_error("a LIKE pattern must not end with its escape character")
+                raise semantic_error(_DANGLING_ESCAPE, "22025")
             parts.append(re.escape(escaped))
         else:
             parts.append({"%": ".*", "_": "."}.get(character) or re.escape(character))

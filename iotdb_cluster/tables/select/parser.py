@@ -328,7 +328,6 @@ _CONSTRUCTS = {
     "tuple": "a row value",
     "order": "ORDER BY in a function call",
     "concat": "a sequence of string literals",
-    "ilike": "ILIKE",
 }
 
 

@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from iotdb_cluster.tables.select.calls import Parameter, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.types import AS_DURATION, AS_NUMBER, AS_TIME, INTEGERS, STRING_TYPES, Type, type_name
+from iotdb_cluster.tables.select.types import (
+    AS_DURATION,
+    AS_NUMBER,
+    AS_TIME,
+    INTEGERS,
+    POSTGRES_STRINGS,
+    STRING_TYPES,
+    Type,
+    type_name,
+)
 
 _INTRODUCTION = """\
 # Functions in table queries
@@ -53,4 +62,6 @@ def _row(function: TableSqlFunction) -> str:
 
 
 def _types(parameter: Parameter) -> str:
-    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(map(type_name, parameter.accepts))
+    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(
+        type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS
+    )

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.arithmetic import arithmetic, negative
 from iotdb_cluster.tables.select.calls import TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast
+from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
 from iotdb_cluster.tables.select.values import SqlValue, condition, unify, widen
@@ -55,6 +58,9 @@ class TypeRules:
     def arguments(self, _function: TableSqlFunction, values: Sequence[SqlValue], /) -> Sequence[SqlValue]:
         """Apply the implicit conversions that `TableSqlFunction.check_arguments` does not."""
         return values
+
+    def unknown_function(self, name: str) -> CallerError:
+        return semantic_error(f"unknown function '{shorten(name)}'; see docs/table-functions.md")
 
     def output(self, value: SqlValue) -> SqlValue:
         """Convert a result column to the form in which it leaves DuckDB."""

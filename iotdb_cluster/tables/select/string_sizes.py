@@ -6,10 +6,12 @@ from collections.abc import Mapping, Sequence
 
 from sqlglot import exp
 
+from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
-from iotdb_cluster.tables.select.functions import STRING_GROWTH_BYTES_MAX, function_named
+from iotdb_cluster.tables.select.functions import function_named
 from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.parser import Conversion, parse
+from iotdb_cluster.tables.select.string_functions import STRING_GROWTH_BYTES_MAX
 
 FORMATTED_BYTES = 32  # size of a number or timestamp that is cast to a string
 # Any other function is assumed to copy its longest argument.
@@ -26,7 +28,7 @@ class StringSizes:
     """
 
     def __init__(self, statement: QueryText) -> None:
-        self._literals = statement.literals
+        self._literals, self._parameter_bytes = statement.literals, statement.parameter_bytes
         self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
         self._has_positional_names = False
         self.constant_rows = 1
@@ -54,12 +56,14 @@ class StringSizes:
             elif isinstance(node, exp.Literal):
                 literal = self._literals[int(node.this)]
                 length = len(literal.text.encode(errors="replace")) - 2 if literal.kind in ("string", "blob") else 0
+                length = self._parameter_bytes if literal.kind == "parameter" else length
             elif isinstance(node, exp.Star):
                 length = longest
             elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With | exp.Order):
                 length = 0
             else:
                 length, is_built = _result_length(node, [lengths[id(child)] for child in node.iter_expressions()])
+                length += self._padding(node, length)
                 built += length if is_built else 0
             if _is_sort_key(node):
                 built += longest if isinstance(node, exp.Literal) and not node.is_string else length  # ORDER BY 1
@@ -67,6 +71,15 @@ class StringSizes:
                 named[node.alias.lower()] = max(length, named.get(node.alias.lower(), 0))
             lengths[id(node)], longest = length, max(longest, length)
         return built, longest
+
+    def _padding(self, node: exp.Expr, length: int) -> int:
+        """Return the bytes that a call adds because of a count among its arguments."""
+        name = node.name.lower() if isinstance(node, exp.Anonymous) and len(node.expressions) > 1 else ""
+        if name not in ("lpad", "rpad", "repeat"):
+            return 0
+        count = node.expressions[1]
+        number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
+        return min(STRING_GROWTH_BYTES_MAX, (number or STRING_GROWTH_BYTES_MAX) * (length if name == "repeat" else 4))
 
 
 def _is_sort_key(node: exp.Expr) -> bool:
@@ -85,12 +98,13 @@ def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
     if isinstance(node, exp.Window):
         return operands[0], True
     name = "concat" if isinstance(node, exp.DPipe) else node.name if isinstance(node, exp.Anonymous) else ""
+    if name.lower() in ("concat", "concat_ws", "format") and operands:
+        separators = operands[0] * len(operands) if name.lower() == "concat_ws" else 0
+        return min(sum(operands) + separators, longest + STRING_GROWTH_BYTES_MAX), True
     if (function := function_named(name)) is None:
-        return longest, False
+        return longest, bool(name)
     if function.name in _RETURN_NO_STRING:
         return 0, False
-    if function.name == "concat":
-        return min(sum(operands), longest + STRING_GROWTH_BYTES_MAX), True
-    if function.name == "replace" and len(operands) == 3:
+    if function.name in ("replace", "regexp_replace") and len(operands) >= 3:
         return min(operands[0] * max(1, operands[2]), operands[0] + STRING_GROWTH_BYTES_MAX), True
     return longest, function.kind is not SqlFunctionKind.WINDOW and function.name not in ("min", "max")

@@ -20,7 +20,7 @@ from tests.support.memory_tables import MemoryTables
 pytestmark = pytest.mark.slow(seconds=10)
 
 CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest translations
-CONSTANT_ARGUMENTS = {"width": "1mo", "origin": "5", "skip_nulls": "true"}
+CONSTANT_ARGUMENTS = {"width": "1mo", "origin": "5", "skip_nulls": "true", "replacement": "'ab'", "flags": "'g'"}
 TIME, TEST = "CAST({} AS TIMESTAMP)", "CAST({} AS BOOLEAN)"
 # fmt: off
 OPERATORS = [

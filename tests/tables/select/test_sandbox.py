@@ -44,7 +44,7 @@ def test_queries_cannot_name_files_settings_or_other_functions(db: MemoryTables,
         "SELECT * FROM duckdb_settings()",
         "SELECT * FROM input0",
         "SELECT current_setting('temp_directory')",
-        "SELECT repeat('a', 1000)",
+        "SELECT bar(1, 0, 1, 1000)",
         "EXPLAIN ANALYZE LOAD json",
     ):
         with pytest.raises(
@@ -83,7 +83,17 @@ def test_generated_sql_contains_no_user_text(db: MemoryTables):
     assert db.query(text) == (['secret"label:STRING', "_col1:INT64"], [("secret'); --", 1)])
 
 
-@pytest.mark.parametrize("step", ["s || s", "replace(s, 'a', 'aa')"])
+@pytest.mark.parametrize(
+    "step",
+    [
+        "s || s",
+        "replace(s, 'a', 'aa')",
+        "repeat(s, 2)",
+        "concat_ws(s, '', '', '')",
+        "lpad(s, 2 * length(s))",
+        r"regexp_replace(s, '.+', '\0\0')",
+    ],
+)
 def test_strings_cannot_grow_without_bound(db: MemoryTables, step):
     text = "SELECT secret_tag AS s FROM secret_table"
     for _ in range(17):

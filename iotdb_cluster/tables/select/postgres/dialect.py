@@ -11,9 +11,12 @@ from iotdb_cluster.tables.select.expressions import COMMON_NODES
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.postgres.aggregates import POSTGRES_AGGREGATES
 from iotdb_cluster.tables.select.postgres.lexer import split_query
+from iotdb_cluster.tables.select.postgres.math_functions import MATH_CALLS, MATH_OPERATORS
 from iotdb_cluster.tables.select.postgres.names import column_label, decode_names
-from iotdb_cluster.tables.select.postgres.nodes import POSTGRES_NODES
+from iotdb_cluster.tables.select.postgres.nodes import GENERAL_CALLS, POSTGRES_NODES
+from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN_OPERATORS
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
+from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
 
 
 def _message(text: str) -> str:
@@ -27,12 +30,21 @@ POSTGRES_DIALECT = SqlDialect(
         **{node: translation for node, translation in COMMON_NODES.items() if node is not exp.Extract},
         **POSTGRES_NODES,
     },
-    operators={},
+    operators={
+        **PATTERN_OPERATORS,
+        **MATH_OPERATORS,
+    },
     functions={
-        **{name: FUNCTIONS[name] for name in ("coalesce", "greatest", "least")},
+        **{name: FUNCTIONS[name] for name in ("coalesce", "greatest", "least", "pi")},
+        **POSTGRES_STRING_FUNCTIONS,
         **POSTGRES_AGGREGATES,
     },
-    calls={},
+    calls={
+        **GENERAL_CALLS,
+        **MATH_CALLS,
+        **STRING_CALLS,
+        **PATTERN_CALLS,
+    },
     relations=(),
     label=column_label,
     message=_message,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC
+from functools import partial
 from typing import Any
 
 from sqlglot import exp
@@ -17,11 +18,25 @@ from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler
 from iotdb_cluster.tables.select.operators import any_of, between
 from iotdb_cluster.tables.select.parser import Conversion, operands
 from iotdb_cluster.tables.select.postgres.casts import apply_modifiers
+from iotdb_cluster.tables.select.postgres.math_functions import bitwise_not
 from iotdb_cluster.tables.select.postgres.names import decode_names
-from iotdb_cluster.tables.select.postgres.rules import is_unknown, rules_of, shared_type
+from iotdb_cluster.tables.select.postgres.patterns import PATTERN_NODES
+from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, rules_of, shared_type
+from iotdb_cluster.tables.select.postgres.strings import concatenate
 from iotdb_cluster.tables.select.postgres.text_input import parse_input
 from iotdb_cluster.tables.select.postgres.type_names import type_of_name, type_of_oid
-from iotdb_cluster.tables.select.types import BOOLEAN, INSTANTS, INT32, INT64, NUMERIC, STRING, fits
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    FLOATS,
+    INSTANTS,
+    INT32,
+    INT64,
+    NUMERIC,
+    STRING,
+    VARCHAR,
+    fits,
+    is_numeric,
+)
 from iotdb_cluster.tables.select.values import NULL, SqlValue, computed_value, constant, evaluate_once, names_in
 
 PARAMETERS_MAX = 65_535
@@ -109,7 +124,45 @@ def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:
     return compiler.value(node.this)
 
 
+def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate nullif, whose result has the type in which = takes the first argument."""
+    rules = rules_of(compiler)
+    value, other = rules.typed_operands(*compiler.arguments(node, 2))
+    if value.type is VARCHAR:
+        value = rules.cast(value, STRING)
+    elif value.type not in FLOATS and (other.type in FLOATS or is_numeric(other.type)):
+        value = rules.adapt(value, number_type(value.type, other.type))
+    sql = evaluate_once(
+        (value, other), lambda x, y: f"CASE WHEN {rules.compare('=', x, y).sql} THEN NULL ELSE {x.sql} END"
+    )
+    return computed_value(sql, value.type)
+
+
+def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return computed_value(
+        " + ".join(("0", *(f"CAST({value.sql} {test} AS INTEGER)" for value in compiler.arguments(node)))), INT32
+    )
+
+
+def _cast_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node, 1)
+    return rules_of(compiler).adapt(value, type_of_name(node.name))
+
+
+def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
+    return concatenate(compiler, compiler.value(node.this), compiler.value(node.expression))
+
+
+GENERAL_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    **dict.fromkeys(("date", "text", "bool", "int2", "int4", "int8", "float4", "float8", "timestamptz"), _cast_call),
+    "nullif": _nullif,
+    "num_nulls": partial(_count_nulls, "IS NULL"),
+    "num_nonnulls": partial(_count_nulls, "IS NOT NULL"),
+}
 POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+    **PATTERN_NODES,
+    exp.DPipe: _concatenation,
+    exp.BitwiseNot: bitwise_not,
     exp.Literal: _literal,
     exp.Neg: _negative,
     Conversion: _conversion,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import typing
 from collections.abc import Sequence
 from dataclasses import replace
@@ -11,6 +12,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.calls import TableSqlFunction
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.operators import MIRRORED, comparison_facts, value_bounds
 from iotdb_cluster.tables.select.postgres.arithmetic import float_arithmetic, integer_arithmetic
@@ -56,6 +58,11 @@ _LADDERS: tuple[tuple[Type, ...], ...] = (
     (*ALL_INTEGERS, OID),
     DATE_TIMES,
     (TIME_OF_DAY, INTERVAL),
+)
+# Families of PostgreSQL's functions. Those that the dialect lacks are reported as unsupported, not as misspelled.
+_MISSING_FUNCTIONS = re.compile(
+    r".*(json|xml|range|uuid).*|(array|bit|convert|generate|get|justify|make|pg|regexp|regr|set|string|to|ts)_.*|sha\d+"
+    r"|a?(sin|cos|tan|cot)d?|random.*|decode|overlay|normalize|factorial|gcd|lcm|(min_)?scale|row|current_time|point"
 )
 _SAMPLES: dict[Type, str] = {
     **dict.fromkeys(DATE_TIMES, "2000-01-01"),
@@ -107,13 +114,12 @@ class PostgresRules(TypeRules):
     """The type rules of the PostgreSQL dialect."""
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
-        if not value.is_untyped:
-            return convert(value, target, self.calendar)
-        if number := value.placeholder:
-            self.parameter_types.setdefault(number, target)
+        if (number := value.placeholder) and value.type in STRING_TYPES:
+            if value.is_untyped:
+                self.parameter_types.setdefault(number, target)
             sample = "{}" if isinstance(target, ArrayType) else _SAMPLES.get(target, "1")
             return replace(self.cast(constant(sample, STRING), target), placeholder=number)
-        return self.cast(replace(value, is_untyped=False), target)
+        return convert(replace(value, is_untyped=False) if value.is_untyped else value, target, self.calendar)
 
     def adapt(self, value: SqlValue, target: Type) -> SqlValue:
         """Cast a value to the PostgreSQL type of `target`, in the cheapest representation that holds it exactly."""
@@ -169,8 +175,7 @@ class PostgresRules(TypeRules):
             return self._compare_time(symbol, left, right)
         first, second = self.comparable(left, right, symbol)
         facts = comparison_facts(symbol, first, second)
-        admits_nan = left.type in FLOATS and symbol[0] == ">"  # it is greater than all numbers, but within no bounds
-        if is_number(right.type) and right.constant is not None and not admits_nan:
+        if is_number(right.type) and right.constant is not None:
             facts = replace(facts, bounds=value_bounds(symbol, left, constant(float(right.constant), DOUBLE)))
         return computed_value(f"{first.sql} {symbol} {second.sql}", BOOLEAN, facts)
 
@@ -242,6 +247,12 @@ class PostgresRules(TypeRules):
                     raise no_function(function.name, values)
                 arguments.append(self.cast(value, targets[0]))
         return arguments
+
+    def unknown_function(self, name: str) -> CallerError:
+        if _MISSING_FUNCTIONS.fullmatch(name):
+            return unsupported(f"the function {name}")
+        message = f"function {shorten(name)} does not exist or is not supported; see docs/postgres-sql.md"
+        return semantic_error(message, "42883")
 
     def output(self, value: SqlValue) -> SqlValue:
         kind = value.type
