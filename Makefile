@@ -17,7 +17,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -111,6 +111,9 @@ bench-senders: env ## small writes of many senders, compared with InfluxDB: SEND
 bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
 	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
+
+bench-rollup: env ## the CPU time that an hourly materialized view adds to a load: WEEKS=52; ARGS=--help
+	$(PY) -m bench.history.rollup --seed $(SEED) $(if $(WEEKS),--weeks $(WEEKS)) $(ARGS)
 
 bench-history: env ## years of data and analytic queries, compared with DuckDB: PARTS="history tree nodes short untidy analytics billion"; QUERIES; DATA=dir; SMALL=1; ARGS=--help
 	$(PY) -m bench.history --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \

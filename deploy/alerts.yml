@@ -74,6 +74,15 @@ groups:
             The dashboard shows the status codes, and docs/status-codes.md explains them. 413: memory or disk is full;
             500: an internal error, see the log; 70x: other nodes are not responding.
 
+      - alert: IotdbRollupFallsBehind
+        expr: max by (job, view) (iotdb_rollup_lag_seconds) > 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The materialized view {{ $labels.view }} is {{ $value | humanizeDuration }} behind its source"
+          description: >-
+            SHOW MATERIALIZED VIEWS has its last error. Rows that expire before it catches up will be missing from it.
+
       - alert: IotdbSlowDisk
         expr: histogram_quantile(0.9, rate(iotdb_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m

@@ -89,6 +89,10 @@ class TableCatalog:
         """Return the source of a materialized view, or None if it was dropped or the table is not such a view."""
         return None if table.rollup is None else self.by_id(table.rollup.source_database, table.rollup.source_id)
 
+    def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
+        """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
+        return self._ttl(table.database, ttl_ms, table.view is not None or table.rollup is not None)
+
     # --- changing -----------------------------------------------------------------------------------------------------
 
     def apply(self, change: changes.AnyChange, *, keeps_backslashes: bool = False) -> tuple[list[Table], Table | None]:
@@ -264,8 +268,7 @@ class TableCatalog:
                 _check_name(name, "table")
                 return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
-                is_view = table.view is not None or table.rollup is not None
-                return structs.replace(table, ttl_ms=self._ttl(table.database, ttl_ms, is_view))
+                return structs.replace(table, ttl_ms=self.ttl_for(table, ttl_ms))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
                 return _with_columns(table, [new for new in columns if not (skips and new.name in table.by_name)])
             case changes.SetComment(column=None, comment=comment):

@@ -68,6 +68,7 @@ class MetricsCollector:
             self._log_metrics,
             self._storage_metrics,
             self._metadata_metrics,
+            self._rollup_metrics,
             self._cache_metrics,
             self._peer_metrics,
         )
@@ -125,6 +126,17 @@ class MetricsCollector:
             "retired_partitions_total", "Empty time partitions retired by this node", cleanup.retired_partitions
         )
         yield _scalar("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
+
+    def _rollup_metrics(self) -> Iterator[Metric]:
+        jobs, labels = self._coordinator.tables.rollup_jobs, ("view",)
+        views = [((progress.view.full_name,), progress) for progress in jobs.progress.values()]
+        lags = [(name, jobs.status(progress).lag_ms / 1000) for name, progress in views]
+        yield Metric("rollup_lag_seconds", "Age of the oldest change that a materialized view may lack", lags, labels)
+        failing = [(name, float(progress.failure is not None)) for name, progress in views]
+        yield Metric("rollup_failing", "1 if the last refresh of a materialized view failed, else 0", failing, labels)
+        for step in ("computed", "written"):
+            rows = [(name, float(progress.counters[step])) for name, progress in views]
+            yield Metric(f"rollup_{step}_rows_total", f"Rows of a materialized view {step} by refreshes", rows, labels)
 
     def _client_metrics(self) -> Iterator[Metric]:
         service = self._coordinator.port.service

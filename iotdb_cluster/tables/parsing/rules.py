@@ -43,8 +43,10 @@ class CommonRules:
 
     if_not_exists = details = or_replace = restrict = with_option = option_for = if_exists
 
-    def is_view(self, keyword: Token) -> bool:
-        return keyword.upper() == "VIEW"
+    def kind(self, *keywords: Token) -> st.RelationKind | None:
+        """Return the kind of view that a statement names, or None for TABLE, which most statements use for any kind."""
+        kind = st.RelationKind(" ".join(keywords).upper())
+        return None if kind is st.RelationKind.TABLE else kind
 
     def table(self, *names: Token) -> GrantScope:
         return resolve_table(*names)
@@ -76,11 +78,15 @@ class SessionRules:
     def show_tables(self, details: bool, database: Token | None = None) -> st.ShowTables:
         return st.ShowTables(current_database() if database is None else fold_name(database), details)
 
+    def show_rollups(self, database: Token | None = None) -> st.TableSelect:
+        where = "" if database is None else " WHERE database = '{}'".format(fold_name(database).replace("'", "''"))
+        return st.TableSelect(f"SELECT * FROM {INFORMATION_SCHEMA}.materialized_views{where}")
+
     def describe(self, table: GrantScope, details: bool) -> st.Describe:
         return st.Describe(table, details)
 
-    def show_create(self, is_view: bool, table: GrantScope) -> st.ShowCreate:
-        return st.ShowCreate(table, is_view)
+    def show_create(self, kind: st.RelationKind | None, table: GrantScope) -> st.ShowCreate:
+        return st.ShowCreate(table, kind)
 
     def show_create_database(self, name: Token) -> st.ShowCreate:
         return st.ShowCreate(GrantScope(fold_name(name)))

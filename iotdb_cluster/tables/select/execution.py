@@ -71,6 +71,7 @@ class TableQueryOptions:
     pushdown: bool = True
     target_id: int | None = None
     fragments: bool = True
+    time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
     dialect: SqlDialect = TABLE_DIALECT
     session: PostgresSession | None = None
     parameters: tuple[BoundParameter, ...] = ()
@@ -189,7 +190,8 @@ class Execution:
         """
         query, inputs = self._translation(text, unreduced, push_states=push_states), {}
         try:
-            for scan in query.scans:
+            for planned in query.scans:
+                scan = planned.within(*self._options.time_range) if self._options.time_range else planned
                 opened = yield from open_input(scan, self._reader, self._connection, may_decline=not unreduced)
                 inputs[scan.name] = opened
         except SparseWindowsError:

@@ -13,7 +13,15 @@ from iotdb_cluster.tables.select.operators import all_of
 from iotdb_cluster.tables.select.picks import select_with_picks
 from iotdb_cluster.tables.select.plans import RowPredicate, TimeLimit, WindowRead
 from iotdb_cluster.tables.select.pushdown import keeps_whole_devices
-from iotdb_cluster.tables.select.scopes import ColumnOrigin, OrderTerm, Relation, Workspace, ascending
+from iotdb_cluster.tables.select.scopes import (
+    ColumnOrigin,
+    GroupedSelect,
+    OrderTerm,
+    Relation,
+    RelationField,
+    Workspace,
+    ascending,
+)
 from iotdb_cluster.tables.select.state_pushdown import push_states, unmerged_columns
 from iotdb_cluster.tables.select.times import Bins
 from iotdb_cluster.tables.select.types import TIMESTAMP
@@ -45,6 +53,10 @@ class GroupByTranslator:
             for name in names_in(field.value.sql)
             if name not in grouped
         }
+
+    def record(self, fields: Sequence[RelationField]) -> None:
+        """Record the grouping and its select list in the workspace, for the analysis of materialized views."""
+        self._workspace.grouped_selects.append(GroupedSelect(self._keys, fields, self._select_state.bins))
 
     def resolve(self, sql: str) -> str:
         """Rewrite an expression over input rows to use the group keys. Raises CallerError for an ungrouped column."""

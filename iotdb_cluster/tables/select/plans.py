@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from sqlglot import exp
 
@@ -121,6 +121,10 @@ class ScanPlan:
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
+
+    def within(self, low: int, high: int) -> ScanPlan:
+        """Return a copy of the plan that reads only the rows in [low, high]."""
+        return replace(self, low=max(self.low, low), high=min(self.high, high))
 
     def narrow(self, low: int, high: int) -> None:
         self.low, self.high = max(self.low, low), min(self.high, high)

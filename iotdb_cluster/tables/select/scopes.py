@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import NamedTuple
@@ -18,7 +18,7 @@ from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.times import Bins, Calendar
 from iotdb_cluster.tables.select.types import Type
 from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key
 
@@ -147,6 +147,14 @@ class ColumnScope:
         return match.value
 
 
+class GroupedSelect(NamedTuple):
+    """The group keys and the select list of an aggregation, over its input rows. `bins` has the time windows by SQL."""
+
+    keys: Sequence[SqlValue]
+    fields: Sequence[RelationField]
+    bins: Mapping[str, Bins]
+
+
 @dataclass(slots=True)
 class Workspace:
     """The mutable state shared by all parts of one query's translation.
@@ -167,6 +175,7 @@ class Workspace:
     scans: list[ScanPlan] = field(default_factory=list)
     definitions: dict[str, str] = field(default_factory=dict)
     operations: dict[str, None] = field(default_factory=dict)
+    grouped_selects: list[GroupedSelect] = field(default_factory=list)
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None
     parameters: Sequence[BoundParameter] = ()

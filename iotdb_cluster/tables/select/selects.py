@@ -102,6 +102,7 @@ class SelectTranslator:
         if grouping is None and self._distinct:
             grouping = self._push_distinct([field.value for field in fields], order)
         if grouping is not None:
+            grouping.record(fields)
             body = grouping.translate(body, self._conditions, self._remaining, test)
             fields = [
                 RelationField(field.label, SqlValue(grouping.resolve(field.value.sql), field.value.type))

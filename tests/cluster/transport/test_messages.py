@@ -22,16 +22,20 @@ from iotdb_cluster.cluster.transport import (
     schema_messages,
 )
 from iotdb_cluster.cluster.transport import messages as m
+from iotdb_cluster.cluster.transport import rollup_messages as rollups
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
+from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
 
 METHODS = {
-    method.name: method for method in (vars(m) | vars(schema_messages)).values() if isinstance(method, PeerMethod)
+    method.name: method
+    for method in (vars(m) | vars(schema_messages) | vars(rollups)).values()
+    if isinstance(method, PeerMethod)
 }
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
 SETTINGS = {
@@ -61,6 +65,9 @@ READ_POINTS = m.ReadPoints(
 # Each row has the method name, the released JSON (or raw bytes), and the equivalent typed message.
 REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
+    ("read tracker", '{"group":3,"view":7}', rollups.ReadTracker(3, 7)),
+    ("await refresh", '{"database":"plant","table":7,"ticket":[1,2,3]}', rollups.AwaitRefresh("plant", 7, (1, 2, 3))),
+    ("rollup status", "null", None),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     ("insert compared", b"entry", b"entry"),
     ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
@@ -236,6 +243,28 @@ WITHOUT_RESPONSE = (
 )
 RESPONSES: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_RESPONSE),
+    (
+        "read tracker",
+        '{"tracker":{"source":{"databases":[5],"prefix":"root.a","attributes":["2"],"width":10,"origin":1,'
+        '"version":"v"},"claim":[1,2,3],"pending":[[1,10]],"claimed":[[21,30]],"pending_devices":["a"],'
+        '"claimed_devices":["b"],"expired_before":4},"is_receiving":false}',
+        rollups.TrackerResponse(
+            ChangeTracker(
+                TrackedSource((5,), "root.a", ("2",), 10, 1, "v"), (1, 2, 3), ((1, 10),), ((21, 30),), ("a",), ("b",), 4
+            ),
+            False,
+        ),
+    ),
+    (
+        "await refresh",
+        '{"ticket":[1,2,3],"is_current":false,"failure":{"message":"m","is_lasting":true,"may_quote_rows":true}}',
+        rollups.RefreshOutcome((1, 2, 3), False, rollups.RefreshFailure("m", True, True)),
+    ),
+    (
+        "rollup status",
+        '[{"table":7,"state":"CURRENT","lag_ms":9,"failure":null}]',
+        [rollups.RollupStatus(7, "CURRENT", 9, None)],
+    ),
     ("purge columns", "null", None),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "shard devices", "empty shards")),
     (

@@ -56,15 +56,48 @@ class TableQueries:
         """Run a query or EXPLAIN to its first rows; see `TableQueryOptions` for `target_id`. Raises CallerError."""
 
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
-            from iotdb_cluster.cluster.coordinator.tables.reader import table_reader
+            from iotdb_cluster.cluster.coordinator.tables.reader import ClusterTableReader
             from iotdb_cluster.tables.select.execution import Execution
 
             options = self._options(call, start_ms, target_id=target_id)
-            return Execution(connection, table_reader(self._node, call.session, start_ms), options, read)
+            return Execution(connection, ClusterTableReader(self._node, call.session, start_ms), options, read)
 
         return await self._queries.execute_with(
             call, lambda runner: runner.with_timeout(partial(self._start, call, create, runner))
         )
+
+    async def execute_in_range(
+        self, call: StatementCall, reader_at: Callable[[int], TableReader], time_range: tuple[int, int]
+    ) -> ResultSet:
+        """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(now_ms)`."""
+
+        def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
+            from iotdb_cluster.tables.select.execution import Execution
+
+            return Execution(
+                connection, reader_at(start_ms), self._options(call, start_ms, time_range=time_range), read
+            )
+
+        async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
+            runner.reads.require_latest()
+            return await runner.with_timeout(partial(self._start, call, create, runner))
+
+        return await self._queries.execute_with(call, start)
+
+    async def select_integers(self, call: StatementCall, sql: str) -> list[int]:
+        """Run generated SQL that reads no table, and return its only column."""
+
+        async def compute(runner: QueryStepRunner) -> list[int]:
+            lease = await self._lease(call, runner)
+            calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, lease.connection.interrupt)
+            with self._requeue_if_exhausted(lease):
+                return list((await calls.run(partial(lease.connection.table, sql, {}))).column(0).to_pylist())
+
+        return await self._queries.compute(call, compute)
+
+    async def load(self) -> None:
+        """Import the query engine's libraries on a worker, unless that is done."""
+        await self._engines.load()
 
     async def execute_postgres(
         self, call: StatementCall, session: PostgresSession, parameters: Sequence[BoundParameter] = ()

@@ -8,6 +8,7 @@ import pyarrow as pa
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.coordinator.tables.rollups.listing import rollup_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
@@ -27,18 +28,14 @@ from iotdb_cluster.tables.scans import (
     DeviceList,
     FragmentScan,
     RowScan,
-    TableReader,
     TableScan,
 )
 from iotdb_cluster.tables.state_scans import AggregateCursor, LatestCursor
 
 
-def table_reader(node: NodeContext, session: Session, now_ms: int) -> TableReader:
-    """Return a statement's table reader. Its requests must be served by a `StatementReads` for the same user."""
-    return _Reader(node, session, now_ms)
+class ClusterTableReader:
+    """A statement's `TableReader`. Its requests must be served by a `StatementReads` for the same user."""
 
-
-class _Reader:
     def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
         self._node = node
         self._access = TableAccess(node, session)
@@ -71,6 +68,8 @@ class _Reader:
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         if table.name == "queries":
             rows = list(map(self._query_row, (yield ListQueries())))
+        elif table.name == "materialized_views":
+            rows = yield from rollup_rows(self._node, self._access)
         elif table.name == "databases":
             rows = self._access.database_rows()
         else:
@@ -85,7 +84,7 @@ class _Reader:
         return str(query.id), start, query.id // QUERY_IDS_PER_NODE, seconds, query.statement
 
 
-class PostgresReader(_Reader):
+class PostgresReader(ClusterTableReader):
     """The reader of a PostgreSQL session, in which the tables of the session's database form the schema `public`."""
 
     def table(self, database: str | None, name: str) -> Table:
