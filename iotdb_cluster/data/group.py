@@ -196,7 +196,6 @@ class DataGroup:
         # A slot's newest epoch in this node's meta state. The group's log may not have that decision yet, or may have
         # lost it in a forced recovery.
         self.meta_epoch_of: Callable[[int], int] = _no_epoch
-        self.moving_entries = 0  # entries about slot moves, applied since the replica was opened
         self.instance_id = next(_INSTANCE_IDS)  # identifies this object within the process; never reused
         self.applied = index
         self.applied_term = term
@@ -275,7 +274,7 @@ class DataGroup:
 
     def slots(self) -> dict[int, int]:
         """Return the epoch of every slot that this group owns, including fenced slots."""
-        return {slot: state.epoch for slot, state in sorted(self._state.slots.items()) if state.owned}
+        return {slot: state.epoch for slot, state in self._state.slots.items() if state.owned}
 
     def is_fenced(self, slot: int) -> bool:
         """Return whether the slot is fenced for a move."""
@@ -705,7 +704,6 @@ class DataGroup:
         """Apply an entry about slot moves."""
         del header, is_duplicate
         handoff, state = self.handoff, self._state
-        self.moving_entries += 1
         match body:
             case OwnSlots():
                 return handoff.own(state, index, body)

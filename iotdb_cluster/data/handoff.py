@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status, SystemFault, check
@@ -139,7 +139,8 @@ class Handoff:
     def fence(self, state: DataGroupState, body: Fence) -> None:
         self.check_fence(state, body)
         for slot, epoch in slots_in(body.slots).items():
-            state.slots[slot] = replace(state.slots[slot], move=body.move, fence=epoch)
+            owned = state.slots[slot]
+            state.slots[slot] = SlotState(owned.epoch, owned.meta_index, move=body.move, fence=epoch)
 
     def check_drop(self, state: DataGroupState, body: DropSlots) -> dict[int, SlotState]:
         """Validate a DROP_SLOTS entry, and return the new states of the slots that it removes."""
