@@ -258,7 +258,7 @@ class FileFetcher:
         targets = [_IncomingFile(self._node.world, file, path) for file, path in files]
         try:
             for piece in self._pieces(targets, urgent):
-                if len(in_flight) >= (1 if self._bandwidth.busy else COPY_PIECES_IN_FLIGHT):
+                if len(in_flight) >= COPY_PIECES_IN_FLIGHT // (2 if self._bandwidth.busy else 1):
                     await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
                 if not urgent:
                     await self._bandwidth.receiving.wait(piece.length, self._bandwidth.bytes_per_s)

@@ -45,8 +45,8 @@ def test_join_finishes_on_slow_disks(
 
 @pytest.mark.slow(seconds=4)
 def test_join_reports_the_time_that_it_still_takes() -> None:
-    with Trial(1, nodes=2, replication=1, migration_bytes_per_s=300, shared_shards_min=1_000) as trial:
-        fill(trial, 60)
+    with Trial(1, nodes=2, replication=1, migration_bytes_per_s=800, shared_shards_min=1_000) as trial:
+        fill(trial, 180)
         begin_join(trial)
         reports = []
         while (status := trial.send_command(2, "migration"))["change"]:
