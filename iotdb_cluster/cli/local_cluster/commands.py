@@ -109,7 +109,7 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
     if started:
         click.echo(f"{len(started)} of {len(present)} nodes started in {time.monotonic() - started_at:.1f} s")
     else:
-        click.echo(f"all {len(present)} nodes are running")
+        click.echo(f"all {len(present)} nodes are running" if len(present) > 1 else "the node is running")
     click.echo(f"clients connect to 127.0.0.1, port {ports}, user root, password root")
     click.echo(f"console: http://127.0.0.1:{first.web_port}")
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
