@@ -98,6 +98,12 @@ MQTT_CONNECT_MS_MAX = 10_000  # from the connection to the end of its first pack
 MQTT_MESSAGES_OPEN_MAX = 100  # unstored messages per connection; beyond this, reading pauses
 MQTT_BATCH_ROWS = 200  # rows per insert, which bounds the time on the event loop
 
+# --- PostgreSQL port --------------------------------------------------------------------------------------------------
+POSTGRES_CONNECTIONS_MAX = 1_000  # default of postgres_max_connections
+POSTGRES_LOGIN_MS_MAX = 60_000  # from the connection to the end of its login, which may be throttled
+POSTGRES_STARTUP_BYTES_MAX = 10_000  # size of a message before the login
+POSTGRES_MESSAGE_BYTES_MAX = STATEMENT_CHARS_MAX  # size of any other message of a client
+
 # --- consensus --------------------------------------------------------------------------------------------------------
 ENTRY_BYTES_MAX = 4 * MIB  # size of a log entry; larger calls are split by group, then by rows
 ENTRY_POINTS_BYTES_MAX = ENTRY_BYTES_MAX - 128  # size of an entry's points, excluding its header

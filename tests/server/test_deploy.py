@@ -47,6 +47,7 @@ def reachable_ports(settings: Settings) -> set[int]:
         settings.address.client_port: settings.client_listen_host,
         settings.web_port: settings.web_listen_host,
         settings.mqtt_port: settings.mqtt_listen_host,
+        settings.postgres_port: settings.postgres_listen_host,
         settings.influx_port: settings.influx_listen_host,
     }
     return {port for port, host in listeners.items() if host in ("", "0.0.0.0")}

@@ -278,7 +278,7 @@ _CLUSTER: list[ConfigKey] = [
         "false",
         "web_plain_passwords",
         "bool",
-        "if true, web_port accepts passwords from other machines without TLS, in clear text",
+        "if true, web_port and postgres_port accept passwords from other machines without TLS, in clear text",
     ),
     _c(
         "max_raft_log_persist_data_size_per_file",
@@ -477,6 +477,13 @@ _ENGINE: list[ConfigKey] = [
        "finer than timestamp_precision is rejected instead of truncated"),
     _e("influx_legacy_backslashes", "true", "influx_legacy_backslashes", "bool", "if true, line protocol for tables "
        "created before release 0.4 reads two backslashes in a name or tag as one, so that their devices continue"),
+    _e("enable_postgres_port", "false", "postgres_enabled", "bool", "PostgreSQL clients can read tables: "
+       "docs/postgres.md"),
+    _e("postgres_host", "127.0.0.1", "postgres_listen_host", "listen", "listen address of postgres_port; 0.0.0.0 "
+       "means all"),
+    _e("postgres_port", "5432", "postgres_port", "port", "port for PostgreSQL clients"),
+    _e("postgres_max_connections", "1000", "postgres_connections_max", "positive", "maximum number of PostgreSQL "
+       "sessions of a node"),
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.coordinator.access.logins import Logins
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.admin.activity import ClusterActivity
 from iotdb_cluster.cluster.coordinator.admin.administration import Administration
+from iotdb_cluster.cluster.coordinator.admin.backends import PostgresBackends
 from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterMaintenance
 from iotdb_cluster.cluster.coordinator.admin.reloading import ConfigReloader
 from iotdb_cluster.cluster.coordinator.client_handler import CoordinatorHandler
@@ -81,6 +82,7 @@ class Coordinator:
         self.tables = tables = TableStatements(
             services, queries, changes, writes, statements, privileges, audit, scheduler, self._next_query_id
         )
+        self.backends = PostgresBackends(node)
         self.logins = Logins(node, audit)
         calls = CoordinatorHandler(
             node,

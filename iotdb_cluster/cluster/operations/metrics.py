@@ -156,6 +156,7 @@ class MetricsCollector:
             self._node.requests.open,
         )
         yield _scalar("connections", "Open client connections", service.connections)
+        yield _scalar("postgres_sessions", "Open sessions of the PostgreSQL port", len(self._coordinator.backends))
         received, sent = service.traffic()
         yield _scalar("client_received_bytes_total", "Bytes received from clients", received)
         yield _scalar("client_sent_bytes_total", "Bytes sent to clients", sent)

@@ -436,6 +436,18 @@ class CheckupReport(PeerMessage, frozen=True):
     line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
 
 
+class SignalBackend(PeerMessage, frozen=True):
+    """A request to cancel the statement of a PostgreSQL session, or to end the session.
+
+    It comes from `user` or, if that is None, from a client that must have the session's `secret`.
+    """
+
+    pid: int
+    secret: int
+    user: str | None = None
+    terminates: bool = False
+
+
 class KillQueryRequest(PeerMessage, frozen=True):
     """A request to kill the query with this id, or all queries if `id` is None."""
 
@@ -451,6 +463,7 @@ LOAD = PeerMethod("load", NoneType, NodeLoad)
 HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms
 CHECKUP = PeerMethod("checkup", NoneType, CheckupReport)
+SIGNAL_BACKEND = PeerMethod("signal backend", SignalBackend, bool)
 KILL_QUERY = PeerMethod("kill query", KillQueryRequest, int)
 # the applied index, and the digest at that index
 DIGEST = PeerMethod("digest", AppliedIndexRequest, tuple[int, str], read=True)

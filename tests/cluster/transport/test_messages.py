@@ -190,6 +190,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("clock", "null", None),
     ("checkup", "null", None),
     ("kill query", '{"id":1000000000036}', m.KillQueryRequest(1000000000036)),
+    ("signal backend", '{"pid":7,"secret":0,"user":"u","terminates":true}', m.SignalBackend(7, 0, "u", True)),
     ("kill query", '{"id":null}', m.KillQueryRequest(None)),
     ("digest", '{"group":1,"index":23}', m.AppliedIndexRequest(1, 23)),
     ("content", '{"group":1}', m.GroupRequest(1)),
@@ -379,6 +380,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '"machine":{"backlog_max":4096.0},"settings":{"consistency_level":"strong"},"warnings":["x: y"]}',
         m.CheckupReport("0.2.0", 1.5, 7, 1, [3], {"backlog_max": 4096.0}, {"consistency_level": "strong"}, ["x: y"]),
     ),
+    ("signal backend", "true", True),
     ("kill query", "1", 1),
     ("digest", '[23,"2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"]', (23, DIGEST)),
     (
