@@ -323,7 +323,7 @@ _CLUSTER: list[ConfigKey] = [
         "100000",
         "uncommitted_entries_max",
         "positive",
-        "limit of uncommitted entries of a group; beyond it writes wait, then fail with 413",
+        "limit of uncommitted entries of a group; beyond it writes wait, then fail with 606 (0.12: 413)",
     ),
     _c(
         "unapplied_raft_log_num_for_reject_threshold",
@@ -359,8 +359,8 @@ _CLUSTER: list[ConfigKey] = [
         "1073741824",
         "disk_free_min_bytes",
         "count",
-        "disk reserve: with less free space inserts fail with 413, and a leader transfers leadership to a member "
-        "that has more",
+        "disk reserve: with less free space inserts fail with 606 (0.12: 413), and a leader transfers leadership "
+        "to a member that has more",
     ),
     _c("start_timeout_ms", "300000", "start_timeout_ms", "positive", "how long the first start waits for a quorum"),
     _refused(CLUSTER_FILE, "open_server_rpc_port", "true", "no port bypasses the cluster"),
@@ -433,7 +433,8 @@ _ENGINE: list[ConfigKey] = [
     _e("memtable_size_threshold", "67108864", "memtable_flush_bytes", "positive", "size in bytes at which the "
        "memtables of a group are flushed"),
     _e("memtable_memory_mb", "", "memtable_bytes_max", "megabytes", "limit for all memtables of the node, including "
-       "flushed ones that cursors still read; beyond it writes wait, then fail with 413; default: a quarter of the "
+       "flushed ones that cursors still read; beyond it writes wait, then fail with 606 (0.12: 413); "
+       "default: a quarter of the "
        "memory available to the process"),
     _e("unseq_memtable_flush_interval_in_ms", "3600000", "memtable_flush_age_ms", "positive", "memtables are flushed "
        "after this time"),
