@@ -38,8 +38,8 @@ class _RowKeys:
     """Numbers the rows of a view by device and time. Equal `keys` mean the same row, and keys sort by device first."""
 
     def __init__(self, view: Table, times: Int64Array, tags: Sequence[Column]) -> None:
-        groups: Int64Array = np.zeros(len(times), np.int64)
-        for tag in tags:
+        groups: Int64Array = _codes(tags[0], ClientType.STRING) if tags else np.zeros(len(times), np.int64)
+        for tag in tags[1:]:
             codes = _codes(tag, ClientType.STRING)
             groups = _codes(Column(DataType.INT64, groups * len(times) + codes), ClientType.INT64)
         examples = np.zeros(int(groups.max()) + 1, np.int64)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from iotdb_cluster.cli.shell.splitter import split_statements
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from tests.support.simulated_cluster import Trial
@@ -189,3 +190,8 @@ def test_failing_window_is_reported_and_does_not_block_the_others(trial: Trial, 
     sql(f"INSERT INTO meters (time, note) VALUES ({HOUR}, '2')")
     assert refreshed(sql) == [(0, 1), (HOUR, 2), (2 * HOUR, 3)]
     assert status(sql)["last_error"] is None
+
+
+def test_shell_keeps_the_lines_of_a_definition_together() -> None:
+    lines = ["CREATE MATERIALIZED VIEW hourly", "WITH (TTL=5) AS", HOURLY_QUERY, "REFRESH MATERIALIZED VIEW hourly"]
+    assert list(split_statements(lines)) == ["\n".join(lines[:3]), lines[3]]
