@@ -16,7 +16,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.execution import TableQueryOptions
 from iotdb_cluster.tables.select.parser import parse
 from iotdb_cluster.tables.select.scopes import GroupedSelect, Workspace
-from iotdb_cluster.tables.select.times import Bins
+from iotdb_cluster.tables.select.temporal.bins import Bins
 from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import client_type
 from iotdb_cluster.tables.select.values import names_in

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Any
 
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import POSTGRES_STRINGS, Type, common_type, type_name
@@ -37,7 +38,11 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class SqlCall:
-    """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window."""
+    """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window.
+
+    `order` is the ORDER BY inside the call, and `descending` the direction of WITHIN GROUP. `window` returns the column
+    that holds a window function over the group. The columns in `device` identify the device of the arguments.
+    """
 
     values: Sequence[SqlValue]
     calendar: Calendar
@@ -45,6 +50,10 @@ class SqlCall:
     filter: str = ""
     ignore_nulls: bool = False
     over: str = ""
+    order: str = ""
+    descending: bool = False
+    window: Callable[[GroupWindow], str] = GroupWindow.sql
+    device: tuple[str, ...] = ()
 
     @property
     def sql(self) -> list[str]:
@@ -92,12 +101,12 @@ class TableSqlFunction:
     repeats: bool = False
     pick: Callable[[SqlCall], RowPick] | None = None
     compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
+    refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
 
     @property
     def signature(self) -> str:
-        required = ", ".join(parameter.name for parameter in self.parameters if not parameter.optional)
-        optional = "".join(f" [, {parameter.name}]" for parameter in self.parameters if parameter.optional)
-        return f"{self.name}({required}{optional}{', ...' * self.variadic})"
+        names = "".join(f" [, {each.name}]" if each.optional else f", {each.name}" for each in self.parameters)
+        return f"{self.name}({names.removeprefix(', ')}{', ...' * self.variadic})"
 
     def check_arguments(self, values: Sequence[SqlValue]) -> list[SqlValue]:
         """Validate arguments and convert them to their parameters' types. Raises CallerError."""
@@ -131,6 +140,11 @@ class TableSqlFunction:
         if not isinstance(build, str):
             return build(call)
         return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
+
+
+def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], str] | None = None) -> TableSqlFunction:
+    """Define an aggregate for use by `compose`, with unchecked arguments. Pushdown recognizes it by its name."""
+    return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)
 
 
 def _target(parameter: Parameter, value: SqlValue, shared: Type) -> Type:

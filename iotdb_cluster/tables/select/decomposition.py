@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from iotdb_cluster.tables.select.calls import SqlCall
 from iotdb_cluster.tables.select.expressions import SqlAggregate
 from iotdb_cluster.tables.select.functions import extreme_of
+from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.plans import Reduction, RowPredicate
 from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
@@ -23,11 +24,15 @@ _MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_
 
 
 class AggregateMerge(NamedTuple):
-    """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause."""
+    """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause.
+
+    The aggregates also read the `windows` over the rows of each group.
+    """
 
     keys: list[str]
     aggregates: list[str | RowPick]
     body: str
+    windows: Mapping[GroupWindow, str]
 
 
 def push_reduction(
@@ -55,23 +60,20 @@ def push_reduction(
         return None
     source.scan.reduction = splitter.reduction
     source.scan.filters += conditions
-    over = f"OVER (PARTITION BY {', '.join(merged_keys)})" if keys else "OVER ()"
-    deviations = ", ".join(f"{sql} {over} AS {name}" for sql, name in splitter.deviations.items())
     decoded = ", ".join(f"CAST({name} AS {kind}) AS {name}" for name, kind in splitter.reduction.sent_as_text.items())
     rows = f"(SELECT * REPLACE ({decoded}) FROM {source.sql})" if decoded else source.sql
-    body = f"FROM (SELECT *, {deviations} FROM {rows})" if deviations else f"FROM {rows}"
-    return AggregateMerge(merged_keys, list(filter(None, merged)), body)
+    return AggregateMerge(merged_keys, list(filter(None, merged)), f"FROM {rows}", splitter.deviations)
 
 
 class _Splitter:
     """Splits aggregates into partial columns for a fragment and the SQL that merges them.
 
-    `deviations` maps the SQL of window functions over each group's partial rows to their column names.
+    `deviations` maps window functions over each group's partial rows to their column names.
     """
 
     def __init__(self, workspace: Workspace) -> None:
         self.reduction = Reduction()
-        self.deviations: dict[str, str] = {}
+        self.deviations: dict[GroupWindow, str] = {}
         self._workspace = workspace
 
     def key(self, value: SqlValue) -> str:
@@ -135,7 +137,7 @@ class _Splitter:
             low, high, mean = (call.apply(function, sql) for function in ("min", "max", "favg"))
             column = self._partial(f"CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", DOUBLE)
             relative = f"{column} - arg_max({column}, {count})"
-            return self.deviations.setdefault(relative, self._workspace.new_column(DOUBLE).sql)
+            return self.deviations.setdefault(GroupWindow(relative), self._workspace.new_column(DOUBLE).sql)
 
         def comoment(first: str, second: str) -> str:
             within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)

@@ -13,20 +13,23 @@ from dataclasses import dataclass
 from typing import Any
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from duckdb.func import PythonUDFType
-from duckdb.sqltypes import BIGINT, BOOLEAN, VARCHAR
+from duckdb.sqltypes import BIGINT, BLOB, BOOLEAN, DOUBLE, VARCHAR
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
 from iotdb_cluster.runtime.cancellation import counter_lock, interruptible
-from iotdb_cluster.tables.arrays import array_of
+from iotdb_cluster.tables.arrays import array_of, from_arrow, integer_array, to_int64
 from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
+from iotdb_cluster.tables.select.byte_codecs import BYTE_CODECS
 from iotdb_cluster.tables.select.decimals import calculate_text
 from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.variation import VariationState
 
 _SETTINGS: dict[str, Any] = {
     "threads": 1,
@@ -109,6 +112,17 @@ class Engine:
         )
         self._database.create_function(
             "exact_numeric", _exact_numeric, [VARCHAR] * 3, VARCHAR, type=PythonUDFType.ARROW
+        )
+        self._database.create_function(
+            "convert_bytes", _convert_bytes, [VARCHAR, BLOB, BLOB], BLOB, type=PythonUDFType.ARROW
+        )
+        self._database.create_function(
+            "variation_index",
+            _variation_index,
+            [BIGINT, BIGINT, DOUBLE, DOUBLE],
+            BIGINT,
+            type=PythonUDFType.ARROW,
+            side_effects=True,
         )
         # These cannot be given together with the spill directory.
         self._database.execute(
@@ -193,6 +207,25 @@ def _exact_numeric(operations: pa.ChunkedArray, left: pa.ChunkedArray, right: pa
         return array_of([results[key] for key in operands], ClientType.STRING)
 
 
+def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.ChunkedArray) -> pa.Array:
+    """Apply one of `BYTE_CODECS` to a vector. DuckDB calls this as a SQL function."""
+    with _current_connection.get().keeping_errors():
+        try:
+            results = list(map(BYTE_CODECS[names[0].as_py()], data.to_pylist(), keys.to_pylist()))
+        except ValueError as error:
+            raise semantic_error(f"{names[0]} cannot decode its argument: {error}") from None
+        return array_of(results, ClientType.STRING).view(pa.large_binary())
+
+
+def _variation_index(
+    calls: pa.ChunkedArray, rows: pa.ChunkedArray, values: pa.ChunkedArray, deltas: pa.ChunkedArray
+) -> pa.Array:
+    """Number the windows of VARIATION in the next vector of a call's input. DuckDB calls this as a SQL function."""
+    state = _current_connection.get().variations.setdefault(calls[0].as_py(), VariationState())
+    numbers = np.asarray(from_arrow(values, ClientType.DOUBLE).values)
+    return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py()))
+
+
 def _with_string_reservations(sql: str, types: Sequence[ClientType]) -> str:
     """Wrap a query so that it calls `reserve_strings` before long strings are copied into the result."""
     strings = [index for index, kind in enumerate(types) if not kind.stored_type.width]
@@ -241,6 +274,7 @@ class EngineConnection:
         self._closing = counter_lock()
         self._strings = Reservation("the strings of its result")
         self._unread_bytes = 0  # reserved string bytes that have not been fetched yet
+        self.variations: dict[int, VariationState] = {}  # by the number of the call
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 

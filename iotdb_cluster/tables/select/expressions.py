@@ -12,28 +12,28 @@ from sqlglot import exp
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
+from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column, limit_length
 from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.picks import RowPick
 from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.scopes import ColumnScope, OrderTerm, Relation, Workspace, only_field, order_by
-from iotdb_cluster.tables.select.times import Bins
 from iotdb_cluster.tables.select.types import (
-    AS_TIME,
     BOOLEAN,
-    DATE,
     DOUBLE,
-    DURATION,
+    INSTANTS,
     INT32,
-    INT64,
     INTEGERS,
-    TIMESTAMP,
-    type_name,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
+    STRING,
 )
 from iotdb_cluster.tables.select.values import (
     NULL,
@@ -44,25 +44,15 @@ from iotdb_cluster.tables.select.values import (
     constant,
     evaluate_once,
 )
-from iotdb_cluster.tables.select.windows import over_clause
+from iotdb_cluster.tables.select.windows import ordering, over_clause
 
 COMPARISONS: dict[type, str] = {exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">="}
 _ARITHMETIC: dict[type, str] = {exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.Mod: "%"}
-_MODIFIERS = (exp.Window, exp.Filter, exp.IgnoreNulls, exp.RespectNulls)
-_BY_TIME = ("first", "last", "first_by", "last_by")
+_MODIFIERS = (exp.Window, exp.Filter, exp.WithinGroup, exp.IgnoreNulls, exp.RespectNulls)
+_BY_TIME = ("first", "last", "first_by", "last_by", *READING_FUNCTION_NAMES)
+_ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
+_CLOCK_KEYWORDS = {"current_timestamp", "current_date"}
 _SKIP_NULLS = ("lag", "lead", "first_value", "last_value", "nth_value")
-# The fields of EXTRACT, as DuckDB's functions; those below a second as the divisor of the nanoseconds.
-_TIME_FIELDS: dict[str, str | int] = {
-    **{name.upper(): name for name in ("year", "quarter", "month", "week", "day", "hour", "minute", "second")},
-    "DAY_OF_MONTH": "day",
-    "DAY_OF_WEEK": "isodow",
-    "DOW": "isodow",
-    "DAY_OF_YEAR": "dayofyear",
-    "DOY": "dayofyear",
-    "MS": 10**6,
-    "US": 10**3,
-    "NS": 1,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,12 +71,14 @@ class SqlAggregate:
 class SelectState:
     """The aggregates, windows and computed columns collected while translating the expressions of one SELECT.
 
-    `aggregates` and `bins` are keyed by their SQL. `row_columns` are to be added to the input rows, and `group_columns`
-    to the groups, in this order. `window_picks` are added after both.
+    `aggregates` are keyed by their SQL. `row_columns` and `group_windows` are to be added to the input rows, and
+    `group_columns` to the groups, in this order. `window_picks` are added last. `grouping_masks` are the calls of
+    `grouping`, by their arguments.
     """
 
     aggregates: dict[str, SqlAggregate] = field(default_factory=dict)
-    bins: dict[str, Bins] = field(default_factory=dict)
+    group_windows: dict[GroupWindow, str] = field(default_factory=dict)
+    grouping_masks: dict[tuple[str, ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[str] = field(default_factory=set)
     row_columns: dict[str, SqlValue] = field(default_factory=dict)
     group_columns: dict[str, SqlValue] = field(default_factory=dict)
@@ -111,6 +103,7 @@ class SqlCompiler:
     order: Sequence[OrderTerm] | None = None
     windows: Mapping[str, dict[str, Any]] | None = None
     rows: SqlCompiler | None = None
+    matched_column: SqlValue | None = None  # the value of COLUMNS
 
     @property
     def rules(self) -> TypeRules:
@@ -145,6 +138,10 @@ class SqlCompiler:
         if value.sql not in columns:
             columns[value.sql] = self.workspace.new_column(value.type)
         return columns[value.sql]
+
+    def group_window(self, window: GroupWindow) -> str:
+        """Return a column that holds a window function over the input rows of each group."""
+        return self.select_state.group_windows.setdefault(window, self.workspace.new_column(None).sql)
 
     def row_operand(self, node: exp.Expr) -> SqlValue:
         """Translate an operand whose SQL an aggregate or window function may repeat.
@@ -206,9 +203,9 @@ def _literal(compiler: SqlCompiler, node: exp.Literal) -> SqlValue:
 
 
 def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
-    is_now = node.name.lower() == "current_timestamp" and not node.table and not node.this.quoted
+    is_now = node.name.lower() in _CLOCK_KEYWORDS and not node.table and not node.this.quoted
     if is_now and only_field(compiler.scope.fields, node.name) is None:
-        return call_function(compiler, FUNCTIONS["now"], [])
+        return compiler.value(exp.Anonymous(this=node.name))
     return compiler.scope.resolve(node).value
 
 
@@ -232,7 +229,9 @@ def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     symbol, left, right = COMPARISONS[type(node)], compiler.value(node.this), node.expression
     if isinstance(right, exp.All | exp.Any):
         return _quantified(compiler, left, symbol, right.this, is_all=isinstance(right, exp.All))
-    return compiler.rules.compare(symbol, left, compiler.value(right))
+    bound = compiler.value(right)
+    test = compiler.rules.compare(symbol, left, bound)
+    return compiler.workspace.time_keys.with_range(test, symbol, left, bound, compiler.rules)
 
 
 def _quantified(compiler: SqlCompiler, value: SqlValue, symbol: str, query: exp.Expr, *, is_all: bool) -> SqlValue:
@@ -250,7 +249,10 @@ def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
 def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     allow_only(node, "this", "low", "high")
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
-    return operators.between(value, low, high, compiler.rules)
+    test = operators.between(value, low, high, compiler.rules)
+    for symbol, bound in ((">=", low), ("<=", high)):
+        test = compiler.workspace.time_keys.with_range(test, symbol, value, bound, compiler.rules)
+    return test
 
 
 def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
@@ -319,25 +321,13 @@ def _has_simple_case(node: exp.Expr) -> bool:
 
 
 def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
+    value, calendar = compiler.value(node.this), compiler.workspace.calendar
+    if node.args["to"] == "INTERVAL":
+        return compiler.rules.cast(value, INTERVAL)
     target = type_named(node.args["to"])
-    return cast(compiler.value(node.this), target, compiler.workspace.calendar, safe=node.args["safe"])
-
-
-def _extract(compiler: SqlCompiler, node: exp.Extract) -> SqlValue:
-    part, value, calendar = (
-        _TIME_FIELDS.get(node.name.upper()),
-        compiler.value(node.expression),
-        compiler.workspace.calendar,
-    )
-    if part is None or not isinstance(node.this, exp.Var):
-        raise unsupported(f"EXTRACT of {node.name}")
-    if value.type is DURATION:
-        raise semantic_error("EXTRACT does not take a duration: divide it by a unit, as in (t2 - t1) / 1h")
-    if value.type not in (*AS_TIME, DATE, None):
-        raise semantic_error(f"EXTRACT needs a TIMESTAMP or DATE, not {type_name(value.type)}")
-    time = cast(value, TIMESTAMP, calendar).sql
-    sql = f"{calendar.nanos(time)} // {part} % 1000" if isinstance(part, int) else f"{part}({calendar.local(time)})"
-    return computed_value(f"CAST({sql} AS BIGINT)", INT64)
+    if node.args["safe"] and value.type not in (INTERVAL, LOCAL_TIMESTAMP):
+        return cast(value, target, calendar, safe=True)
+    return compiler.workspace.time_keys.record_cast(compiler.rules.cast(value, target), value, calendar)
 
 
 def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -367,6 +357,7 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
         raise compiler.rules.unknown_function(node.name)
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
         modifiers[type(arguments[-1])], arguments[-1] = arguments[-1], arguments[-1].this
+    arguments = _without_order(function, arguments, modifiers)
     distinct = len(arguments) == 1 and isinstance(arguments[0], exp.Distinct)
     if distinct:
         allow_only(arguments[0], "expressions")
@@ -376,27 +367,45 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     if modifiers.keys() & {exp.IgnoreNulls, exp.RespectNulls} and name not in _SKIP_NULLS:
         raise semantic_error(f"{name} does not take IGNORE NULLS or RESPECT NULLS")
     if function.kind is not SqlFunctionKind.SCALAR:
-        return _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
+        value = _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
+        return limit_length(name, value) if name in STRING_AGGREGATE_NAMES and not is_result_column(node) else value
     if modifiers:
         raise semantic_error(f"{name} is not an aggregate or window function, so it does not take OVER")
     if name == "diff":
         return _diff(compiler, function, arguments)
-    is_bin = name.startswith("date_bin")
-    values = [
-        compiler.value_or_months(argument) if is_bin and index == 0 else compiler.value(argument)
-        for index, argument in enumerate(arguments)
-    ]
-    return call_function(compiler, function, values)
+    if name == "counter_diff":
+        return _counter_diff(compiler, function, arguments)
+    return call_function(compiler, function, [compiler.value(argument) for argument in arguments])
+
+
+def _without_order(
+    function: TableSqlFunction, arguments: list[exp.Expr], modifiers: dict[type, exp.Expr]
+) -> list[exp.Expr]:
+    """Move a call's ORDER BY into `modifiers`, and make the key of WITHIN GROUP the first argument."""
+    if arguments and isinstance(order := arguments[-1], exp.Order):
+        if function.kind is not SqlFunctionKind.AGGREGATE or function.pick or exp.Window in modifiers or not order.this:
+            raise unsupported(f"ORDER BY inside this call of {function.name}")
+        modifiers[exp.Order], arguments = order, [*arguments[:-1], order.this]
+    if (within := modifiers.get(exp.WithinGroup)) is None:
+        return arguments
+    keys = within.expression.expressions if within.expression else ()
+    if function.name not in _ORDERED_SETS or len(keys) != 1:
+        raise semantic_error(f"WITHIN GROUP needs one sort key and one of these functions: {', '.join(_ORDERED_SETS)}")
+    return [keys[0].this, *arguments]
 
 
 def call_function(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
-    values, workspace = function.check_arguments(compiler.rules.arguments(function, arguments)), compiler.workspace
-    if function.name == "now":
-        workspace.uses_now = True
-        return constant(workspace.now, TIMESTAMP)
-    if function.build is None:
-        return _date_bin(compiler, function.name, *values)
-    return function.translate(SqlCall(values, workspace.calendar))
+    values = function.check_arguments(compiler.rules.arguments(function, arguments))
+    return function.translate(SqlCall(values, compiler.workspace.calendar))
+
+
+def _with_time(compiler: SqlCompiler, function: TableSqlFunction, values: list[SqlValue]) -> list[SqlValue]:
+    """Add the default time to the arguments of a function that orders rows by time."""
+    if function.name == "time_weighted_avg" and (len(values) == 1 or (len(values) == 2 and values[1].type in INSTANTS)):
+        values = [values[0], constant("linear", STRING), *values[1:]]
+    if function.name in _BY_TIME and len(values) == len(function.parameters) - 1:
+        return [*values, compiler.scope.time(function.name)]
+    return values
 
 
 def _aggregate_or_window(
@@ -408,11 +417,14 @@ def _aggregate_or_window(
 ) -> SqlValue:
     """Translate a call of an aggregate or window function."""
     name, window, over = function.name, modifiers.get(exp.Window), ""
+    for modifier, is_used in (("DISTINCT", distinct), ("OVER", window is not None)):
+        if is_used and modifier in function.refuses:
+            raise unsupported(f"{name} with {modifier}")
     if window is not None:
         if compiler.windows is None:
             raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
         inner = replace(compiler, windows=None, clause="a window function")
-        over = over_clause(window, compiler.windows, inner.row_operand)
+        over = over_clause(window, compiler.windows, inner.row_operand, compiler.rules)
         compiler.select_state.has_window = True
         compiler.workspace.record_operation("window")
     elif function.kind is SqlFunctionKind.WINDOW:
@@ -430,11 +442,27 @@ def _aggregate_or_window(
         values = [constant(1, INT32)]
     else:
         values = [inner.row_operand(argument) for argument in arguments]
-    if name in _BY_TIME and len(values) == len(function.parameters) - 1:
-        values.append(inner.scope.time(name))
+    values = _with_time(inner, function, values)
     clause = modifiers.get(exp.Filter)
     where = "" if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
-    call = SqlCall((), compiler.workspace.calendar, distinct, where, exp.IgnoreNulls in modifiers, over)
+    call = SqlCall(
+        (),
+        compiler.workspace.calendar,
+        distinct,
+        where,
+        exp.IgnoreNulls in modifiers,
+        over,
+        window=compiler.group_window,
+    )
+    if exp.Order in modifiers:
+        keys = [ordering(key, inner.row_operand(key.this)) for key in modifiers[exp.Order].expressions]
+        if distinct and not {key.sql for key in keys} <= {value.sql for value in values}:
+            raise semantic_error(f"with DISTINCT, {name} can only be ordered by its argument", "42P10")
+        call = replace(call, order=order_by(keys))
+    if exp.WithinGroup in modifiers:
+        call = replace(call, descending=bool(modifiers[exp.WithinGroup].expression.expressions[0].args.get("desc")))
+    if name in READING_FUNCTION_NAMES:
+        call = replace(call, device=compiler.workspace.device_of(" ".join(value.sql for value in values)))
     return _apply_aggregate(compiler, call, function, *compiler.rules.arguments(function, values))
 
 
@@ -457,28 +485,20 @@ def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFun
     return aggregates[value.sql].column
 
 
-def _date_bin(
-    compiler: SqlCompiler, name: str, width: SqlValue, time: SqlValue, origin: SqlValue | None = None
-) -> SqlValue:
-    if width.constant is None or width.constant < 0 or (width.constant and width.months):
-        raise semantic_error(f"{name} needs a constant, positive width that does not mix months with shorter units")
-    if origin is not None and origin.constant is None:
-        raise semantic_error(f"the origin of {name} must be a constant time")
-    fills_gaps = name == "date_bin_gapfill"
-    if not width.constant and not width.months:
-        if fills_gaps:
-            raise semantic_error("the width of date_bin_gapfill must not be 0")
-        return time
-    bins = Bins(compiler.workspace.calendar, time.sql, width.months, width.constant, origin.constant if origin else 0)
-    if time.constant is not None and not bins.months and not fills_gaps:
-        return constant(bins.first_start(time.constant), TIMESTAMP)
-    value = computed_value(evaluate_once([time], lambda source: bins.start_of(source.sql)), TIMESTAMP)
-    compiler.select_state.bins[value.sql] = bins
-    if fills_gaps:
-        if compiler.order is None:
-            raise semantic_error(f"date_bin_gapfill is not allowed in {compiler.clause}")
-        compiler.select_state.gap_filled.add(value.sql)
-    return value
+def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
+    if compiler.order is None or compiler.rows is not None or compiler.clause == "WHERE":
+        raise semantic_error(
+            "counter_diff is only allowed inside an aggregate function, or in a select list without any"
+        )
+    workspace, inner = compiler.workspace, replace(compiler, windows=None, clause="counter_diff")
+    values = _with_time(inner, function, [inner.row_operand(argument) for argument in arguments])
+    values = function.check_arguments(compiler.rules.arguments(function, values))
+    compiler.select_state.has_window = True
+    workspace.record_operation("counter_diff")
+    device = workspace.device_of(" ".join(value.sql for value in values))
+    column = compiler.as_column(function.translate(SqlCall(values, workspace.calendar, device=device)))
+    workspace.device_keys[column.sql] = device
+    return column
 
 
 def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
@@ -538,7 +558,6 @@ COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.Case: _case,
     Operator: _operator,
     Conversion: _conversion,
-    exp.Extract: _extract,
     exp.StrPosition: _position,
     exp.Subquery: _scalar_subquery,
     exp.Exists: lambda compiler, node: computed_value(f"EXISTS {compiler.relation(node.this).sql}", BOOLEAN),

@@ -53,10 +53,12 @@ class Footprint:
 
     def __init__(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
         self._query, self._inputs = query, inputs
-        self._sizes = StringSizes(query.statement)
+        self._sizes = StringSizes(query.statement, len(set(names_in(query.sql))))
         self._operations = " ".join(query.operations)
         self._rows_max: float = math.inf  # upper bound for any intermediate result
-        if all(opened.is_complete for opened in inputs.values()) and not self._has("gap fill"):
+        if all(opened.is_complete for opened in inputs.values()) and not self._has(
+            "gap fill", "grouping sets", "table function"
+        ):
             self._rows_max = self._sizes.constant_rows * math.prod(opened.rows + 1 for opened in inputs.values())
         self._vector_rows = int(min(VECTOR_ROWS, self._rows_max))
         self._width = max(len(query.columns), sum(len(opened.schema) for opened in inputs.values()))

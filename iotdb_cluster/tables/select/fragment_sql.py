@@ -36,7 +36,7 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
     bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
     strings, sizes = (
         [column.name for column in inputs.values() if not column.type.stored_type.width],
-        StringSizes(statement),
+        StringSizes(statement, len(inputs)),
     )
     built = {
         length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))

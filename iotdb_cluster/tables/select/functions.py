@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
+from iotdb_cluster.tables.select.aggregates.percentiles import PERCENTILES
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTIONS
+from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATES
+from iotdb_cluster.tables.select.binary_functions import BINARY_FUNCTIONS
 from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.java_format import format_sql
 from iotdb_cluster.tables.select.operators import compare
 from iotdb_cluster.tables.select.picks import RowPick
 from iotdb_cluster.tables.select.string_functions import (
@@ -16,8 +23,8 @@ from iotdb_cluster.tables.select.string_functions import (
     string_parameter,
 )
 from iotdb_cluster.tables.select.sums import avg_sql, sum_sql
+from iotdb_cluster.tables.select.temporal.functions import TIME_FUNCTIONS
 from iotdb_cluster.tables.select.types import (
-    AS_DURATION,
     AS_NUMBER,
     AS_TIME,
     BLOB,
@@ -32,14 +39,13 @@ from iotdb_cluster.tables.select.types import (
     STRING_TYPES,
     TIMESTAMP,
 )
-from iotdb_cluster.tables.select.values import bind, failure
+from iotdb_cluster.tables.select.values import SqlValue, bind, failure, widen
 
 X, Y = Parameter("x"), Parameter("y")
 SHARED = Parameter("x", shared=True)
 NUMBER = Parameter("x", AS_NUMBER)
 REAL = Parameter("x", AS_NUMBER, DOUBLE)
 TEST = Parameter("condition", (BOOLEAN,))
-WIDTH = Parameter("width", AS_DURATION)
 
 
 def _integer(name: str, *, optional: bool = False) -> Parameter:
@@ -144,14 +150,18 @@ def _nullif(call: SqlCall) -> str:
 
 
 def _count_distinct(call: SqlCall) -> str:
-    return replace(call, distinct=True).apply("count", *call.sql)
+    return replace(call, distinct=True).apply("count", call.sql[0])
 
 
 def _mode(call: SqlCall) -> str:
     if call.distinct or call.over:
         return call.apply("min" if call.distinct else "mode", *call.sql)
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(call.sql[0])})"
+    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(call.sql[0])}{' DESC' * call.descending})"
+
+
+def _of_conditions(side: str, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
+    return apply(FUNCTIONS[side], widen(values[0], BOOLEAN))
 
 
 def _offset(name: str) -> Callable[[SqlCall], str]:
@@ -249,14 +259,10 @@ _SCALAR = (
              "greatest(n, 5) -> 5, 5, 10", variadic=True),
     TableSqlFunction("least", (SHARED,), None, "least", "The least argument that is not null.",
              "least(n, 5) -> 4, 4, 5", variadic=True),
-    TableSqlFunction("now", (), TIMESTAMP, None, "The time at which the query started. Also `current_timestamp`.",
-             "least(now(), time) -> 1, 2, 4", fallible=True),
-    TableSqlFunction("date_bin", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
-             "The start of the [time window](table-queries.md#time-windows) that contains the time.",
-             "date_bin(2ms, time) -> 0, 2, 4", fallible=True),
-    TableSqlFunction("date_bin_gapfill", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
-             "As `date_bin`, for a key of GROUP BY; [adds the missing windows](table-queries.md#time-windows).", "",
-             fallible=True),
+    TableSqlFunction("format", (string_parameter("template"), X), STRING, format_sql,
+             "Fills a constant template with Java's specifiers: `%s`, `%b`, `%d`, `%x`, `%o`, `%f`, `%e`, and those "
+             "of times, such as `%tF`.", "format('%03d %s', n, s) -> '004 pump', '004 Fan', '010 null'",
+             variadic=True, fallible=True, repeats=True),
     TableSqlFunction("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
              "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
              "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
@@ -265,7 +271,11 @@ _AGGREGATE = (
     _aggregate("count", (X,), INT64, "count", "Number of values; `count(*)` counts rows.", "count(s) -> 2"),
     _aggregate("count_if", (TEST,), INT64, lambda call: call.apply("count", f"CASE WHEN {call.sql[0]} THEN 1 END"),
                "Number of rows where the condition is true.", "count_if(n = 4) -> 2"),
-    _aggregate("approx_count_distinct", (X,), INT64, _count_distinct,
+    _aggregate("bool_and", (TEST,), BOOLEAN, None, "Whether all values are true. Also `every`.",
+               "bool_and(n = 4) -> false", compose=partial(_of_conditions, "min")),
+    _aggregate("bool_or", (TEST,), BOOLEAN, None, "Whether any value is true.", "bool_or(n = 4) -> true",
+               compose=partial(_of_conditions, "max")),
+    _aggregate("approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
                "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2"),
     _aggregate("sum", (NUMBER,), DOUBLE, sum_sql, "Sum.", "sum(n) -> 18.0"),
     _aggregate("avg", (NUMBER,), DOUBLE, avg_sql, "Arithmetic mean.", "avg(n) -> 6.0"),
@@ -324,9 +334,15 @@ _WINDOW = (
 )
 # fmt: on
 
-FUNCTIONS = {function.name: function for function in (*_SCALAR, *STRING_FUNCTIONS, *_AGGREGATE, *_WINDOW)}
+_GROUPS = (
+    *(_SCALAR, STRING_FUNCTIONS, TIME_FUNCTIONS, BINARY_FUNCTIONS),  # the last one replaces md5, to return a BLOB
+    *(_AGGREGATE, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES, _WINDOW),
+)
+FUNCTIONS = {function.name: function for group in _GROUPS for function in group}
 FUNCTION_ALIASES = {
     "ceiling": "ceil",
+    "every": "bool_and",
+    "percentile": "percentile_cont",
     "pow": "power",
     "substr": "substring",
     "stddev_samp": "stddev",

@@ -7,7 +7,7 @@ between threads: never modify one.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
 from sqlglot import exp
@@ -22,7 +22,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_CACHE_CHARS_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import too_complex, unsupported
 from iotdb_cluster.tables.select.literals import QueryText
 
@@ -40,17 +40,25 @@ _KEYWORDS = re.split(
 _FILL = TokenType.PREWHERE  # token types cannot be added, so FILL METHOD borrows an unused one
 OPERATOR_TOKEN = TokenType.IRLIKE  # likewise for the operators that become an `Operator`
 _MATCH_OPERATORS = ("~*", "!~", "!~*")
-_CLAUSES = (TokenType.WHERE, TokenType.GROUP_BY, TokenType.HAVING, TokenType.WINDOW, _FILL, TokenType.ORDER_BY)
+_CLAUSES = (
+    TokenType.WHERE,
+    TokenType.GROUP_BY,
+    TokenType.HAVING,
+    TokenType.WINDOW,
+    TokenType.QUALIFY,
+    _FILL,
+    TokenType.ORDER_BY,
+)
 _LIMITS = (TokenType.LIMIT, TokenType.OFFSET, TokenType.FETCH)
 _NOT_BEFORE_COMMA = {TokenType.COMMA, TokenType.L_PAREN, TokenType.SELECT, TokenType.GROUP_BY, TokenType.ORDER_BY}
 _NOT_AFTER_COMMA = {TokenType.R_PAREN, TokenType.FROM, *_CLAUSES} - {TokenType.WINDOW}
+_WINDOW_TABLES = ("TUMBLE", "HOP", "CUMULATE", "SESSION", "VARIATION", "CAPACITY")
+INTERVAL_FIELDS = ("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")
 # Syntax of other systems that this dialect cannot parse. It gets a better message than "syntax error".
 _FOREIGN_SYNTAX = {
     r"\bMATCH_RECOGNIZE\b": "MATCH_RECOGNIZE",
-    r"=>|\bTABLE\s*\(": "a table function",
-    r"\bINTERVAL\s+'?\d": "INTERVAL (write a duration such as 90m)",
+    r"\bTABLE\s*\(": "this table function",
     r"\b(?:UN)?PIVOT\s*\(": "PIVOT",
-    r"\bAT\s+TIME\s+ZONE\b": "AT TIME ZONE",
     r"\bSIMILAR\s+TO\b": "SIMILAR TO",
     r"\bCOLLATE\b": "COLLATE",
     r"\bFOR\s+(?:UPDATE|SHARE)\b": "row locking",
@@ -75,11 +83,24 @@ class Operator(exp.Expression):
     arg_types: ClassVar = {"this": True, "expression": True, "symbol": True}
 
 
+class WindowTable(exp.Expression):
+    """A call of a window table function such as TUMBLE; `this` is its name."""
+
+    arg_types: ClassVar = {"this": True, "expressions": True}
+
+
+class TableArgument(exp.Expression):
+    """The input of a `WindowTable`; `expressions` are its sort keys."""
+
+    arg_types: ClassVar = {"this": True, "partition_by": False, "expressions": False}
+
+
 class QueryTokenizer(Tokenizer):
     KEYWORDS: ClassVar = {
         **{word: Tokenizer.KEYWORDS[word] for word in _KEYWORDS},
         **dict.fromkeys(_MATCH_OPERATORS, OPERATOR_TOKEN),
         "::": TokenType.DCOLON,
+        "=>": TokenType.FARROW,
         "FILL METHOD": _FILL,
     }
     COMMANDS = set()  # noqa: RUF012
@@ -103,6 +124,9 @@ class QueryParser(Parser):
     """Parses the queries of table sessions. Other dialects extend it."""
 
     OPERATORS: ClassVar = frozenset(("~", *_MATCH_OPERATORS))
+    INTERVAL_UNITS: ClassVar = frozenset(
+        unit + plural for unit in (*INTERVAL_FIELDS, "WEEK", "MILLISECOND", "MICROSECOND") for plural in ("", "S")
+    )
     COLUMN_OPERATORS: ClassVar = {TokenType.DOT: None}
     FUNCTIONS: ClassVar = {}
     NO_PAREN_FUNCTION_PARSERS: ClassVar = {"CASE": Parser.NO_PAREN_FUNCTION_PARSERS["CASE"]}
@@ -116,7 +140,6 @@ class QueryParser(Parser):
     }
     QUERY_MODIFIER_PARSERS: ClassVar = {
         **{clause: _ordered_clause_parser(clause) for clause in (*_CLAUSES, *_LIMITS)},
-        TokenType.QUALIFY: Parser.QUERY_MODIFIER_PARSERS[TokenType.QUALIFY],
     }
     QUERY_MODIFIER_TOKENS: ClassVar = set(QUERY_MODIFIER_PARSERS)
     SET_OP_MODIFIERS: ClassVar = {"fill", "order", "limit", "offset"}
@@ -167,7 +190,53 @@ class QueryParser(Parser):
 
     def operand(self, *args: Any, **options: Any) -> exp.Expr | None:
         """Parse a literal, column, call or parenthesized expression."""
+        if self._next.token_type in (TokenType.STRING, TokenType.NUMBER) and self._is_word("INTERVAL"):
+            self._advance(2)
+            interval = exp.Interval(this=exp.Literal(this=self._prev.text, is_string=True))
+            if self._is_word(*self.INTERVAL_UNITS):
+                self._advance()
+                interval.set("unit", exp.Var(this=self._prev.text))
+            return interval
         return super()._parse_type(*args, **options)
+
+    def _is_word(self, *words: str) -> bool:
+        return self._curr.token_type is TokenType.VAR and self._curr.text.upper() in words
+
+    def _parse_table_part(self, schema: bool = False) -> exp.Expr | None:
+        is_wrapped = self._match_pair(TokenType.TABLE, TokenType.L_PAREN)
+        if not self._is_word(*_WINDOW_TABLES) or self._next.token_type is not TokenType.L_PAREN:
+            return self._required(None) if is_wrapped else super()._parse_table_part(schema)
+        name = self._curr.text
+        self._advance()
+        call = WindowTable(this=name, expressions=self._parse_wrapped_csv(self._window_table_argument))
+        if is_wrapped:
+            self._match_r_paren()
+        return call
+
+    def _window_table_argument(self) -> exp.Expr:
+        is_named, name = self._next.token_type is TokenType.FARROW, self._curr.text
+        is_table = name.upper() == "DATA" if is_named else self._prev.token_type is TokenType.L_PAREN
+        self._advance(2 * is_named)
+        if is_table:
+            self._match(TokenType.TABLE)
+            value: exp.Expr = TableArgument(
+                this=self._required(self._parse_table()),
+                partition_by=self._keys_after(TokenType.PARTITION_BY, self._parse_bitwise),
+                expressions=self._keys_after(TokenType.ORDER_BY, self._parse_ordered),
+            )
+        else:
+            value = self._required(self._parse_disjunction())
+        return exp.Kwarg(this=exp.Var(this=name), expression=value) if is_named else value
+
+    def _keys_after(self, keyword: TokenType, parse_key: Callable[[], exp.Expr | None]) -> list[exp.Expr]:
+        """Parse one key, or several in parentheses, if the keyword comes next."""
+        if not self._match(keyword):
+            return []
+        return (
+            self._parse_wrapped_csv(parse_key)
+            if self._curr.token_type is TokenType.L_PAREN
+            else [self._required(parse_key())]
+        )
 
     def postfix(self, value: exp.Expr) -> exp.Expr | None:
         """Parse one operator that follows an operand, if there is one."""
@@ -318,8 +387,8 @@ _CONSTRUCTS = {
     "sample": "TABLESAMPLE",
     "laterals": "LATERAL",
     "recursive": "WITH RECURSIVE",
-    "on": "DISTINCT ON",
-    "all": "GROUP BY ALL",
+    "on": "DISTINCT ON in a call",
+    "kwarg": "a named argument of this function",
     "except_": "* EXCEPT",
     "with_ties": "WITH TIES",
     "groupingsets": "GROUPING SETS",
@@ -342,6 +411,19 @@ def allow_only(node: exp.Expr, *parts: str) -> None:
     for part, value in node.args.items():
         if value and part not in parts:
             raise unsupported(_CONSTRUCTS.get(part) or f"{part.strip('_').upper()} in {node.key.upper()}")
+
+
+def named_arguments(call: exp.Expr, parameters: Sequence[str]) -> dict[str, exp.Expr]:
+    """Return a call's arguments by parameter. Those given as `name => value` must follow the others."""
+    arguments, unnamed = dict[str, exp.Expr](), iter(parameters)
+    for argument in call.expressions:
+        if is_named := isinstance(argument, exp.Kwarg):
+            unnamed = iter(())
+        name = argument.this.name.lower() if is_named else next(unnamed, "")
+        if name not in parameters or name in arguments:
+            raise semantic_error(f"{call.name} takes these arguments, once each: {', '.join(parameters)}", "42883")
+        arguments[name] = argument.expression if is_named else argument
+    return arguments
 
 
 def operands(node: exp.Expr, operator: type[exp.Expr]) -> list[exp.Expr]:

@@ -12,7 +12,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.times import Bins
+from iotdb_cluster.tables.select.temporal.bins import Bins
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +63,9 @@ class StateScanPlan:
 
     `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if it has `ends`. The
     time column is named `time`, and holds any time within the row's window and the scan's range.
+
+    `key` is the SQL of the windows' label, if that is the query's only time key. For calendar windows, the scan then
+    returns the label in the column `label`.
     """
 
     time: str
@@ -70,6 +73,8 @@ class StateScanPlan:
     fields: dict[str, Needs] = field(default_factory=dict)
     columns: dict[str, str] = field(default_factory=dict)
     ends: tuple[str, ...] = ()
+    key: str = ""
+    label: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,15 +90,16 @@ class DirectRead:
 
 @dataclass(frozen=True, slots=True)
 class WindowRead:
-    """A query that only merges the partial aggregates of each fixed-width window.
+    """A query that only merges the partial aggregates of each window.
 
     If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
-    column `time` represents the start of the window.
+    column `time` represents the label of the window, which is divided by `time_divisor`.
     """
 
     columns: tuple[tuple[str, str | None], ...]
     time: str
     bins: Bins
+    time_divisor: int = 1
 
 
 @dataclass(eq=False, slots=True)

@@ -18,9 +18,11 @@ from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.times import Bins, Calendar
+from iotdb_cluster.tables.select.temporal.bins import Bins
+from iotdb_cluster.tables.select.temporal.keys import TimeKeys
+from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
-from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key
+from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key, names_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +178,9 @@ class Workspace:
     definitions: dict[str, str] = field(default_factory=dict)
     operations: dict[str, None] = field(default_factory=dict)
     grouped_selects: list[GroupedSelect] = field(default_factory=list)
+    time_keys: TimeKeys = field(default_factory=TimeKeys)
+    device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
+    has_column_patterns: bool = False  # the statement may call COLUMNS
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None
     parameters: Sequence[BoundParameter] = ()
@@ -186,6 +191,11 @@ class Workspace:
 
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)
+        self.has_column_patterns = "columns" in self.dialect.calls and "columns" in self.statement.shape.lower()
+
+    def device_of(self, sql: str) -> tuple[str, ...]:
+        """Return the columns that identify the device, or the devices, whose values an expression reads."""
+        return tuple(dict.fromkeys(key for name in names_in(sql) for key in self.device_keys.get(name, ())))
 
     def read_session(self) -> PostgresSession:
         """Return the session's state. The translation is then not cached."""

@@ -12,11 +12,12 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.joins import cross_join, join
 from iotdb_cluster.tables.select.literals import QueryText
-from iotdb_cluster.tables.select.parser import Fill, allow_only, parse, unsupported_node
+from iotdb_cluster.tables.select.parser import Fill, WindowTable, allow_only, parse, unsupported_node
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.pushdown import finish_scans
 from iotdb_cluster.tables.select.scopes import (
@@ -31,12 +32,13 @@ from iotdb_cluster.tables.select.scopes import (
 from iotdb_cluster.tables.select.selects import SelectTranslator
 from iotdb_cluster.tables.select.types import Type, client_type
 from iotdb_cluster.tables.select.values import SQL_CHARS_MAX
+from iotdb_cluster.tables.select.window_tables import window_table
 
 SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 QUERIES_MAX = 1_000  # subqueries, counted in the same way
 
 _MODIFIERS = ("fill", "order", "limit", "offset")
-_SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows")
+_SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows", "qualify")
 _SET_OPERATIONS: dict[type, str] = {exp.Union: "UNION", exp.Intersect: "INTERSECT", exp.Except: "EXCEPT"}
 
 TableName = tuple[str | None, str]
@@ -94,7 +96,11 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
     values = [field.value for field in result.fields]
     outputs = [workspace.rules.output(value) for value in values]
     if outputs != values:
-        result = Relation(f"(SELECT {', '.join(value.sql for value in outputs)} FROM {result.sql})", result.fields)
+        # Its only converted column is a window in whole seconds, which Arrow formats in the same way.
+        direct = result.direct if isinstance(result.direct, WindowRead) else None
+        result = Relation(
+            f"(SELECT {', '.join(value.sql for value in outputs)} FROM {result.sql})", result.fields, direct=direct
+        )
     sql, scans = finish_scans(workspace, result.sql)
     columns = [
         (f"_col{index}" if field.label is None else field.label, client_type(value.type))
@@ -116,9 +122,9 @@ class _Translator:
 
     @cached_property
     def _needs_order(self) -> bool:
-        """Whether the statement has FILL or diff, which see the row order of subqueries."""
+        """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
         nodes = self._tree.find_all(Fill, exp.Anonymous)
-        return any(isinstance(node, Fill) or node.name.lower() == "diff" for node in nodes)
+        return any(isinstance(node, Fill) or node.name.lower() in ("diff", *READING_FUNCTION_NAMES) for node in nodes)
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         self._queries += 1
@@ -208,6 +214,9 @@ class _Translator:
         return self._apply_joins(_apply_alias(relation, node), node, context)
 
     def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
+        if isinstance(node.this, WindowTable):
+            allow_only(node, "this", "alias", "joins")
+            return window_table(node.this, self._compiler(context), lambda table: self._table(table, context))
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")
         if not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
@@ -244,6 +253,7 @@ class _Translator:
             for name, column in columns.items()
             if column.category is category
         ]
+        workspace.device_keys.update(dict.fromkeys(columns, tuple(key.sql for key in order[:-1])))
         return Relation(
             scan.name, fields, order, {name: ColumnOrigin(scan, column) for name, column in columns.items()}, scan
         )
@@ -294,7 +304,7 @@ def _inline_projection(source: Relation, node: exp.Select) -> Relation:
     clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
     # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
     for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
-        if isinstance(part, exp.Query) or part.name.lower() == "date_bin_gapfill":
+        if isinstance(part, exp.Query) or part.name.lower().endswith("_gapfill"):
             return source
     pairs = zip(source.fields, source.inlined.fields, strict=True)
     return replace(source.inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])

@@ -14,13 +14,17 @@ from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import translate
-from iotdb_cluster.tables.select.types import DOUBLE, SQL_TYPES
+from iotdb_cluster.tables.select.types import BLOB, DOUBLE, SQL_TYPES
 from tests.support.memory_tables import MemoryTables
 
 pytestmark = pytest.mark.slow(seconds=10)
 
 CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest translations
-CONSTANT_ARGUMENTS = {"width": "1mo", "origin": "5", "skip_nulls": "true", "replacement": "'ab'", "flags": "'g'"}
+CONSTANT_ARGUMENTS = {
+    "width": "1mo", "origin": "5", "skip_nulls": "true", "replacement": "'ab'", "flags": "'g'", "unit": "'day'",
+    "zone": "'Asia/Tokyo'", "template": "'YYYY %s'", "fraction": "0.3", "method": "'linear'", "k": "2", "capacity": "9",
+    "glue": "','",
+}  # fmt: skip
 TIME, TEST = "CAST({} AS TIMESTAMP)", "CAST({} AS BOOLEAN)"
 # fmt: off
 OPERATORS = [
@@ -35,6 +39,8 @@ OPERATORS = [
     "k LIKE CAST({} AS TEXT)",
     f"{TIME} + 1mo", f"{TIME} BETWEEN time AND now()", f"EXTRACT(HOUR FROM {TIME})", f"EXTRACT(NS FROM {TIME})",
     f"date_bin(1h, {TIME})", f"CAST({TIME} AS TEXT) > time", f"CAST({TIME} AS DATE) - 1mo1d",
+    f"{TIME} + INTERVAL '1 mon 1 day'", "time + {} * INTERVAL '1 day'", f"{TIME} AT TIME ZONE 'Asia/Tokyo'",
+    f"date_trunc('hour', {TIME})", "to_char({}, '990.0')", f"floor(extract(epoch FROM {TIME}) / 60) * 60",
     f"CAST({TIME} AS DATE) > time", "CAST(CAST({} AS INT32) AS DATE)",
     "(SELECT last(x) FILTER (WHERE {} > 1) FROM t)", "(SELECT extreme(x) OVER (ORDER BY {}) FROM t)",
     "(SELECT diff({} + max(x)) FROM t GROUP BY x)", "(SELECT {} FROM t GROUP BY 1 ORDER BY 1)",
@@ -53,7 +59,7 @@ def calls():
     for function in FUNCTIONS.values():
         parameters = function.parameters * (1 + function.variadic)
         for position, nested in enumerate(parameters):
-            if nested.name in CONSTANT_ARGUMENTS or function.name == "date_bin_gapfill":  # a query can have only one
+            if nested.name in CONSTANT_ARGUMENTS or function.name.endswith("_gapfill"):  # a query can have only one
                 continue
             arguments = [
                 CONSTANT_ARGUMENTS.get(parameter.name)
@@ -61,6 +67,7 @@ def calls():
                 for index, parameter in enumerate(parameters)
             ]
             call = f"{function.name}({', '.join(arguments).replace('CAST(x AS TEXT)', 'k')})"
+            call = f"length({call})" if function.returns is BLOB else call
             over = " OVER ()" * (function.kind is SqlFunctionKind.WINDOW)
             yield call if function.kind is SqlFunctionKind.SCALAR else f"(SELECT {call}{over} FROM t)"
 
@@ -88,6 +95,7 @@ def sizes():
 
     # Like the streams of a real query, the empty tables must give the optimizer no statistics.
     with duckdb.connect(config={"threads": 1, "disabled_optimizers": "statistics_propagation"}) as connection:
+        connection.create_function("convert_bytes", lambda _name, data, _key: data, ["VARCHAR", "BLOB", "BLOB"], "BLOB")
         yield measure
 
 

@@ -12,7 +12,9 @@ from functools import partial
 from typing import TypeAlias
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.calls import SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
+from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS, X
 from iotdb_cluster.tables.select.postgres.casts import is_number
@@ -24,6 +26,7 @@ from iotdb_cluster.tables.select.postgres.numerics import (
     to_varying,
 )
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules, no_function
+from iotdb_cluster.tables.select.temporal.intervals import interval_of, interval_parts
 from iotdb_cluster.tables.select.types import (
     BLOB,
     BOOLEAN,
@@ -32,10 +35,12 @@ from iotdb_cluster.tables.select.types import (
     INT16,
     INT32,
     INT64,
+    INTERVAL,
     NUMERIC,
     SQL_TYPES,
     STRING,
     STRING_TYPES,
+    ArrayType,
     DecimalType,
     Type,
 )
@@ -83,6 +88,17 @@ def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
     )
 
 
+def _interval_sum(apply: _Apply, value: SqlValue) -> SqlValue:
+    return interval_of(*(_exact_sum(apply, part, is_derived=True) for part in interval_parts(value)))
+
+
+def _percentile(name: str, accepts: tuple[Type, ...]) -> TableSqlFunction:
+    """Adapt a percentile to take an array of fractions too."""
+    return replace(
+        FUNCTIONS[name], parameters=(Parameter("x", accepts), Parameter("fraction", (DOUBLE, ArrayType(DOUBLE))))
+    )
+
+
 def _sum(rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
     return rules.cast(apply(FUNCTIONS["sum"], value), value.type) if value.type in FLOATS else _exact_sum(apply, value)
 
@@ -109,6 +125,9 @@ def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) 
 
 def _of_number(name: str, build: Callable[[PostgresRules, SqlValue, _Apply], SqlValue]) -> TableSqlFunction:
     def compose(rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
+        if values[0].type is INTERVAL and name in ("sum", "avg"):
+            total = _interval_sum(apply, values[0])
+            return total if name == "sum" else rules.arithmetic("/", total, apply(_COUNT, values[0]))
         if not is_number(values[0].type):
             raise no_function(name, values)
         return build(rules, values[0], apply)
@@ -159,12 +178,17 @@ _VARIANCES = {
 _UNCHANGED = (
     *("covar_pop", "covar_samp", "row_number", "rank", "dense_rank", "percent_rank", "cume_dist"),
     *("first_value", "last_value", "first", "last", "first_by", "last_by", "min_by", "max_by"),
+    *("bool_and", "bool_or", "mode", "median", "string_agg", *READING_FUNCTION_NAMES),
+    *(function.name for function in REGRESSIONS),
 )
 POSTGRES_AGGREGATES = {
     **{name: FUNCTIONS[name] for name in _UNCHANGED},
     **{name: replace(FUNCTIONS[name], compose=partial(_extreme, name)) for name in ("min", "max")},
     **{name: replace(FUNCTIONS[name], build=name) for name in ("lag", "lead")},  # the offset may be negative
     **_VARIANCES,
+    "every": FUNCTIONS["bool_and"],
+    "percentile_cont": _percentile("percentile_cont", (DOUBLE, INTERVAL)),
+    "percentile_disc": _percentile("percentile_disc", ()),
     "var_samp": _VARIANCES["variance"],
     "stddev_samp": _VARIANCES["stddev"],
     "count": replace(_COUNT, compose=_count),

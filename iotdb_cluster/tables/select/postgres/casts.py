@@ -37,6 +37,8 @@ from iotdb_cluster.tables.select.postgres.text_input import (
 )
 from iotdb_cluster.tables.select.postgres.text_output import text_of
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type, sql_name
+from iotdb_cluster.tables.select.temporal.arithmetic import add_interval
+from iotdb_cluster.tables.select.temporal.intervals import interval_text_sql, parse_interval
 from iotdb_cluster.tables.select.times import Calendar, floor_div, floor_mod
 from iotdb_cluster.tables.select.types import (
     BLOB,
@@ -85,6 +87,8 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if target in STRING_TYPES:
         if source in ALL_INTEGERS and value.constant is not None:
             return _from_string(constant(str(value.constant), STRING), target, calendar)
+        if source is INTERVAL:
+            return _from_string(computed_value(interval_text_sql(value.sql), STRING), target, calendar)
         value = convert(value, MICRO_TIMESTAMP, calendar) if source is TIMESTAMP else value
         return _from_string(computed_value(text_of(value, calendar), STRING), target, calendar)
     if (is_number(source) and is_number(target)) or {source, target} <= {OID, *ALL_INTEGERS}:
@@ -96,7 +100,7 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if source is TIME_OF_DAY and target is INTERVAL:
         return computed_value(f"to_microseconds({value.sql})", INTERVAL)
     if source is INTERVAL and target is TIME_OF_DAY:
-        raise unsupported("a cast from interval to time")
+        return add_interval(constant(0, TIME_OF_DAY), value, calendar)
     raise semantic_error(f"cannot cast type {sql_name(value)} to {postgres_type(target).sql_name}", "42846")
 
 
@@ -186,6 +190,8 @@ def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if target in STRING_TYPES:
         return replace(value, type=target)
     kind = MICRO_TIMESTAMP if target is TIMESTAMP else NUMERIC if is_numeric(target) else target
+    if text is not None and kind is INTERVAL:
+        return constant(parse_interval(text), INTERVAL)
     if text is not None:
         return convert(parse_input(text, kind, calendar.zone), target, calendar)
     if kind is BLOB:

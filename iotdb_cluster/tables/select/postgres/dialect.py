@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 
-from sqlglot import exp
-
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.expressions import COMMON_NODES
 from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.grouping_sets import grouping_mask
 from iotdb_cluster.tables.select.postgres.aggregates import POSTGRES_AGGREGATES
 from iotdb_cluster.tables.select.postgres.lexer import split_query
 from iotdb_cluster.tables.select.postgres.math_functions import MATH_CALLS, MATH_OPERATORS
@@ -17,6 +16,7 @@ from iotdb_cluster.tables.select.postgres.nodes import GENERAL_CALLS, POSTGRES_N
 from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN_OPERATORS
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
+from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
 
 
 def _message(text: str) -> str:
@@ -27,7 +27,8 @@ POSTGRES_DIALECT = SqlDialect(
     split=split_query,
     rules=PostgresRules,
     nodes={
-        **{node: translation for node, translation in COMMON_NODES.items() if node is not exp.Extract},
+        **COMMON_NODES,
+        **TIME_NODES,
         **POSTGRES_NODES,
     },
     operators={
@@ -41,6 +42,8 @@ POSTGRES_DIALECT = SqlDialect(
     },
     calls={
         **GENERAL_CALLS,
+        **POSTGRES_TIME_CALLS,
+        "grouping": grouping_mask,
         **MATH_CALLS,
         **STRING_CALLS,
         **PATTERN_CALLS,

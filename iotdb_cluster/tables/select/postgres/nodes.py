@@ -90,7 +90,7 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
         name = "float4" if modifiers.pop() <= 24 else "float8"
     value, target, rules = compiler.value(node.this), type_of_name(name), rules_of(compiler)
     if not modifiers:
-        return rules.adapt(value, target)
+        return compiler.workspace.time_keys.record_cast(rules.adapt(value, target), value, rules.calendar)
     return apply_modifiers(rules.cast(value, target) if target in INSTANTS else rules.adapt(value, target), modifiers)
 
 
@@ -146,7 +146,8 @@ def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlVa
 
 def _cast_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     (value,) = compiler.arguments(node, 1)
-    return rules_of(compiler).adapt(value, type_of_name(node.name))
+    converted = rules_of(compiler).adapt(value, type_of_name(node.name))
+    return compiler.workspace.time_keys.record_cast(converted, value, compiler.workspace.calendar)
 
 
 def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:

@@ -10,6 +10,7 @@ from sqlglot.tokenizer_core import TokenType
 
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.parser import (
+    INTERVAL_FIELDS,
     OPERATOR_TOKEN,
     Conversion,
     Operator,
@@ -71,6 +72,7 @@ class PostgresParser(QueryParser):
     """Parses PostgreSQL's operators, type names, arrays and keyword functions."""
 
     OPERATORS: ClassVar = POSTGRES_OPERATORS
+    INTERVAL_UNITS: ClassVar = frozenset(INTERVAL_FIELDS)
     BRACKETS: ClassVar = frozenset()
     FUNCTION_PARSERS: ClassVar = {
         name: parse for name, parse in QueryParser.FUNCTION_PARSERS.items() if name != "TRY_CAST"
@@ -134,7 +136,7 @@ class PostgresParser(QueryParser):
             name = "float8"
         if name in ("time", "timestamp") and not self._match_text_seq("WITHOUT", "TIME", "ZONE"):
             name += "tz" if self._match_text_seq("WITH", "TIME", "ZONE") else ""
-        if name == "interval" and self._match_texts(("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")):
+        if name == "interval" and self._match_texts(INTERVAL_FIELDS):
             raise unsupported("a cast to an interval with fields")
         if self._match_pair(TokenType.L_BRACKET, TokenType.R_BRACKET):
             name += "[]"

@@ -28,6 +28,7 @@ from iotdb_cluster.tables.select.postgres.numerics import (
 )
 from iotdb_cluster.tables.select.postgres.type_names import sql_name
 from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     CHAR,
@@ -207,6 +208,8 @@ class PostgresRules(TypeRules):
     def arithmetic(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         if is_unknown(left) and is_unknown(right):
             raise semantic_error(f"operator is not unique: unknown {symbol} unknown", "42725")
+        if left.type in TEMPORAL_TYPES or right.type in TEMPORAL_TYPES:
+            return time_arithmetic(self, symbol, left, right)
         left, right = self.typed_operands(left, right)
         kind = number_type(left.type, right.type)
         if not is_number(kind) or (symbol == "%" and kind in FLOATS):
@@ -217,6 +220,8 @@ class PostgresRules(TypeRules):
         return apply(symbol, self.cast(left, kind), self.cast(right, kind))
 
     def negative(self, value: SqlValue) -> SqlValue:
+        if value.type is INTERVAL:
+            return negate_interval(value)
         if not is_number(value.type):
             raise semantic_error(
                 f"operator does not exist: - {sql_name(value)}", "42725" if is_unknown(value) else "42883"

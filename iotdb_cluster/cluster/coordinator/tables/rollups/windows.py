@@ -28,10 +28,10 @@ class RollupWindows:
         bins, (low, high), length = self._plan.bins, self._plan.time_domain, self._plan.window_length
         time = min(max(time, low), high)
         if bins.width:
-            return bins.first_start(time), bins.first_start(time) + bins.width - 1
+            return bins.label_of(time), bins.label_of(time) + bins.width - 1
         if not self._starts or not self._starts[0] <= time < self._starts[-1]:
             last = min(time + CACHED_WINDOWS * length, high + 2 * length)
-            self._starts = sorted(set(await self._select_integers(bins.starts(time, last, "start"))))
+            self._starts = sorted(set(await self._select_integers(bins.labels_query(time, last, "start"))))
         index = bisect_right(self._starts, time)
         return self._starts[index - 1], self._starts[index] - 1
 
