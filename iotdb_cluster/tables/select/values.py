@@ -80,6 +80,7 @@ class SqlValue:
     ambiguous_text: str = ""
     is_untyped: bool = False
     placeholder: int = 0
+    quotient_of: tuple[SqlValue, SqlValue] | None = None  # the fixed-scale operands of a numeric division
 
     def __post_init__(self) -> None:
         if len(self.sql) > SQL_CHARS_MAX:

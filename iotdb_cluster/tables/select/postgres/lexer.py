@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.literals import LiteralToken, QueryText, query_text
-from iotdb_cluster.tables.select.postgres.names import encode_name
+from iotdb_cluster.tables.select.postgres.names import encode_name, truncated_name
 from iotdb_cluster.tables.select.postgres.parser import POSTGRES_GRAMMAR, POSTGRES_OPERATORS
 from iotdb_cluster.tables.select.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
 
@@ -33,6 +34,7 @@ _TOKEN = re.compile(
 )
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 _STANDARD_OPERATOR = re.compile("[-+*/<>=]+")
+_RESERVED_LABELS = ("select", "from", "group", "order", "partition")  # others need no quotes after AS
 _OPERATORS = {*"+-*/%^<>=", "<=", ">=", "<>", "!=", "=>", "||", *POSTGRES_OPERATORS}
 
 
@@ -46,7 +48,8 @@ def split_query(text: str) -> QueryText:
             pushdown = False
         elif kind == "word":
             word = encode_name(token.encode().lower().decode())  # only ASCII letters are folded
-            pieces.append(f'"{word}"' if "\0" in word or "$" in word else word)
+            is_label = pieces[-1:] == ["as"] and word in _RESERVED_LABELS
+            pieces.append(f'"{word}"' if "\0" in word or "$" in word or is_label else word)
         elif kind in ("name", "symbol", "operator"):
             pieces.append(encode_name(token))
         elif kind in ("string", "escaped"):
@@ -57,7 +60,9 @@ def split_query(text: str) -> QueryText:
             literals.append(LiteralToken(kind, token))
         if len(pieces) > STATEMENT_TOKENS_MAX:
             raise too_complex()
-    return query_text(" ".join(pieces), literals, pushdown, POSTGRES_GRAMMAR)
+    # Only aliases are truncated, so that tables and columns with longer names remain accessible.
+    aliases = {name: truncated_name(name) for keyword, name in pairwise(pieces) if keyword == "as"}
+    return query_text(" ".join(aliases.get(piece, piece) for piece in pieces), literals, pushdown, POSTGRES_GRAMMAR)
 
 
 def _tokens(text: str) -> Iterator[tuple[str, str]]:

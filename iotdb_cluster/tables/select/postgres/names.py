@@ -46,6 +46,14 @@ def decode_names(text: str) -> str:
     return _ENCODED.sub(lambda letter: chr(int(letter[1], 16)), text).replace("\0", "")
 
 
+def truncated_name(token: str) -> str:
+    """Shorten an encoded name, which may be quoted, to the length that PostgreSQL keeps."""
+    name = decode_names(token[1:-1].replace('""', '"') if token[0] == '"' else token).encode()
+    if len(name) <= NAME_BYTES_MAX:
+        return token
+    return '"' + encode_name(name[:NAME_BYTES_MAX].decode(errors="ignore")).replace('"', '""') + '"'
+
+
 def column_label(node: exp.Expr) -> str:
     """Return the name of a select list entry that has no alias."""
     return _label(node)[0]
@@ -58,6 +66,8 @@ def _label(node: exp.Expr | None) -> tuple[str, bool]:
     if isinstance(node, exp.Column | exp.Anonymous):
         return node.name, True
     if isinstance(node, exp.Select) and node.expressions:
+        if node.expressions[0].is_star and (source := node.args.get("from_")):
+            return _label(source.this)
         return node.expressions[0].alias or column_label(node.expressions[0]), True
     if isinstance(node, exp.Values):
         return "column1", True

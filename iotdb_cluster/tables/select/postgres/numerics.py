@@ -1,7 +1,8 @@
 """SQL for PostgreSQL's numeric, in which each value has its own scale.
 
 If the scale is known in advance, a value is a `DecimalType`, with which DuckDB computes. Otherwise it is NUMERIC, a
-string in the form of `decimals.sortable_text`, and the engine's function `exact_numeric` computes with it.
+string in the form of `decimals.sortable_text`, for which the most common operations are written in SQL. The others,
+and values that are too long for those, are left to the engine's slow function `exact_numeric`.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from contextlib import suppress
 from decimal import Decimal
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.tables.select.decimals import calculate, checked_decimal, scale_of
+from iotdb_cluster.tables.select.decimals import SIGNIFICANT_DIGITS, calculate, checked_decimal, scale_of
 from iotdb_cluster.tables.select.types import (
     FLOAT,
     FLOATS,
@@ -91,8 +92,10 @@ def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -
             return numeric_constant(calculate(operation, Decimal(left.constant), Decimal(right.constant)))
     if (fixed := _fixed_operation(operation, left, right)) is not None:
         return fixed
-    if operation == "round" and right.constant in range(DECIMAL_SCALE_MAX + 1):
-        rounded = bind(_sortable("t"), t=f"CAST(TRY_CAST(n AS {SQL_TYPES[DecimalType(right.constant)]}) AS VARCHAR)")
+    if operation == "/" and None not in (fixed_scale(left.type), fixed_scale(right.type)):
+        return SqlValue(f"({_quotient(left, right)})", NUMERIC, quotient_of=(left, right))
+    if operation == "round" and right.constant in range(DECIMAL_SCALE_MAX):  # 18 digits are much faster than 38
+        rounded = bind(_sortable("t"), t=f"CAST(TRY_CAST(n AS DECIMAL(18, {right.constant})) AS VARCHAR)")
         body = f"coalesce({rounded}, exact_numeric('round', n, '{right.constant}'))"
         return computed_value(bind(body, n=numeric_text(left)), NUMERIC)
     return computed_value(f"exact_numeric('{operation}', {numeric_text(left)}, {numeric_text(right)})", NUMERIC)
@@ -116,3 +119,33 @@ def _fixed_operation(operation: str, left: SqlValue, right: SqlValue) -> SqlValu
         return None
     kind = DecimalType(scale)
     return computed_value(f"CAST({sql} AS {SQL_TYPES[kind]})", kind) if scale <= DECIMAL_SCALE_MAX else None
+
+
+def _quotient(left: SqlValue, right: SqlValue) -> str:
+    """Return SQL that divides fixed-scale numbers as `decimals.calculate` does, in 128 bits if they suffice."""
+    scales = {"x": fixed_scale(left.type) or 0, "y": fixed_scale(right.type) or 0}
+    # `x` and `y` are the significant digits of the operands `a` and `b`, and `q` those of the result, with scale `s`.
+    exponents = {name: f"(strlen({name}) - {scale + 1})" for name, scale in scales.items()}
+    groups = [
+        f"CAST(rpad({name}, CAST({exponent} & 3 AS INTEGER) + 1, '0') AS INTEGER)"
+        for name, exponent in exponents.items()
+    ]
+    position = (
+        f"if(x = '', 0, {exponents['x']} >> 2) - ({exponents['y']} >> 2) - CAST({groups[0]} <= {groups[1]} AS INTEGER)"
+    )
+    dividend = f"TRY_CAST(x || repeat('0', s + {scales['y'] - scales['x'] + 1}) AS HUGEINT)"
+    sign = "if(x <> '' AND starts_with(a, '-') <> starts_with(b, '-'), '-', '')"
+    text = f"{sign} || if(strlen(q) > s, left(q, -s), '0') || '.' || repeat('0', s - strlen(q)) || right(q, s)"
+    text = bind(text, q=f"CAST(({dividend} // TRY_CAST(y AS HUGEINT) + 5) // 10 AS VARCHAR)")
+    text = bind(text, s=f"nullif(greatest({SIGNIFICANT_DIGITS} - 4 * ({position}), {max(scales.values())}), 0)")
+    text = bind(text, x="ltrim(replace(a, '.', ''), '-0')", y="ltrim(replace(b, '.', ''), '-0')")
+    body = f"coalesce({bind(_sortable('t'), t=text)}, exact_numeric('/', a, b))"
+    return bind(body, a=numeric_text(left), b=numeric_text(right))
+
+
+def floored_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
+    """Return `floor(left / right)` for fixed-scale numbers, in integer arithmetic."""
+    factor = 10 ** max(fixed_scale(left.type) or 0, fixed_scale(right.type) or 0)
+    a, b = (f"CAST({to_fixed(side, fixed_scale(side.type) or 0).sql} * {factor} AS HUGEINT)" for side in (left, right))
+    body = "a // b - CAST((a < 0) <> (b < 0) AND a % b <> 0 AS INTEGER)"
+    return computed_value(f"CAST({bind(body, a=a, b=b)} AS {SQL_TYPES[WHOLE]})", WHOLE)

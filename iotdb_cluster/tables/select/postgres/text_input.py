@@ -41,11 +41,14 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _DATE_TIME = re.compile(
     r"""(?:(?:(?P<year>\d{4})(?P<dash>[-/.])(?P<month>\d\d?)(?P=dash)(?P<day>\d\d?)|(?P<compact>\d{8}))(?!\d)(?:T|\s*))?
-    (?:(?P<hour>\d\d?):(?P<minute>\d\d?)(?::(?P<second>\d\d?)(?P<fraction>\.\d{1,20})?)?\s*)?
+    (?:(?P<hour>\d\d?):(?P<minute>\d\d?)(?::(?P<second>\d\d?)(?P<fraction>\.\d{1,20})?)?\s*(?:(?P<half>[AP])M\s*)?)?
     (?:(?P<utc>Z|UTC|GMT)|(?P<zone>[A-Z]{1,20}(?:/[-\w+]{1,30}){1,2})
       |(?P<sign>[-+])(?P<hours>\d\d?)(?::?(?P<minutes>[0-5]\d)(?::(?P<seconds>[0-5]\d))?)?)?""",
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
+_YEAR_LAST = re.compile(r"(\d\d?|[a-z]{3,9})[-/ ](\d\d?|[a-z]{3,9})(?:[-/ ]|, )(\d{4})\b", re.IGNORECASE)
+_MONTH_NAMES = "january february march april may june july august september october november december"
+_MONTHS = {form: number for number, name in enumerate(_MONTH_NAMES.split(), 1) for form in (name, name[:3])}
 _OTHER_TIME_FORMATS = re.compile(r"\d|now|today|tomorrow|yesterday|infinity|allballs", re.IGNORECASE)
 _BYTE_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
 
@@ -101,8 +104,16 @@ def _invalid(text: str, kind: Type, sqlstate: str = "22P02") -> CallerError:
     return semantic_error(f'invalid input syntax for type {postgres_type(kind).sql_name}: "{shorten(text)}"', sqlstate)
 
 
+def _with_iso_date(text: str) -> str:
+    """Rewrite a leading date such as 3/9/2025, March 9, 2025 or 9-Mar-2025."""
+    if parts := _YEAR_LAST.match(text):
+        month, day = (parts[2], parts[1]) if parts[2].isalpha() else (parts[1], parts[2])
+        return f"{parts[3]}-{_MONTHS.get(month.lower(), month)}-{day}{text[parts.end() :]}"
+    return text
+
+
 def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
-    parts = _DATE_TIME.fullmatch(text)
+    parts = _DATE_TIME.fullmatch(_with_iso_date(text))
     if parts is None or not (parts["hour"] if kind is TIME_OF_DAY else parts["year"] or parts["compact"]):
         if _OTHER_TIME_FORMATS.search(text):
             raise semantic_error(
@@ -110,6 +121,10 @@ def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
             )
         raise _invalid(text, kind, "22007")
     hour, minute, second = (int(parts[name] or 0) for name in ("hour", "minute", "second"))
+    if parts["half"]:
+        if hour > 12:
+            raise ValueError(text)
+        hour = hour % 12 + 12 * (parts["half"] in "Pp")
     micros = (hour * 3600 + minute * 60 + second) * 10**6 + round(float(parts["fraction"] or 0) * 10**6)
     if minute > 59 or second > 60 or micros > DAY_MICROS:
         raise ValueError(text)
