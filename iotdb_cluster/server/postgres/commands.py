@@ -36,6 +36,7 @@ class CallFunctions(SessionCommand, frozen=True):
     """A SELECT that only calls functions with an effect on sessions, such as set_config."""
 
     calls: list[SessionCall]
+    needs_session: bool = False  # it selects from pg_stat_activity, so an unknown process id gives no row
 
 
 class CopyOut(SessionCommand, frozen=True):

@@ -58,7 +58,7 @@ class PostgresServer:
         self.node = node
         self.zone = _default_zone()
         self.limit = SessionLimit(log, _KEY, REPLACEABLE_IDLE_S)
-        self.buffers = TransferBuffers(log, buffer_bytes, 2 * buffer_bytes)
+        self.buffers = TransferBuffers(log, buffer_bytes, 4 * buffer_bytes)
         self.memory = PortMemory(buffer_bytes)
         self.tasks = Tasks(lambda error: logger.error("unexpected failure on the PostgreSQL port", exc_info=error))
         self._allowance = allowance

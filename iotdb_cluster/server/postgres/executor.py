@@ -129,8 +129,10 @@ class SessionExecutor:
                 return await self.start(await self._bind_arguments(command, portal), batch_rows)
             case commands.ShowSetting(name):
                 return CommandResult("SHOW", self._rows(command, self._show(name)))
-            case commands.CallFunctions(calls):
+            case commands.CallFunctions(calls, needs_session):
                 values = [await self._call(call, portal.parameters) for call in calls]
+                if needs_session and values == [str(False)]:
+                    return CommandResult("SELECT", RowStream(self._columns(command) or ()))
                 arrays = [pa.nulls(1, STRING) if value is None else string_array([value]) for value in values]
                 return CommandResult("SELECT", self._rows(command, arrays))
             case commands.DeclareCursor():
@@ -268,8 +270,8 @@ class SessionExecutor:
             self.transaction.require_block("DECLARE CURSOR")
         oids = [parameter.oid for parameter in portal.parameters]
         statement = await self.prepare(command.query, len(command.query.text), oids)
-        cursor = self.bind(statement, portal.parameters, [command.is_binary])
-        cursor.is_held = command.is_held
+        cursor = self.bind(statement, portal.parameters, [])
+        cursor.is_held, cursor.is_binary_cursor = command.is_held, command.is_binary
         self.objects.add_portal(command.name, cursor)
 
     async def _fetch(self, command: commands.FetchRows) -> CommandResult:

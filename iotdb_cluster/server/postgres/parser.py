@@ -81,6 +81,12 @@ def _query(tokens: TokenStream, *stops: str) -> commands.RunQuery:
 def _session_calls(tokens: TokenStream) -> commands.CallFunctions | None:
     with suppress(PostgresError):  # any other SELECT is for the translator
         tokens.expect("select")
+        for function in ("pg_cancel_backend", "pg_terminate_backend"):  # this is how Superset stops a query
+            if tokens.accept(f"{function} ( pid ) from pg_stat_activity where pid ="):
+                call = commands.SessionCall(function, [tokens.take("string", "number")], function)
+                if not tokens.at_end:
+                    raise tokens.error()
+                return commands.CallFunctions([call], needs_session=True)
         calls = tokens.separated(lambda: _session_call(tokens))
         has_effect = any(call.function != "current_setting" for call in calls)
         if tokens.at_end and has_effect and len(calls) <= SESSION_CALLS_MAX:

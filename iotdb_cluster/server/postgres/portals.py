@@ -142,6 +142,7 @@ class Portal:
     environment: QueryEnvironment
     scope: int
     is_held: bool = False
+    is_binary_cursor: bool = False  # determines the format of a FETCH in the simple protocol
     result: CommandResult | None = None
 
     def close(self) -> None:

@@ -210,8 +210,9 @@ class QueryProtocol:
             count = await rows.consume(None, partial(self._send_batch, rows, encoder.rows))
             send(encoder.finish())
         elif rows is not None:
-            formats = _formats(result.cursor if is_simple else portal, rows.columns)
+            formats = _formats(portal, rows.columns)
             if is_simple:
+                formats = [result.cursor is not None and result.cursor.is_binary_cursor] * len(formats)
                 send(messages.row_description(rows.columns, formats))
             encode = partial(data_rows, rows.columns, formats, self._settings.zone)
             wanted = min((bound for bound in (limit, result.rows_left) if bound is not None), default=None)
