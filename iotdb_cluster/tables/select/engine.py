@@ -6,6 +6,7 @@ DuckDB has no threads of its own here: a query runs, and pulls its input, on the
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -16,7 +17,7 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from duckdb.func import PythonUDFType
+from duckdb.func import FunctionNullHandling, PythonUDFType
 from duckdb.sqltypes import BIGINT, BLOB, BOOLEAN, DOUBLE, VARCHAR
 
 from iotdb_cluster.common.errors import CallerError, Status
@@ -29,6 +30,8 @@ from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_er
 from iotdb_cluster.tables.select.byte_codecs import BYTE_CODECS
 from iotdb_cluster.tables.select.decimals import calculate_text
 from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.system_access import PythonFunction
+from iotdb_cluster.tables.select.values import COORDINATOR_MARK
 from iotdb_cluster.tables.select.variation import VariationState
 
 _SETTINGS: dict[str, Any] = {
@@ -122,6 +125,18 @@ class Engine:
             [BIGINT, BIGINT, DOUBLE, DOUBLE],
             BIGINT,
             type=PythonUDFType.ARROW,
+            side_effects=True,
+        )
+        self._database.create_function(
+            "reserve_arrays", _reserve_arrays, [VARCHAR, BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
+        )
+        self._database.create_function(
+            "call_python",
+            _call_python,
+            [VARCHAR, self._database.list_type(VARCHAR)],
+            VARCHAR,
+            type=PythonUDFType.ARROW,
+            null_handling=FunctionNullHandling.SPECIAL,
             side_effects=True,
         )
         # These cannot be given together with the spill directory.
@@ -226,6 +241,25 @@ def _variation_index(
     return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py()))
 
 
+def _reserve_arrays(_mark: pa.ChunkedArray, sizes: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Reserve memory for the arrays of one vector. DuckDB calls this as a SQL function."""
+    _current_connection.get().reserve_vector(pc.sum(sizes).as_py() or 0)
+    return pc.is_valid(sizes)
+
+
+def _call_python(names: pa.ChunkedArray, arguments: pa.ChunkedArray) -> pa.Array:
+    """Apply a system function once to each distinct row of one vector. DuckDB calls this as a SQL function."""
+    connection = _current_connection.get()
+    calls = list(zip(names.to_pylist(), map(tuple, arguments.to_pylist()), strict=True))
+    results, size = {}, 0
+    with connection.keeping_errors():
+        for (name, strings), count in interruptible(Counter(calls).items()):
+            result = results[name, strings] = connection.python_functions[name](strings)
+            size += count * len(result or "")
+            connection.reserve_vector(size)
+    return array_of([results[call] for call in calls], ClientType.STRING)
+
+
 def _with_string_reservations(sql: str, types: Sequence[ClientType]) -> str:
     """Wrap a query so that it calls `reserve_strings` before long strings are copied into the result."""
     strings = [index for index, kind in enumerate(types) if not kind.stored_type.width]
@@ -275,6 +309,9 @@ class EngineConnection:
         self._strings = Reservation("the strings of its result")
         self._unread_bytes = 0  # reserved string bytes that have not been fetched yet
         self.variations: dict[int, VariationState] = {}  # by the number of the call
+        self._vectors = Reservation("its arrays and system functions")
+        self._vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
+        self.python_functions: Mapping[str, PythonFunction] = {}
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 
@@ -284,6 +321,7 @@ class EngineConnection:
 
     def start(self, sql: str, inputs: Mapping[str, EngineInput], profile: QueryProfile) -> None:
         self._engine.profile = profile
+        self._vector_count = sql.count(f"'{COORDINATOR_MARK}")
         with self._call():
             if not profile.is_small and self._cursor is not None:
                 self._cursor.execute(f"SET max_streaming_buffer_size = '{MIB}B'")
@@ -294,6 +332,11 @@ class EngineConnection:
         self._unread_bytes += size
         with self.keeping_errors():
             self._strings.resize(max(self._strings.size, self._unread_bytes))
+
+    def reserve_vector(self, size: int) -> None:
+        if size * self._vector_count > self._vectors.size:
+            with self.keeping_errors():
+                self._vectors.resize(size * self._vector_count)
 
     @contextmanager
     def keeping_errors(self) -> Iterator[None]:

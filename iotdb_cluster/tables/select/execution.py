@@ -22,6 +22,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.fragments import FragmentDeclinedError
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
@@ -74,6 +75,7 @@ class TableQueryOptions:
     time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
     dialect: SqlDialect = TABLE_DIALECT
     session: PostgresSession | None = None
+    catalog: SessionCatalog | None = None
     parameters: tuple[BoundParameter, ...] = ()
 
     @property
@@ -89,6 +91,7 @@ class TableQueryOptions:
             self.pushdown and statement.pushdown,
             push_fragments=self.fragments,
             session=self.session,
+            catalog=self.catalog,
             parameters=self.parameters,
         )
 
@@ -117,6 +120,7 @@ class Execution:
         """Start the query and return its first rows. Raises CallerError."""
         query, inputs = yield from self._open(text)
         self.columns, self.types, statement = query.columns, query.types, query.statement
+        self._connection.python_functions = query.python_functions
         if statement.analyze or not statement.explain:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)

@@ -28,7 +28,7 @@ def explanation(
     for scan in query.scans:
         yield f"Scan {scan.table.full_name}"
         yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
-        if not scan.table.is_system:
+        if not scan.table.is_system and scan.compute_rows is None:
             yield f"  Devices selected: {inputs[scan.name].devices}"
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"

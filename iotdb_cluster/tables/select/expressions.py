@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import partial, reduce
 from typing import Any
 
 from sqlglot import exp
@@ -14,6 +14,8 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column, limit_length
+from iotdb_cluster.tables.select.arrays.expansion import RowSet
+from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
 from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
@@ -34,6 +36,7 @@ from iotdb_cluster.tables.select.types import (
     INTERVAL,
     LOCAL_TIMESTAMP,
     STRING,
+    ArrayType,
 )
 from iotdb_cluster.tables.select.values import (
     NULL,
@@ -84,6 +87,7 @@ class SelectState:
     group_columns: dict[str, SqlValue] = field(default_factory=dict)
     window_picks: dict[RowPick, SqlValue] = field(default_factory=dict)
     subqueries: dict[Hashable, Relation] = field(default_factory=dict)  # so that equal subqueries get equal SQL
+    row_sets: dict[Hashable, RowSet] = field(default_factory=dict)  # the set-returning calls of the select list
     has_window: bool = False
 
 
@@ -325,7 +329,7 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
     if node.args["to"] == "INTERVAL":
         return compiler.rules.cast(value, INTERVAL)
     target = type_named(node.args["to"])
-    if node.args["safe"] and value.type not in (INTERVAL, LOCAL_TIMESTAMP):
+    if node.args["safe"] and value.type not in (INTERVAL, LOCAL_TIMESTAMP) and not isinstance(value.type, ArrayType):
         return cast(value, target, calendar, safe=True)
     return compiler.workspace.time_keys.record_cast(compiler.rules.cast(value, target), value, calendar)
 
@@ -531,6 +535,15 @@ def _operator(compiler: SqlCompiler, node: Operator) -> SqlValue:
     return translation(compiler.rules, compiler.value(node.this), compiler.value(node.expression))
 
 
+def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
+    values = _operand_values(compiler, node)
+    if not any(isinstance(value.type, ArrayType) for value in values):
+        return call_function(compiler, FUNCTIONS["concat"], values)
+    if len(values) > 2 and not all(isinstance(value.type, ArrayType) for value in values):
+        raise unsupported("a chain of || with both arrays and single values")
+    return reduce(partial(concatenate_arrays, compiler.rules), values)
+
+
 def _star(_compiler: SqlCompiler, _node: exp.Star) -> SqlValue:
     raise syntax_error("* is only valid by itself in the select list, and in count(*)")
 
@@ -551,7 +564,7 @@ COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.And: lambda compiler, node: operators.all_of(_conditions(compiler, node)),
     exp.Or: lambda compiler, node: operators.any_of(_conditions(compiler, node)),
     exp.Not: lambda compiler, node: _negate_if(compiler.rules.condition(compiler.value(node.this), "NOT")),
-    exp.DPipe: lambda compiler, node: call_function(compiler, FUNCTIONS["concat"], _operand_values(compiler, node)),
+    exp.DPipe: _concatenation,
     exp.Between: _between,
     exp.In: _in,
     exp.Is: _is,

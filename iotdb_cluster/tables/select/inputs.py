@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
@@ -139,6 +140,9 @@ def open_input(
     table = plan.table
     # DuckDB needs one column to count the rows.
     columns = {name: column.name for name, column in plan.columns.items()}
+    if plan.compute_rows is not None:
+        columns = columns or {"row": table.columns[0].name}
+        return _build_input(plan, 0, partial(_MemoryCursor, plan.compute_rows(list(columns.values()))), columns, {})
     columns = columns or {"row": (table.columns[0] if table.is_system else table.time).name}
     if table.is_system:
         rows = yield ClusterRead(reader.system_rows(table), inline=True)

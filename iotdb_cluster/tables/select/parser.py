@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import Any, ClassVar
 
 from sqlglot import exp
@@ -35,11 +36,12 @@ _KEYWORDS = re.split(
     "||,>=,<=,<>,!=,ALL,AND,ANY,AS,ASC,ASOF,BETWEEN,CASE,CROSS,CUBE,DESC,DISTINCT,ELSE,END,ESCAPE,EXCEPT,EXISTS,FALSE,"
     "FETCH,FILTER,FIRST,FOR,FROM,FULL,GROUP BY,GROUPING SETS,HAVING,ILIKE,IN,INNER,INTERSECT,INTO,IS,JOIN,LATERAL,LEFT,"
     "LIKE,LIMIT,NATURAL,NEXT,NOT,NULL,OFFSET,ON,OR,ORDER BY,OUTER,OVER,PARTITION BY,QUALIFY,RANGE,RECURSIVE,RIGHT,"
-    "ROLLUP,ROW,ROWS,SELECT,SOME,TABLE,TABLESAMPLE,THEN,TRUE,UNION,UNNEST,USING,VALUES,WHEN,WHERE,WINDOW,WITH",
+    "ROLLUP,ROW,ROWS,SELECT,SOME,TABLE,TABLESAMPLE,THEN,TRUE,UNION,USING,VALUES,WHEN,WHERE,WINDOW,WITH",
 )
 _FILL = TokenType.PREWHERE  # token types cannot be added, so FILL METHOD borrows an unused one
 OPERATOR_TOKEN = TokenType.IRLIKE  # likewise for the operators that become an `Operator`
 _MATCH_OPERATORS = ("~*", "!~", "!~*")
+_QUANTIFIERS = {TokenType.ANY: exp.Any, TokenType.SOME: exp.Any, TokenType.ALL: exp.All}
 _CLAUSES = (
     TokenType.WHERE,
     TokenType.GROUP_BY,
@@ -128,6 +130,7 @@ class QueryParser(Parser):
         unit + plural for unit in (*INTERVAL_FIELDS, "WEEK", "MILLISECOND", "MICROSECOND") for plural in ("", "S")
     )
     COLUMN_OPERATORS: ClassVar = {TokenType.DOT: None}
+    BRACKETS: ClassVar = frozenset()
     FUNCTIONS: ClassVar = {}
     NO_PAREN_FUNCTION_PARSERS: ClassVar = {"CASE": Parser.NO_PAREN_FUNCTION_PARSERS["CASE"]}
     FUNCTION_PARSERS: ClassVar = {
@@ -190,6 +193,17 @@ class QueryParser(Parser):
 
     def operand(self, *args: Any, **options: Any) -> exp.Expr | None:
         """Parse a literal, column, call or parenthesized expression."""
+        token, following = self._curr, self._next.token_type
+        if token.token_type in _QUANTIFIERS and following is TokenType.L_PAREN:
+            self._advance()
+            inner = self._required(self._parse_paren())
+            return _QUANTIFIERS[token.token_type](this=inner.this if isinstance(inner, exp.Paren) else inner)
+        if (
+            token.token_type is TokenType.VAR
+            and token.text.lower() == "array"
+            and following in (TokenType.L_PAREN, TokenType.L_BRACKET)
+        ):
+            return self._array()
         if self._next.token_type in (TokenType.STRING, TokenType.NUMBER) and self._is_word("INTERVAL"):
             self._advance(2)
             interval = exp.Interval(this=exp.Literal(this=self._prev.text, is_string=True))
@@ -240,6 +254,12 @@ class QueryParser(Parser):
 
     def postfix(self, value: exp.Expr) -> exp.Expr | None:
         """Parse one operator that follows an operand, if there is one."""
+        if self._match(TokenType.L_BRACKET):
+            index = None if self._curr.token_type is TokenType.COLON else self._parse_disjunction()
+            if self._match(TokenType.COLON):
+                index = exp.Slice(this=index, expression=self._parse_disjunction())
+            self._close_bracket()
+            return self.expression(exp.Bracket(this=value, expressions=[self._required(index)]))
         return self.converted(value) if self._match(TokenType.DCOLON) else None
 
     def infix(self, left: exp.Expr) -> exp.Expr | None:
@@ -285,6 +305,33 @@ class QueryParser(Parser):
                 arguments.append(self._required(self._parse_bitwise()))
         return exp.Anonymous(this="substring", expressions=arguments)
 
+    def _array(self) -> exp.Array:
+        """Parse ARRAY with its elements, or with a subquery as `this`."""
+        self._advance(2)
+        if self._prev.token_type is TokenType.L_BRACKET:
+            array = exp.Array(expressions=self._parse_csv(self._parse_disjunction))
+            self._close_bracket()
+        else:
+            array = exp.Array(this=self._required(self._parse_select()))
+            self._match_r_paren()
+        return array
+
+    def _close_bracket(self) -> None:
+        if not self._match(TokenType.R_BRACKET):
+            self.raise_error("Expected ]")
+
+    def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
+        """Leave subscripts to `postfix`: sqlglot would adjust their literals, which are placeholders here."""
+        return this
+
+    def _parse_table(self, *args: Any, **options: Any) -> exp.Expr | None:
+        is_lateral = self._match(TokenType.LATERAL)
+        table = super()._parse_table(*args, **options)
+        if table is not None and self._match_text_seq("WITH", "ORDINALITY"):
+            table.set("ordinality", True)
+            table.set("alias", self._parse_table_alias())
+        return exp.Lateral(this=self._required(table)) if is_lateral else table
+
     def _parse_join(self, *args: Any, **options: Any) -> exp.Join | None:
         first, tolerance = self._curr.token_type, None
         if self._match_text_seq("ASOF", "(", "TOLERANCE"):
@@ -314,6 +361,7 @@ class QueryParser(Parser):
 class _Generator(Generator):
     TRANSFORMS: ClassVar = {
         **Generator.TRANSFORMS,
+        exp.Array: lambda self, node: f"ARRAY[{self.expressions(node, flat=True)}]",
         Conversion: lambda self, node: f"CAST({self.sql(node, 'this')} AS {node.args['to']})",
         Operator: lambda self, node: f"{self.sql(node, 'this')} {node.args['symbol']} {self.sql(node, 'expression')}",
     }
@@ -365,6 +413,7 @@ def _parse(statement: QueryText) -> exp.Expr:
 def _check_tokens(statement: QueryText, tokens: list[Token]) -> None:
     """Refuse stray commas and dots, which sqlglot ignores."""
     kinds = [TokenType.COMMA, *(token.token_type for token in tokens), TokenType.R_PAREN]
+    kinds[1:] = [TokenType.VAR if pair == (TokenType.ALIAS, TokenType.SELECT) else pair[1] for pair in pairwise(kinds)]
     for before, token, after in zip(kinds, tokens, kinds[2:], strict=False):
         kind = token.token_type
         if (kind is TokenType.COMMA and (before in _NOT_BEFORE_COMMA or after in _NOT_AFTER_COMMA)) or (
@@ -392,7 +441,6 @@ _CONSTRUCTS = {
     "except_": "* EXCEPT",
     "with_ties": "WITH TIES",
     "groupingsets": "GROUPING SETS",
-    "bracket": "an array",
     "placeholder": "a parameter marker",
     "tuple": "a row value",
     "order": "ORDER BY in a function call",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
+import pyarrow as pa
 from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -127,6 +129,9 @@ class ScanPlan:
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
+    compute_rows: Callable[[Sequence[str]], pa.Table] | None = (
+        None  # returns named columns of a PostgreSQL system table
+    )
 
     def within(self, low: int, high: int) -> ScanPlan:
         """Return a copy of the plan that reads only the rows in [low, high]."""

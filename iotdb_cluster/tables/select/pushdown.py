@@ -100,6 +100,8 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     if isinstance(node, exp.Anonymous):
         function = workspace.dialect.functions.get(node.name.lower())
         return function is not None and not function.fallible
+    if isinstance(node, exp.Any | exp.All | exp.Array):  # a subquery within them is a node of its own
+        return True
     if isinstance(node, exp.Neg):
         return literal_of(node.this, workspace) is not None
     if isinstance(node, Operator):

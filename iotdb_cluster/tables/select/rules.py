@@ -9,11 +9,13 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.arithmetic import arithmetic, negative
+from iotdb_cluster.tables.select.arrays.elements import cast_array
 from iotdb_cluster.tables.select.calls import TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast
 from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.system_access import SystemAccess
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import Type
+from iotdb_cluster.tables.select.types import ArrayType, Type
 from iotdb_cluster.tables.select.values import SqlValue, condition, unify, widen
 
 
@@ -25,10 +27,13 @@ class TypeRules:
 
     def __init__(self, calendar: Calendar) -> None:
         self.calendar = calendar
+        self.system = SystemAccess()
         self.parameter_types: dict[int, Type] = {}
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
         """Convert a value as CAST does."""
+        if isinstance(value.type, ArrayType) or isinstance(target, ArrayType):
+            return cast_array(value, target, self.cast, is_postgres=self.calendar.is_postgres)
         return cast(value, target, self.calendar) if isinstance(target, ClientType) else widen(value, target)
 
     def unify(self, values: Sequence[SqlValue], context: str) -> list[SqlValue]:

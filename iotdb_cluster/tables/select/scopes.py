@@ -10,8 +10,9 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
-from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.literals import QueryText
@@ -23,6 +24,8 @@ from iotdb_cluster.tables.select.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
 from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key, names_in
+
+SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +186,7 @@ class Workspace:
     has_column_patterns: bool = False  # the statement may call COLUMNS
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None
+    catalog: SessionCatalog | None = None
     parameters: Sequence[BoundParameter] = ()
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
@@ -191,6 +195,7 @@ class Workspace:
 
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)
+        self.rules.system.catalog = self.catalog
         self.has_column_patterns = "columns" in self.dialect.calls and "columns" in self.statement.shape.lower()
 
     def device_of(self, sql: str) -> tuple[str, ...]:
@@ -207,6 +212,12 @@ class Workspace:
     def new_column(self, kind: Type) -> SqlValue:
         self._columns += 1
         return column_value(f"c{self._columns}", kind)
+
+    def add_scan(self, table: Table, columns: dict[str, TableColumn]) -> ScanPlan:
+        if len(self.scans) >= SCANS_MAX:
+            raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
+        self.scans.append(ScanPlan(f"input{len(self.scans)}", table, columns))
+        return self.scans[-1]
 
     def record_operation(self, operation: str) -> None:
         self.operations[operation] = None

@@ -9,6 +9,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.arrays.expansion import expand_rows
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.column_patterns import for_column, is_columns_call, matching_columns
 from iotdb_cluster.tables.select.constants import integer_literal, position
@@ -115,6 +116,10 @@ class SelectTranslator:
         if not all(field.value.is_column for field in fields):
             self._workspace.computing_selects += 1
             self._is_barrier = self._workspace.computing_selects > INLINED_SELECTS_MAX and self._source.scan is None
+        if row_sets := list(self._select_state.row_sets.values()):
+            if self._select_state.has_window:
+                raise unsupported("a set-returning function together with a window function or DISTINCT ON")
+            self._select_state.has_window = True  # a LIMIT or an outer condition must not pass these either
         if grouping is None and self._distinct:
             grouping = self._push_distinct([field.value for field in fields], order)
         if grouping is not None:
@@ -127,6 +132,8 @@ class SelectTranslator:
             order = [key._replace(sql=grouping.resolve(key.sql)) for key in order]
         elif self._select_state.gap_filled:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
+        if row_sets:
+            body, _ = expand_rows(self._workspace, body, row_sets, str if grouping is None else grouping.resolve)
         body, resolve = self._with_window_picks(body, grouping), str if grouping is None else grouping.resolve
         if qualify is not None or keys:
             keys = [replace(key, sql=resolve(key.sql)) for key in keys]

@@ -6,6 +6,7 @@ from functools import partial
 
 from sqlglot import exp
 
+from iotdb_cluster.tables.select.arrays.syntax import with_arrays
 from iotdb_cluster.tables.select.binary_functions import codec_sql
 from iotdb_cluster.tables.select.column_patterns import matched_column
 from iotdb_cluster.tables.select.dialects import SqlDialect
@@ -48,7 +49,7 @@ def _search(symbol: str, _rules: TypeRules, value: SqlValue, pattern: SqlValue) 
     return regex_search(symbol, value, pattern)
 
 
-TABLE_DIALECT = SqlDialect(
+_SCALAR_DIALECT = SqlDialect(
     split=split_statement,
     rules=TableRules,
     nodes={
@@ -72,3 +73,4 @@ TABLE_DIALECT = SqlDialect(
     relations=(),
     label=_label,
 )
+TABLE_DIALECT = with_arrays(_SCALAR_DIALECT)

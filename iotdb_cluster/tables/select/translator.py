@@ -30,12 +30,12 @@ from iotdb_cluster.tables.select.scopes import (
     ascending,
 )
 from iotdb_cluster.tables.select.selects import SelectTranslator
+from iotdb_cluster.tables.select.system_access import PythonFunction
 from iotdb_cluster.tables.select.types import Type, client_type
 from iotdb_cluster.tables.select.values import SQL_CHARS_MAX
 from iotdb_cluster.tables.select.window_tables import window_table
 
-SCANS_MAX = 100  # table references in one query, with its CTEs expanded
-QUERIES_MAX = 1_000  # subqueries, counted in the same way
+QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
 
 _MODIFIERS = ("fill", "order", "limit", "offset")
 _SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows", "qualify")
@@ -60,6 +60,7 @@ class Translation:
     is_reusable: bool
     direct: DirectRead | WindowRead | None
     types: Sequence[Type]
+    python_functions: Mapping[str, PythonFunction]
 
 
 @dataclass(slots=True)
@@ -107,9 +108,18 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
         for index, (field, value) in enumerate(zip(result.fields, outputs, strict=True))
     ]
     operations, types = tuple(workspace.operations), [value.type for value in outputs]
-    is_reusable = not (workspace.uses_now or workspace.uses_session)
+    is_reusable = not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used)
     return Translation(
-        workspace.statement, sql, columns, scans, translator.tables, operations, is_reusable, result.direct, types
+        workspace.statement,
+        sql,
+        columns,
+        scans,
+        translator.tables,
+        operations,
+        is_reusable,
+        result.direct,
+        types,
+        workspace.rules.system.functions,
     )
 
 
@@ -185,7 +195,7 @@ class _Translator:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
         relations = [first]
         for clause in node.args.get("joins") or ():
-            right = self._table(clause.this, context)
+            right = self._table(clause.this, _join_context(clause, relations, context))
             if any(value for part, value in clause.args.items() if part != "this"):
                 relations[-1] = join(relations[-1], right, clause, self._compiler(context))
             else:
@@ -198,7 +208,9 @@ class _Translator:
 
     def _table(self, node: exp.Expr, context: _Context) -> Relation:
         relation: Relation | None
-        for translation in self._workspace.dialect.relations:
+        node = node.this if isinstance(node, exp.Lateral) else node
+        is_cte = isinstance(node, exp.Table) and not node.db and node.name.lower() in context.ctes
+        for translation in () if is_cte else self._workspace.dialect.relations:
             if (relation := translation(self._compiler(context), node)) is not None:
                 return self._apply_joins(_apply_alias(relation, node), node, context)
         if isinstance(node, exp.Table):
@@ -233,8 +245,6 @@ class _Translator:
 
     def _scan(self, table: Table) -> Relation:
         workspace = self._workspace
-        if len(workspace.scans) >= SCANS_MAX:
-            raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
         qualifier = "public" if workspace.dialect.is_postgres and not table.is_system else table.database, table.name
         fields = [
             RelationField(
@@ -243,8 +253,7 @@ class _Translator:
             for column in table.columns
         ]
         columns = {field.value.sql: column for field, column in zip(fields, table.columns, strict=True)}
-        scan = ScanPlan(f"input{len(workspace.scans)}", table, columns)
-        workspace.scans.append(scan)
+        scan = workspace.add_scan(table, columns)
         if table.is_system:
             return Relation(scan.name, fields)
         order = [
@@ -297,6 +306,16 @@ class _Translator:
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
 
 
+def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Context) -> _Context:
+    """Return the context of a join's right side. Functions and LATERAL subqueries see the preceding columns."""
+    is_lateral = isinstance(clause.this, exp.Lateral) or isinstance(clause.this.this, exp.Anonymous)
+    if not is_lateral or clause.side in ("RIGHT", "FULL"):
+        return context
+    return _Context(
+        ColumnScope([field for relation in preceding for field in relation.fields], context.scope), context.ctes
+    )
+
+
 def _inline_projection(source: Relation, node: exp.Select) -> Relation:
     """Replace a subquery that only computes columns with its table, so that the SELECT over it can be pushed down."""
     if source.inlined is None:
@@ -325,9 +344,10 @@ def _apply_alias(relation: Relation, node: exp.Expr) -> Relation:
     fields = [field for field in relation.fields if not field.hidden]
     labels = [field.label for field in fields]
     if alias.columns:
-        if len(alias.columns) != len(fields):
+        is_function = isinstance(node.this, exp.Anonymous)  # its last columns may keep their names
+        if len(alias.columns) > len(fields) or (len(alias.columns) < len(fields) and not is_function):
             raise semantic_error(f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names")
-        labels = [column.name for column in alias.columns]
+        labels[: len(alias.columns)] = [column.name for column in alias.columns]
     qualifier = (alias.name.lower(),)
     fields = [
         RelationField(label, field.value, qualifier, is_time=field.is_time)

@@ -25,6 +25,12 @@ class QueryType(Enum):
     NAME = auto()
     CHAR = auto()
     VARCHAR = auto()
+    REGCLASS = auto()
+    REGNAMESPACE = auto()
+    REGPROC = auto()
+    REGROLE = auto()
+    REGTYPE = auto()
+    INDEXED_ELEMENT = auto()  # a row of information_schema._pg_expandarray
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +66,8 @@ INTERVAL, TIME_OF_DAY = QueryType.INTERVAL, QueryType.TIME_OF_DAY
 MICRO_TIMESTAMP, LOCAL_TIMESTAMP = QueryType.MICRO_TIMESTAMP, QueryType.LOCAL_TIMESTAMP
 NUMERIC, INT16, OID = QueryType.NUMERIC, QueryType.INT16, QueryType.OID
 NAME, CHAR, VARCHAR = QueryType.NAME, QueryType.CHAR, QueryType.VARCHAR
+INDEXED_ELEMENT = QueryType.INDEXED_ELEMENT
+OBJECT_TYPES = (QueryType.REGCLASS, QueryType.REGNAMESPACE, QueryType.REGPROC, QueryType.REGROLE, QueryType.REGTYPE)
 Type: TypeAlias = ClientType | QueryType | DecimalType | ArrayType | None  # None is the type of the literal NULL
 DECIMAL_DIGITS = 38
 INSTANTS = (TIMESTAMP, MICRO_TIMESTAMP)
@@ -84,7 +92,8 @@ class _SqlTypes(dict[Type, str]):
 SQL_TYPES = _SqlTypes(
     {
         **{kind: kind.name for kind in (BOOLEAN, FLOAT, DOUBLE, DATE, BLOB, INTERVAL)},
-        **dict.fromkeys((INT64, DURATION, *INSTANTS, LOCAL_TIMESTAMP, TIME_OF_DAY, OID), "BIGINT"),
+        **dict.fromkeys((INT64, DURATION, *INSTANTS, LOCAL_TIMESTAMP, TIME_OF_DAY, OID, *OBJECT_TYPES), "BIGINT"),
+        INDEXED_ELEMENT: "STRUCT(x SMALLINT, n INTEGER)",
         **dict.fromkeys((*STRING_TYPES, NUMERIC, None), "VARCHAR"),
         INT32: "INTEGER",
         INT16: "SMALLINT",

@@ -34,6 +34,8 @@ from iotdb_cluster.tables.select.types import (
 )
 
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
+# A column name that no scan has. An expression that contains it is therefore never sent to the data groups.
+COORDINATOR_MARK = "c0"
 
 _WORD_CHARACTER = re.compile(r"\w")
 _NAME = re.compile(r"\bc[0-9]+\b")
@@ -151,6 +153,8 @@ def failure(message: str, shown: str = "", sqlstate: str = "") -> str:
 
 def comparison_key(sql: str, kind: Type) -> str:
     """Return SQL under which equal values are identical. Only NUMERIC has several forms of a value, as 1 and 1.0."""
+    if kind == ArrayType(NUMERIC):
+        return f"(list_transform({sql}, lambda e: {comparison_key('e', NUMERIC)}))"
     return f"(split_part({sql}, ' ', 1))" if kind is NUMERIC else sql
 
 

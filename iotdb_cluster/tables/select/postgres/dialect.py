@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from iotdb_cluster.tables.select.arrays.syntax import with_arrays
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.expressions import COMMON_NODES
 from iotdb_cluster.tables.select.functions import FUNCTIONS
@@ -16,6 +17,7 @@ from iotdb_cluster.tables.select.postgres.nodes import GENERAL_CALLS, POSTGRES_N
 from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN_OPERATORS
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
+from iotdb_cluster.tables.select.postgres.system.dialect import with_system_catalog
 from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
 
 
@@ -23,7 +25,7 @@ def _message(text: str) -> str:
     return re.sub(r"docs/table-\w+\.md", "docs/postgres-sql.md", decode_names(text))
 
 
-POSTGRES_DIALECT = SqlDialect(
+_SCALAR_DIALECT = SqlDialect(
     split=split_query,
     rules=PostgresRules,
     nodes={
@@ -53,3 +55,4 @@ POSTGRES_DIALECT = SqlDialect(
     message=_message,
     is_postgres=True,
 )
+POSTGRES_DIALECT = with_system_catalog(with_arrays(_SCALAR_DIALECT))

@@ -12,6 +12,7 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
+from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
 from iotdb_cluster.tables.select.constants import LITERAL_CHARS_MAX, integer_literal
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler
@@ -34,6 +35,7 @@ from iotdb_cluster.tables.select.types import (
     NUMERIC,
     STRING,
     VARCHAR,
+    ArrayType,
     fits,
     is_numeric,
 )
@@ -88,6 +90,10 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
     modifiers = [size.constant for size in sizes]
     if name == "float" and len(modifiers) == 1 and 1 <= modifiers[0] <= 53:
         name = "float4" if modifiers.pop() <= 24 else "float8"
+    if name == "bpchar" and not modifiers and isinstance(node.parent, exp.EQ | exp.NEQ):
+        letter = compiler.value(node.this)  # catalog queries compare with 'f'::char; one letter needs no padding
+        if letter.is_untyped and len(letter.constant) == 1 and letter.constant.isalpha():
+            return constant(letter.constant, STRING)
     value, target, rules = compiler.value(node.this), type_of_name(name), rules_of(compiler)
     if not modifiers:
         return compiler.workspace.time_keys.record_cast(rules.adapt(value, target), value, rules.calendar)
@@ -151,7 +157,10 @@ def _cast_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 
 def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
-    return concatenate(compiler, compiler.value(node.this), compiler.value(node.expression))
+    left, right = compiler.value(node.this), compiler.value(node.expression)
+    if isinstance(left.type, ArrayType) or isinstance(right.type, ArrayType):
+        return concatenate_arrays(compiler.rules, left, right)
+    return concatenate(compiler, left, right)
 
 
 GENERAL_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {

@@ -54,7 +54,6 @@ _STANDARD_OPERATORS: dict[str, type[exp.Expr]] = {
     "%": exp.Mod,
     "||": exp.DPipe,
 }
-_QUANTIFIERS = {TokenType.ANY: exp.Any, TokenType.SOME: exp.Any, TokenType.ALL: exp.All}
 _TABLE_KEYWORDS = ("FILL METHOD", "ASOF", "QUALIFY")
 
 
@@ -73,7 +72,6 @@ class PostgresParser(QueryParser):
 
     OPERATORS: ClassVar = POSTGRES_OPERATORS
     INTERVAL_UNITS: ClassVar = frozenset(INTERVAL_FIELDS)
-    BRACKETS: ClassVar = frozenset()
     FUNCTION_PARSERS: ClassVar = {
         name: parse for name, parse in QueryParser.FUNCTION_PARSERS.items() if name != "TRY_CAST"
     }
@@ -84,27 +82,13 @@ class PostgresParser(QueryParser):
             TokenType.STRING,
         ):
             self._retreat(self._index - 2)
-        token, following = self._curr, self._next.token_type
-        if token.token_type in _QUANTIFIERS and following is TokenType.L_PAREN:
-            self._advance()
-            inner = self._required(self._parse_paren())
-            return _QUANTIFIERS[token.token_type](this=inner.this if isinstance(inner, exp.Paren) else inner)
-        if token.token_type is TokenType.VAR:
-            if token.text == "array" and following in (TokenType.L_PAREN, TokenType.L_BRACKET):
-                return self._array()
-            if self._is_typed_literal():
-                conversion = self.converted(exp.Null())
-                conversion.set("this", self._required(self._parse_string()))
-                return conversion
+        if self._curr.token_type is TokenType.VAR and self._is_typed_literal():
+            conversion = self.converted(exp.Null())
+            conversion.set("this", self._required(self._parse_string()))
+            return conversion
         return super().operand(*args, **options)
 
     def postfix(self, value: exp.Expr) -> exp.Expr | None:
-        if self._match(TokenType.L_BRACKET):
-            index = self._parse_disjunction()
-            if self._match(TokenType.COLON):
-                index = exp.Slice(this=index, expression=self._parse_disjunction())
-            self._close_bracket()
-            return self.expression(exp.Bracket(this=value, expressions=[self._required(index)]))
         if self._match_text_seq("COLLATE"):
             self._match_text_seq("PG_CATALOG", ".")
             return self.expression(exp.Collate(this=value, expression=self._required(self._parse_id_var())))
@@ -154,24 +138,6 @@ class PostgresParser(QueryParser):
         if words[0] in ("time", "timestamp") and words[1] in ("with", "without"):
             return True
         return words in (("double", "precision"), ("character", "varying"))
-
-    def _array(self) -> exp.Array:
-        self._advance(2)
-        if self._prev.token_type is TokenType.L_BRACKET:
-            elements = self._parse_csv(self._parse_disjunction)
-            self._close_bracket()
-        else:
-            elements = [self._required(self._parse_select())]
-            self._match_r_paren()
-        return exp.Array(expressions=elements)
-
-    def _close_bracket(self) -> None:
-        if not self._match(TokenType.R_BRACKET):
-            self.raise_error("Expected ]")
-
-    def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
-        """Leave subscripts to `postfix`: sqlglot would adjust their literals, which are placeholders here."""
-        return this
 
     def _parse_column(self) -> exp.Expr | None:
         token = self._curr

@@ -11,6 +11,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select import operators
+from iotdb_cluster.tables.select.arrays.elements import map_elements, reserve_copy
 from iotdb_cluster.tables.select.calls import TableSqlFunction
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
@@ -40,6 +41,7 @@ from iotdb_cluster.tables.select.types import (
     INTERVAL,
     MICRO_TIMESTAMP,
     NUMERIC,
+    OBJECT_TYPES,
     OID,
     STRING,
     STRING_TYPES,
@@ -57,6 +59,7 @@ from iotdb_cluster.tables.select.values import SqlValue, comparison_key, compute
 _LADDERS: tuple[tuple[Type, ...], ...] = (
     (*ALL_INTEGERS, NUMERIC, FLOAT, DOUBLE),
     (*ALL_INTEGERS, OID),
+    *((*ALL_INTEGERS, OID, kind) for kind in OBJECT_TYPES),
     DATE_TIMES,
     (TIME_OF_DAY, INTERVAL),
 )
@@ -120,6 +123,8 @@ class PostgresRules(TypeRules):
                 self.parameter_types.setdefault(number, target)
             sample = "{}" if isinstance(target, ArrayType) else _SAMPLES.get(target, "1")
             return replace(self.cast(constant(sample, STRING), target), placeholder=number)
+        if isinstance(value.type, ArrayType) or isinstance(target, ArrayType):
+            return super().cast(value, target)
         return convert(replace(value, is_untyped=False) if value.is_untyped else value, target, self.calendar)
 
     def adapt(self, value: SqlValue, target: Type) -> SqlValue:
@@ -164,7 +169,7 @@ class PostgresRules(TypeRules):
         elif kind is TIMESTAMP and left.type != right.type:
             return self.comparable(self.adapt(left, kind), self.adapt(right, kind), context)
         left, right = self.cast(left, kind), self.cast(right, kind)
-        if kind is NUMERIC:
+        if kind in (NUMERIC, ArrayType(NUMERIC)):
             return SqlValue(comparison_key(left.sql, kind), STRING), SqlValue(comparison_key(right.sql, kind), STRING)
         return left, right
 
@@ -264,10 +269,12 @@ class PostgresRules(TypeRules):
         if is_numeric(kind):
             return computed_value(numeric_text(value), NUMERIC)
         if isinstance(kind, ArrayType):
-            element = SqlValue("e", kind.element)
-            shown = self.cast(element, MICRO_TIMESTAMP) if kind.element is TIMESTAMP else self.output(element)
-            if shown != element:
-                return computed_value(f"list_transform({value.sql}, lambda e: {shown.sql})", ArrayType(shown.type))
+            shown = (
+                self.cast(value, ArrayType(MICRO_TIMESTAMP))
+                if kind.element is TIMESTAMP
+                else map_elements(value, self.output)
+            )
+            return computed_value(reserve_copy(shown), shown.type)
         return value
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
@@ -10,7 +9,6 @@ from functools import partial
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler, call_function
@@ -25,9 +23,8 @@ from iotdb_cluster.tables.select.string_functions import (
     string_parameter,
 )
 from iotdb_cluster.tables.select.types import BLOB, BOOLEAN, INT32, INTEGERS, STRING, STRING_TYPES
-from iotdb_cluster.tables.select.values import NULL, SqlValue, bind, computed_value, constant, failure
+from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, failure
 
-_FORMAT_TOKEN = re.compile("%.?|[^%]+", re.DOTALL)
 _BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
 
 
@@ -66,21 +63,6 @@ def _concat(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     if strings and node.name == "concat":
         return _join(compiler, strings)
     return call_function(compiler, FUNCTIONS[node.name], strings)
-
-
-def _format(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    strings = (_printed(compiler.rules, value) for value in compiler.arguments(node))
-    template, pieces = next(strings, NULL).constant, []
-    if template is None:
-        raise unsupported("format with a template that is not a constant")
-    for token in _FORMAT_TOKEN.findall(template):
-        if token[0] == "%" and token not in ("%s", "%%"):
-            raise unsupported(f"{token} in format")
-        piece = next(strings, None) if token == "%s" else constant(token.removeprefix("%"), STRING)
-        if piece is None:
-            raise semantic_error("too few arguments for format()", "22023")
-        pieces.append(piece)
-    return _join(compiler, pieces)
 
 
 def _substring(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -141,7 +123,6 @@ POSTGRES_STRING_FUNCTIONS = {
 STRING_CALLS = {
     "concat": _concat,
     "concat_ws": _concat,
-    "format": _format,
     "substr": _substring,
     "substring": _substring,
 }

@@ -6,12 +6,14 @@ from iotdb_cluster.common.postgres_types import COLUMN_TYPES, TYPES_BY_NAME, TYP
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.types import (
     CHAR,
+    INDEXED_ELEMENT,
     INT16,
     INTERVAL,
     LOCAL_TIMESTAMP,
     MICRO_TIMESTAMP,
     NAME,
     NUMERIC,
+    OBJECT_TYPES,
     OID,
     STRING,
     TEXT,
@@ -29,6 +31,7 @@ _TYPES: dict[str, Type] = {
     "text": STRING,
     "int2": INT16,
     "oid": OID,
+    **{kind.name.lower(): kind for kind in OBJECT_TYPES},
     "name": NAME,
     "char": CHAR,
     "varchar": VARCHAR,
@@ -38,7 +41,12 @@ _TYPES: dict[str, Type] = {
     "timestamp": LOCAL_TIMESTAMP,
     "timestamptz": MICRO_TIMESTAMP,
 }
-_NAMES = {kind: name for name, kind in _TYPES.items()} | {TEXT: "text", None: "text", TIMESTAMP: "timestamptz"}
+_NAMES = {kind: name for name, kind in _TYPES.items()} | {
+    TEXT: "text",
+    None: "text",
+    TIMESTAMP: "timestamptz",
+    INDEXED_ELEMENT: "record",
+}
 
 
 def postgres_type(kind: Type) -> PostgresType:

@@ -22,6 +22,7 @@ from iotdb_cluster.tables.select.types import (
     STRING,
     STRING_TYPES,
     TIMESTAMP,
+    ArrayType,
     Type,
     type_name,
 )
@@ -114,5 +115,7 @@ class TableRules(TypeRules):
         ]
 
     def output(self, value: SqlValue) -> SqlValue:
+        if isinstance(value.type, ArrayType):
+            return self.cast(value, STRING)
         # A client would show a TIMESTAMP in its own zone.
         return self.cast(value, STRING) if value.type is LOCAL_TIMESTAMP else self._stored(value)
