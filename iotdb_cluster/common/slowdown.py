@@ -57,4 +57,5 @@ class ClientLatencies(Durations):
         if len(baseline) < BASELINE_SAMPLES_MIN:
             return count, SLOWDOWN_MAX
         ratios = (now / usual for now, usual in zip(_quantiles(samples), _quantiles(baseline), strict=True))
-        return count, min(SLOWDOWN_MAX, max(ratios))
+        # A window may have few requests, and the larger of two noisy ratios would overstate the slowdown.
+        return count, sum(min(SLOWDOWN_MAX, ratio) for ratio in ratios) / len(QUANTILES)

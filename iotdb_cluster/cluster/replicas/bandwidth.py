@@ -31,7 +31,7 @@ IDLE_WINDOWS = 60  # after this many windows without a transfer, the adapted rat
 # follow the wall clock, so that all nodes do this together.
 CALIBRATION_PERIOD_MS, CALIBRATION_MS = 300_000, 12_000
 CALIBRATION_WINDOWS_MIN = 60  # shorter transfers are not interrupted
-GAIN = 0.6  # reports are a window old, so correcting the whole error at once would make the rate oscillate
+GAIN = 0.7  # reports are a window old, so correcting the whole error at once would make the rate oscillate
 STEP_MAX = 2.0  # the largest factor by which one window raises the rate
 USED_SHARE_MIN = 0.4  # the rate rises only if transfers have used this share of it
 
