@@ -79,6 +79,12 @@ def test_demo_loads_data_runs_a_query_and_prints_next_steps(started: Demo) -> No
     assert [path.name for path in started.directory.iterdir()] == ["iotdb-demo"]
 
 
+def test_demo_loads_a_table_that_its_printed_command_reads(started: Demo, capsys: pytest.CaptureFixture[str]) -> None:
+    (arguments,) = re.findall(r"^Table SQL: +\S*iotdb (.*)$", started.output, re.MULTILINE)
+    assert main([*arguments.split(), "-e", "SELECT count(DISTINCT site), count(DISTINCT meter) FROM meters"]) == 0
+    assert re.search(r"\| +3\| +24\|", capsys.readouterr().out)
+
+
 def test_second_demo_run_reuses_node_and_keeps_data(started: Demo) -> None:
     port, pid = started.node.client_port, started.node.pid
     (last,) = first_column(port, "SELECT max_time(pressure) FROM root.demo.press1")
