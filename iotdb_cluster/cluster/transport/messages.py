@@ -17,6 +17,7 @@ from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, Wit
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import Features, NodeAddress
 from iotdb_cluster.partition.domains import Domain
+from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 SlotRun: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
 
@@ -401,14 +402,18 @@ class ActivityReport(PeerMessage, frozen=True):
     flush: tuple[int, int, int]
 
 
-class NodeLoad(PeerMessage, frozen=True):
+class NodeLoad(PeerMessage, frozen=True, omit_defaults=True):
     """A node's load metrics by name. Those that end in `_total` are counters since the node's start.
 
-    `took` has the latency histograms of writes and queries (see `Durations`).
+    `took` has the latency histograms of writes and queries (see `Durations`). `file_bytes` and `memory_bytes` have the
+    size of the node's data files and memtables by database id.
     """
 
     figures: Mapping[str, float]
     took: Mapping[str, Sequence[int]] = msgspec.field(default_factory=dict)
+    file_bytes: Mapping[int, int] = msgspec.field(default_factory=dict)
+    memory_bytes: Mapping[int, int] = msgspec.field(default_factory=dict)
+    rejected_writes: Sequence[RejectedKind] = msgspec.field(default_factory=list)
 
 
 class HottestDevices(PeerMessage, frozen=True):

@@ -31,6 +31,7 @@ from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
+from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 METHODS = {
     method.name: method
@@ -371,6 +372,11 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         "load",
         '{"figures":{"connections":2.0},"took":{"writes":[1,0]}}',
         m.NodeLoad({"connections": 2.0}, {"writes": [1, 0]}),
+    ),
+    (
+        "load",
+        '{"figures":{},"file_bytes":{"3":9},"memory_bytes":{"3":4},"rejected_writes":[["SQL",507,2,17,"ann","why"]]}',
+        m.NodeLoad({}, {}, {3: 9}, {3: 4}, [RejectedKind("SQL", 507, 2, 17, "ann", "why")]),
     ),
     ("hottest", '{"seconds":1.5,"devices":[["root.a.d",7]]}', m.HottestDevices(1.5, [("root.a.d", 7)])),
     ("clock", "1700000000000", 1_700_000_000_000),
