@@ -1,7 +1,7 @@
 // Detects gaps: unusually long periods in which a series has no points.
 
 const GAP_FACTOR = 3.5; // a gap is this many times the usual distance between points
-const DENSE = 3; // with this many points per window, every window should have some
+const DENSE = 3; // with this many points per window and device, every window should have some
 
 /** Returns the gaps of a line as pairs of indexes into `times`. */
 export function gapsOf(times, line, step) {
@@ -10,7 +10,8 @@ export function gapsOf(times, line, step) {
   if (present.length < 3) return [];
   const distances = present.slice(1).map((index, before) => times[index] - times[present[before]]);
   const median = [...distances].sort((value, other) => value - other)[distances.length >> 1];
-  const dense = line.counts && line.counts.reduce((sum, value) => sum + Number(value), 0) / present.length >= DENSE;
+  const points = present.reduce((sum, index) => sum + line.counts[index], 0) / (line.series.deviceCount ?? 1);
+  const dense = median <= step && points / present.length >= DENSE;
   const longest = dense ? step * 1.5 : median * GAP_FACTOR;
   return distances.flatMap((distance, index) => (distance > longest ? [[present[index], present[index + 1]]] : []));
 }
