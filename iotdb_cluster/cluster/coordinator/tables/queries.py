@@ -146,9 +146,13 @@ class TableQueries:
         self, call: StatementCall, session: PostgresSession, parameters: Sequence[BoundParameter], start_ms: int
     ) -> tuple[TableReader, TableQueryOptions]:
         from iotdb_cluster.cluster.coordinator.tables.reader import PostgresReader
+        from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
         from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 
-        options = self._options(call, start_ms, dialect=POSTGRES_DIALECT, session=session, parameters=tuple(parameters))
+        catalog = SessionCatalog(session, TableAccess(self._node, call.session), self._node.meta.state.auth)
+        options = self._options(
+            call, start_ms, dialect=POSTGRES_DIALECT, session=session, catalog=catalog, parameters=tuple(parameters)
+        )
         return PostgresReader(self._node, call.session, start_ms), options
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:

@@ -26,6 +26,7 @@ from iotdb_cluster.tables.select.types import (
     INT16,
     INT32,
     INTEGERS,
+    NUMERIC,
     STRING,
     STRING_TYPES,
     ArrayType,
@@ -152,6 +153,8 @@ def _collect(call: SqlCall) -> str:
     if call.over:  # its result is quadratic in the size of a partition, and outside DuckDB's memory limit
         raise unsupported("array_agg with OVER")
     (value,) = call.values
+    if call.distinct and value.type is NUMERIC:  # DuckDB would tell 1.0 from 1.00
+        raise unsupported("array_agg with DISTINCT over numbers without a fixed scale")
     order = call.order or (order_by([ascending(value)]) if call.distinct else "")
     return f"list({'DISTINCT ' * call.distinct}{value.sql}{order})" + (
         f" FILTER ({call.filter})" if call.filter else ""

@@ -69,7 +69,11 @@ def _constructor(compiler: SqlCompiler, node: exp.Array) -> SqlValue:
         if not isinstance(node.parent, Conversion):
             raise semantic_error("cannot determine the type of an empty array", "42P18")
         return constant((), ArrayType(STRING))
-    elements = compiler.rules.unify([compiler.value(element) for element in node.expressions], "ARRAY")
+    items = node.expressions
+    if isinstance(node.parent, Conversion) and (target := node.parent.args["to"]).endswith("[]"):
+        # Each element is cast directly, because their common type might round it.
+        items = [Conversion(this=item.copy(), to=target.removesuffix("[]")) for item in items]
+    elements = compiler.rules.unify([compiler.value(item) for item in items], "ARRAY")
     kind = array_type(elements[0].type).element
     return build_array([widen(element, kind) for element in elements], kind)
 

@@ -67,6 +67,8 @@ def _argument(rules: CatalogRules, value: SqlValue, parameter: str) -> SqlValue 
     """Convert an argument to the type of a parameter, or return None if there is no implicit conversion."""
     if parameter == "printed":
         return output_text(value, rules.cast)
+    if value.is_untyped and parameter == "regclass":  # so that a parameter is described as text
+        value = rules.cast(value, STRING)
     is_name = value.type in STRING_TYPES
     target = (
         STRING
