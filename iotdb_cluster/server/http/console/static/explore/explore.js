@@ -190,11 +190,12 @@ class Explorer {
     const { isEmpty, content } = await suggest();
     this.stage.dataset.shows = "welcome";
     fill(this.message, content);
-    if (isEmpty)
-      this.poll(
-        async () => (await suggest()).isEmpty || this.draw(),
-        () => 2 * LIVE_MS_MIN,
-      );
+    const awaitData = async () => {
+      if ((await suggest()).isEmpty) return;
+      this.sidebar.reload();
+      this.draw();
+    };
+    if (isEmpty) this.poll(awaitData, () => 2 * LIVE_MS_MIN);
   }
 
   async drawSelection(signal) {
@@ -342,7 +343,8 @@ class Explorer {
     const state = { selection: this.selection, source: this.source, paging: this.picture?.plan.paging };
     const subject = JSON.stringify({ ...this.selection, page: 0 });
     if (subject === this.controls?.subject) state.paging ??= this.controls.paging; // the pager keeps the focus
-    const signature = JSON.stringify([state.selection, state.source?.deviceCount, state.paging]);
+    const hasPages = state.paging?.total > state.paging?.size;
+    const signature = JSON.stringify([state.selection, state.source?.deviceCount, hasPages && state.paging]);
     // Replacing unchanged controls would close an open drop-down list.
     if (signature !== this.controls?.signature) showBuilder(this.builder, state, (part) => this.change(part));
     this.controls = { signature, subject, paging: state.paging };

@@ -15,15 +15,23 @@ const CATALOG_EXAMPLES = [
   ["List running queries", "SHOW QUERIES"],
 ];
 
-/** Returns [title, SQL] pairs for a table. The first shows its latest rows. */
-export async function tableExamples(table) {
+/** Returns a query for the latest rows of a table, with one field or else all. */
+export async function latestRows(table, field) {
+  const columns = await listColumns(table);
+  const time = columns.find(({ category }) => category === "TIME");
+  const chosen = columns.filter((column) => column === time || column.category === "TAG" || column.name === field);
+  const items = field ? chosen.map(({ name }) => sqlName(name)).join(", ") : "*";
+  return `SELECT ${items} FROM ${sqlName(table.name)} ORDER BY ${sqlName(time.name)} DESC LIMIT 1000`;
+}
+
+async function tableExamples(table) {
   const columns = await listColumns(table);
   const names = (test) => columns.filter(test).map(({ name }) => sqlName(name));
   const [time] = names(({ category }) => category === "TIME");
   const [field] = names(({ type }) => isNumeric(type));
   const [tags, from] = [names(({ category }) => category === "TAG"), `FROM ${sqlName(table.name)}`];
   return [
-    [`Latest rows of ${table.name}`, `SELECT * ${from} ORDER BY ${time} DESC LIMIT 1000`],
+    [`Latest rows of ${table.name}`, await latestRows(table)],
     field && [
       `Hourly mean of ${field}`,
       `SELECT date_bin(1h, ${time}) AS ${time}, avg(${field}) AS ${field}\n${from}\n` +

@@ -10,7 +10,7 @@ import { RequestError, executeUpdate, rows } from "../server.js";
 import { showResult } from "./result.js";
 import { Completion } from "./completion.js";
 import { Editor } from "./editor.js";
-import { examplesOf, tableExamples } from "./examples.js";
+import { examplesOf, latestRows } from "./examples.js";
 import { addToHistory, clearHistory, loadHistory } from "./history.js";
 import { databaseAfter, hasPassword, isRepeatable, locateError, split } from "./statements.js";
 import { sqlName, vocabularyOf } from "./vocabulary.js";
@@ -70,8 +70,7 @@ export function showQuery(view, params, updateUrl) {
         /\bfrom\s+root/i.test(editor.text) ? lastNode(path) : path,
         `SELECT ${lastNode(path)} FROM ${parentPath(path)} LIMIT ${ROWS}`,
       ),
-    onField: (table, column) =>
-      insert(table.database, sqlName(column), `SELECT ${sqlName(column)} FROM ${sqlName(table.name)}`),
+    onField: (table, field) => (editor.text.trim() ? insert(table.database, sqlName(field)) : preview(table, field)),
     onValue(table, column, value) {
       const condition = `${sqlName(column)} ${value === null ? "IS NULL" : `= ${quoteString(value)}`}`;
       insert(table.database, condition, `SELECT * FROM ${sqlName(table.name)} WHERE ${condition}`);
@@ -94,10 +93,9 @@ export function showQuery(view, params, updateUrl) {
     completion.close();
   }
 
-  async function preview(table) {
+  async function preview(table, field) {
     try {
-      const [[, latestRows]] = await tableExamples(table);
-      take(latestRows, table.database);
+      take(await latestRows(table, field), table.database);
       run();
     } catch (error) {
       note(error.message, true);
