@@ -168,6 +168,11 @@ agree: env       ## N random queries: a naive model, one node and two sharded cl
 	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 	$(if $(FLEETS),,$(PY) -m tests.tables.select.agree --queries $$(($(N) / 10)) --seed $(SEED))
 
+.PHONY: bench-backup
+bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; PARTS="snapshots restores cost"; DATA=dir; PREVIOUS=checkout; ARGS=--help
+	$(PY) -m bench.backup --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(WEEKS),--weeks $(WEEKS)) \
+		$(if $(DATA),--data $(DATA)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
+
 .PHONY: agree-types
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
 	$(PY) -m tests.tables.select.differential --cases $(or $(CASES),50000) --seed $(SEED)

@@ -92,6 +92,15 @@ groups:
           description: >-
             Every insert waits for a log sync. `iotdb doctor` measures the disk; consider a faster one for wal_dir.
 
+      - alert: IotdbBackupOld
+        expr: min without (instance) (iotdb_backup_age_seconds) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has had no successful backup for over a day"
+          description: >-
+            `journalctl -u iotdb-backup` shows why the scheduled backup failed. docs/backup.md explains how to set it up.
+
       - alert: IotdbClockWrong
         expr: abs(iotdb_clock_offset_seconds) > 1
         for: 5m

@@ -255,6 +255,7 @@ LOOP_BLOCKED_MS_MAX = 10  # longer work goes to a worker thread
 # --- worker threads ---------------------------------------------------------------------------------------------------
 SHORT_THREADS = 4  # for packing, decoding and other brief work
 MAINTENANCE_THREADS = 4  # for flushes, compaction and copies
+BACKUP_THREADS = 8  # more than a job has transfers, so that its lock is renewed on time
 ENGINE_THREADS = 18  # table queries that compute at the same time, including the reserve for short ones
 FRAGMENT_THREADS = 4  # fragments of table queries that compute at the same time
 PASSWORD_THREADS = 1  # hashing occupies a core, and a burst of logins must leave the other cores free

@@ -23,6 +23,7 @@ class Features(NamedTuple):
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     backend_signals: bool  # a PostgreSQL cancel request is forwarded to the node of its session
+    backup_repositories: bool  # uploads by each node, the backup history, partial restores and their checksums
     cleanup: bool  # removal of empty shards, devices without points and dropped columns
     exempt_partitions: bool  # a full database still accepts current and restored partitions
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol

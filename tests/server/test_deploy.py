@@ -2,14 +2,17 @@
 
 import json
 import re
+import shlex
 import shutil
 import tomllib
 from pathlib import Path
+from string import Template
 
 import pytest
 import yaml
 
 from iotdb_cluster.cli.main import COMMANDS
+from iotdb_cluster.cli.nodetool.commands import main as nodetool
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
 
@@ -103,3 +106,14 @@ def test_deployments_restart_failed_nodes_but_not_removed_ones() -> None:
     for service in SERVICES.values():
         assert service["restart"] == "unless-stopped"
         assert parse_arguments([str(word) for word in service["command"][1:]]).idle_if_refused
+
+
+def test_the_backup_service_runs_valid_commands() -> None:
+    unit = (ROOT / "deploy/iotdb-backup.service").read_text()
+    variables = dict(word.split("=") for line in re.findall(r"\nEnvironment=(.*)", unit) for word in shlex.split(line))
+    options = {}
+    for line in re.findall(r"\nExecStart=\S+ nodetool (.*)", unit):
+        name, *arguments = Template(line).substitute(variables).split()
+        options[name] = nodetool.commands[name].make_context(name, arguments).params
+    assert list(options) == ["backup", "prune"]
+    assert options["backup"]["repository"] == options["prune"]["repository"] == "/var/backups/iotdb"

@@ -102,6 +102,9 @@ class MetricsCollector:
         if median_ms is not None:
             text = "Offset of this node's clock from the median of all nodes (positive: ahead)"
             yield _scalar("clock_offset_seconds", text, (node.world.clock.wall_ms() - median_ms) / 1000)
+        backup = state.backups.last
+        age_s = float("inf") if backup is None else max(0, node.world.clock.wall_ms() - backup.taken_ms) / 1000
+        yield _scalar("backup_age_seconds", "Age of the cluster's last successful backup; +Inf if there is none", age_s)
         text = "Event loop lag; above 10 ms, something is blocking the loop"
         yield _scalar("event_loop_delay_seconds", text, node.driver.delays)
         yield _scalar("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))

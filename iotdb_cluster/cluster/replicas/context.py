@@ -100,6 +100,8 @@ class NodeContext:
     def ttl_of(self, database: HasTtl) -> Callable[[str], int | None]:
         """Return a function that maps each device of a database to its TTL in ms, or to None."""
         state = self.meta.state
+        if state.ttl_rules and state.is_staged(database.path):
+            return lambda _: None
         rules, path, database_ttl = state.ttl_rules, database.path, state.effective_ttl(database.ttl_ms)
         return (lambda device: rules.of(device, path, database_ttl)) if rules else (lambda _: database_ttl)
 

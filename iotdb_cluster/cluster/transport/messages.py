@@ -285,6 +285,44 @@ class BackedUpGroup(FileListing, frozen=True, kw_only=True):
     term: int
 
 
+class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
+    """A request to pin a group's files. It releases the group's earlier copy for the same `coordinator`."""
+
+    group: int
+    coordinator: int = 0
+
+
+class StoreObject(PeerMessage, frozen=True):
+    """A request to store a range of a file that is pinned on node `source` in a backup repository.
+
+    `crc32c` covers the file before the range. `candidates` are existing objects that may have the same content.
+    """
+
+    location: str
+    lock: str
+    generation: int
+    source: int
+    piece: FileRangeRequest
+    crc32c: int
+    candidates: Sequence[str]
+
+
+class StoredObject(PeerMessage, frozen=True):
+    """The object that holds a range of a file. `crc32c` covers the file up to the end of the range."""
+
+    name: str
+    crc32c: int
+    added_bytes: int
+
+
+class ChecksumRequest(PeerMessage, frozen=True):
+    """A request for checksums of a database: of its shards in an inclusive range of partitions, else of its schema."""
+
+    group: int
+    database_id: int
+    partitions: tuple[int, int] | None
+
+
 COPY_PIECE = PeerMethod("copy piece", FileRangeRequest, memoryview)  # a packed null, followed by the bytes
 COPY_END = PeerMethod("copy end", EndOfCopy, NoneType)
 MIRROR_OPEN = PeerMethod("mirror open", ShardCopyRequest, FileListing)  # one buffer: the shard's manifest
@@ -295,7 +333,17 @@ MOVE_EXPORT = PeerMethod("move export", ExportRequest, ExportedPart)
 MOVE_FETCH = PeerMethod("move fetch", FetchMove, FetchProgress)
 MOVE_STAGED: PeerMethod[StagedMove, Any] = PeerMethod("move whole", StagedMove, object)  # the checksum, or null
 MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
-BACKUP_OPEN = PeerMethod("backup open", GroupRequest, BackedUpGroup)
+BACKUP_OPEN = PeerMethod("backup open", OpenBackup, BackedUpGroup)
+BACKUP_STORE = PeerMethod(
+    "backup store", StoreObject, StoredObject, needs=lambda features: features.backup_repositories
+)
+RESTORE_CHECKSUMS = PeerMethod(  # (shard key, checksum) pairs; a schema has key 0
+    "restore checksums",
+    ChecksumRequest,
+    list[tuple[int, int]],
+    read=True,
+    needs=lambda features: features.backup_repositories,
+)
 
 
 # --- snapshots, pushed by the leader of a group -----------------------------------------------------------------------

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
 
+COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
 INCOMPLETE = (
     "a restore is running or was interrupted, so expired points are not deleted and continuous queries are paused: "
@@ -28,12 +29,12 @@ _COUNTED = {
 
 
 class MetadataRestore:
-    """One attempt to restore the meta state of a backup. `deadline()` returns the deadline of one step."""
+    """One attempt to restore the meta state of a backup."""
 
-    def __init__(self, node: NodeContext, backup: MetaState, deadline: Callable[[], Deadline]) -> None:
+    def __init__(self, node: NodeContext, backup: MetaState) -> None:
         self._meta = node.meta
         self._items = backup.export()
-        self._deadline = deadline
+        self._deadline = partial(node.deadline, COMMAND_MS)
         self._attempt = 0
 
     async def begin(self, fingerprint: str) -> None:
@@ -45,9 +46,17 @@ class MetadataRestore:
         self._attempt = (await self._meta.propose(begin, self._deadline()))["attempt"]
         await self._install((*portable.ACCOUNTS, *portable.TABLES))
 
-    async def create_table_storage(self, path: str) -> None:
-        command = partial(commands.restore_table_storage, attempt=self._attempt, path=path)
-        await self._meta.propose(command, self._deadline())
+    def check_attempt(self) -> None:
+        self._meta.state.check_restore_attempt(self._attempt)
+
+    async def create_database(self, path: str) -> None:
+        """Create a tree database or the storage of a table, unless an earlier attempt did."""
+        existing = self._meta.state.database_of(path)
+        if is_table_path(path):
+            command = partial(commands.restore_table_storage, attempt=self._attempt, path=path)
+            await self._meta.propose(command, self._deadline())
+        elif existing is None or existing.path != path or existing.dropping:
+            await self._meta.propose(partial(commands.create_database, path=path), self._deadline())
 
     def _check_conflicts(self, target: MetaState) -> None:
         administrator = target.auth.administrator

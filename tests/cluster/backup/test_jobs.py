@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
-import crc32c
 import pytest
 
+from iotdb_cluster.cluster.backup.capture import COPIES_MAX, COPY_IDLE_MS_MAX, Capturer
+from iotdb_cluster.cluster.backup.jobs import Job, JobRunner
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.operations.backup import COPIES_MAX, COPY_IDLE_MS_MAX, Backup
-from iotdb_cluster.cluster.operations.jobs import Job, JobRunner
 from iotdb_cluster.cluster.replicas import Bandwidth
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport.calls import Deadline
-from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, GroupRequest
+from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, OpenBackup
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
 from iotdb_cluster.data.copies import CopiedFile
 from tests.support.raft_drivers import context_of, run_virtual, world_of
@@ -58,7 +56,7 @@ def test_job_progress_reports_the_result_or_failure(error: Exception | None, fai
     run_virtual(main)
 
 
-class BackupSource(Backup):
+class BackupSource(Capturer):
     """A backup source that leads group 7 and awaits a callback before it creates each copy."""
 
     def __init__(self, wait: Callable[[], Awaitable[None]]) -> None:
@@ -102,9 +100,9 @@ class BackupSource(Backup):
 
         return None, SimpleNamespace(index=1, term=1, files=self.files, release=release)
 
-    async def open(self) -> int:
+    async def open(self, coordinator: int = 0) -> int:
         deadline = Deadline(self.context.world, 5_000)
-        return (await self.context.calls.call(1, BACKUP_OPEN, GroupRequest(7), deadline)).copy
+        return (await self.context.calls.call(1, BACKUP_OPEN, OpenBackup(7, coordinator), deadline)).copy
 
 
 def test_idle_backup_copy_is_released_after_a_timeout() -> None:
@@ -153,27 +151,11 @@ def test_backup_copy_limit_includes_copies_still_being_created() -> None:
     run_virtual(main)
 
 
-@pytest.mark.parametrize("broken", [False, True], ids=["whole", "broken"])
-def test_backup_copies_a_group_or_names_its_corrupt_file(broken: bool) -> None:
+def test_a_restarted_coordinator_releases_its_earlier_copy() -> None:
     async def main() -> None:
         backup = BackupSource(lambda: asyncio.sleep(0))
-        data = b"some points"
-        listed = crc32c.crc32c(b"other points" if broken else data)
-        backup.files = (
-            CopiedFile("checkpoint", 4, crc32c.crc32c(b"head"), data=b"head"),
-            CopiedFile("units/1.0.7/1.chunk", len(data), listed, data=data),
-        )
-        job = Job(1, "backup", 0.0)
-        if broken:
-            with pytest.raises(CorruptData, match=r"node 1, group 7: units/1.0.7/1.chunk does not match its checksum"):
-                await backup.run("/backup", job)
-        else:
-            assert await backup.run("/backup", job) == {"directory": "/backup", "groups": 1, "bytes": 19}
-            files = backup.context.world.files
-            (entry,) = json.loads(files.open("/backup/backup.json").read(0, 1_000))["groups"]
-            assert (entry["group"], entry["index"], len(entry["files"])) == (7, 1, 2)
-            assert files.open("/backup/group-7/units/1.0.7/1.chunk").read(0, 100) == data
-            assert (job.done, job.total) == (15, 15)
-        assert backup.released == 1
+        for coordinator, released in ((2, 0), (3, 0), (2, 1)):
+            await backup.open(coordinator)
+            assert backup.released == released
 
     run_virtual(main)

@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.maintenance import ContentDigests
-from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE, MetadataRestore
-from iotdb_cluster.cluster.slot_moves import FileFetcher
+from iotdb_cluster.cluster.backup.restore.metadata import INCOMPLETE, MetadataRestore
+from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.simulation.client import SimulatedClient
@@ -73,7 +72,7 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
     source = MetaState.load(backup["/backup/meta"])
     with target_with(backup, nodes=3) as trial:
         with monkeypatch.context() as patch:
-            patch.setattr(ContentDigests, "digests", lambda _: asyncio.Event().wait())
+            patch.setattr(MetadataRestore, "differences", lambda _: asyncio.Event().wait())
             trial.send_command(1, "restore", directory="/backup")
             trial.until(lambda: len(trial.state().continuous) == 1)
             trial.crash(1, power_cut=False)
@@ -105,20 +104,20 @@ def test_devices_created_during_a_backup_do_not_fail_restore_verification(monkey
         rows = ", ".join(f"({time}, '{site}', 1.5)" for time in weeks)
         return [f"INSERT INTO {table} VALUES {rows}" for table in tables]
 
-    end_copy, copied, resumed = FileFetcher.end, [], asyncio.Event()
+    resumed = asyncio.Event()
 
-    async def copy_and_pause(*arguments: Any) -> Any:
-        copied.append(await end_copy(*arguments))
-        if len(copied) == 2:
+    async def delay_last_group(driver: Any, group: int, *arguments: Any) -> Any:
+        if group == 3:
             await resumed.wait()
-        return copied[-1]
+        return await barrier_at_leader(driver, group, *arguments)
 
-    monkeypatch.setattr(FileFetcher, "end", copy_and_pause)
+    monkeypatch.setattr("iotdb_cluster.cluster.backup.capture.barrier_at_leader", delay_last_group)
     with Trial(1, nodes=3, **SETTINGS) as trial:
         definitions = [f"CREATE TABLE {table} (site TAG, flow DOUBLE)" for table in tables]
         execute(trial, "SET SQL_DIALECT = TABLE", "CREATE DATABASE plant", *definitions, *inserts("early"))
         trial.send_command(1, "backup", directory="/backup")
-        trial.until(lambda: len(copied) == 2)
+        while trial.send_command(1, "job")["done"] < 2:
+            trial.simulation.run_until(200)
         execute(trial, "SET SQL_DIALECT = TABLE", *inserts("late"))
         resumed.set()
         while not trial.send_command(1, "job")["ended"]:
