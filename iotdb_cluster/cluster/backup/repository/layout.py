@@ -49,7 +49,7 @@ class BackupSnapshot(msgspec.Struct, frozen=True):
 
 
 class ObjectSet:
-    """A set of object names that takes 8 bytes for each. It has no false negatives, and practically no false positives."""
+    """A set of object names that takes 8 bytes for each. False positives are negligible."""
 
     def __init__(self, names: Iterable[str] = ()) -> None:
         self._keys = np.zeros(0, np.uint64)
