@@ -127,7 +127,9 @@ class BackupBenchmark:
         result = run(cluster, "backup", repository=files.location)
         kill_during(cluster, "deleting", "prune", repository=files.location, keep_last=1)
         run(cluster, "prune", repository=files.location, keep_last=1)
-        self.report(f"{files.name}: first snapshot, MB", sum(files.sizes().values()) / 1e6, 1.001 * result["bytes"] / 1e6)
+        self.report(
+            f"{files.name}: first snapshot, MB", sum(files.sizes().values()) / 1e6, 1.001 * result["bytes"] / 1e6
+        )
         self.report(f"{files.name}: first snapshot, CPU s", result["cpu_s"])
         return result["snapshot"]
 
@@ -136,11 +138,18 @@ class BackupBenchmark:
         kill_during(cluster, "copying", "backup", repository=files.location)
         if self.options.replication >= 3:  # another replica, with other files, takes over
             cluster.kill(NODES)
-        self.check(f"{files.name}: second snapshot", not cluster.nodetool("backup", "--repository", files.location, timeout_s=600).returncode)
+        self.check(
+            f"{files.name}: second snapshot",
+            not cluster.nodetool("backup", "--repository", files.location, timeout_s=600).returncode,
+        )
         if cluster.pid(NODES) is None:
             cluster.launch(NODES)
             cluster.wait()
-        self.report(f"{files.name}: second / first snapshot", sum(files.sizes().values()) / sum(sizes.values()) - 1, ADDED_SHARE_MAX)
+        self.report(
+            f"{files.name}: second / first snapshot",
+            sum(files.sizes().values()) / sum(sizes.values()) - 1,
+            ADDED_SHARE_MAX,
+        )
         flipped, missing = sorted(sizes, key=sizes.__getitem__)[-2:]
         originals = {key: files.take(key) for key in (flipped, missing)}
         files.put(flipped, originals[flipped][:-1] + bytes([originals[flipped][-1] ^ 1]))
@@ -154,7 +163,9 @@ class BackupBenchmark:
     def resumed_restore(self, server: Server, files: RepositoryFiles) -> None:
         if is_killed := kill_during(server.processes, "restoring", "restore", repository=files.location):
             result = run(server.processes, "restore", repository=files.location)
-            self.report(f"{files.name}: share written after kill -9", 1 - result["resumed_points"] / result["points"], 0.9)
+            self.report(
+                f"{files.name}: share written after kill -9", 1 - result["resumed_points"] / result["points"], 0.9
+            )
         self.report(f"{files.name}: restore ended before kill -9", int(not is_killed), 0)
         self.check_rows(f"{files.name}: second snapshot, new cluster", server, 1)
 
@@ -171,7 +182,9 @@ class BackupBenchmark:
             for sql in ("SET SQL_DIALECT = TABLE", "CREATE TABLE grid.live (v INT32)", "DROP TABLE grid.meters"):
                 session.execute(sql)
             arguments = {"repository": files.location, "database": "grid", "table": "meters"}
-            self.check("kill -9 in the restore of a table", kill_during(server.processes, "restoring", "restore", **arguments))
+            self.check(
+                "kill -9 in the restore of a table", kill_during(server.processes, "restoring", "restore", **arguments)
+            )
             writer = pool.submit(write)
             try:
                 run(server.processes, "restore", **arguments)
@@ -188,7 +201,9 @@ class BackupBenchmark:
             self.check_rows(f"{files.name}: first snapshot, new cluster", server, 0)
         self.report("restore, CPU s", result["cpu_s"])
         self.report("restore, peak MB", result["peak_mb"])
-        self.report("restore, peak at the end / at half time", result["peak_mb"] / result["halfway_mb"], MEMORY_GROWTH_MAX)
+        self.report(
+            "restore, peak at the end / at half time", result["peak_mb"] / result["halfway_mb"], MEMORY_GROWTH_MAX
+        )
         if "cost" in self.options.parts:
             checkout = self.options.previous or export(PREVIOUS_RELEASE, str(self.root))
             backup = self.loaded("-previous", checkout) / "backup"  # that release cannot read this one's files

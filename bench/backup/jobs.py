@@ -15,7 +15,9 @@ POLL_S, TIMEOUT_S = 0.2, 3_600
 
 
 def send(cluster: Processes, command: str, **arguments: Any) -> dict[str, Any]:
-    response = send_admin_request("127.0.0.1", cluster.member(1).nodetool_port, {"command": command, **arguments}, TIMEOUT_S)
+    response = send_admin_request(
+        "127.0.0.1", cluster.member(1).nodetool_port, {"command": command, **arguments}, TIMEOUT_S
+    )
     if problem := response.get("error") or response.get("failure"):
         raise RequestFailed(f"{response.get('name', command)}: {problem}")
     return response
@@ -35,7 +37,11 @@ def run(cluster: Processes, command: str, **arguments: Any) -> dict[str, Any]:
     for state in _states(cluster, command, arguments, POLL_S):
         peaks.append(max(memory_mb(pid, peak=True) for pid in pids))
         result = state["result"]
-    return result | {"cpu_s": (cpu_ms(*pids) - before) / 1000, "halfway_mb": peaks[len(peaks) // 2], "peak_mb": peaks[-1]}
+    return result | {
+        "cpu_s": (cpu_ms(*pids) - before) / 1000,
+        "halfway_mb": peaks[len(peaks) // 2],
+        "peak_mb": peaks[-1],
+    }
 
 
 def kill_during(cluster: Processes, phase: str, command: str, **arguments: Any) -> bool:

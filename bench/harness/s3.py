@@ -47,7 +47,9 @@ def s3_server(directory: Path) -> Iterator[Any]:
     for index, service in enumerate(("s3", "master", "volume", "filer")):
         command += [f"-{service}.port={port + 2 * index}", f"-{service}.port.grpc={port + 2 * index + 1}"]
     inherited = {
-        name: value for name, value in os.environ.items() if not (name.startswith("AWS_") or name.lower().endswith("_proxy"))
+        name: value
+        for name, value in os.environ.items()
+        if not (name.startswith("AWS_") or name.lower().endswith("_proxy"))
     }
     variables = {
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",

@@ -6,7 +6,7 @@ import logging
 from typing import Any
 
 from iotdb_cluster.cluster.backup.jobs import Job
-from iotdb_cluster.cluster.backup.repository.layout import BackupSnapshot, ObjectSet, Repository
+from iotdb_cluster.cluster.backup.repository.layout import CORRUPT, BackupSnapshot, ObjectSet, Repository
 from iotdb_cluster.cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 
@@ -35,7 +35,7 @@ class RepositoryVerification:
             raise repository.unknown_snapshot(snapshot_id)
         affected = [snapshot.id for snapshot in snapshots if not await self._is_intact(snapshot)]
         try:
-            await blocking(repository.world, repository.mark_corrupt, self._problems)
+            await blocking(repository.world, self._update_markers)
         except OSError as error:
             logger.warning("cannot mark the corrupt objects, so backups will not replace them: %s", error)
         problems = [*(f"snapshot {name} does not match its checksum" for name in corrupt), *self._problems.values()]
@@ -48,6 +48,13 @@ class RepositoryVerification:
             "problems": problems[:PROBLEMS_SHOWN_MAX],
             "problem_count": len(problems),
         }
+
+    def _update_markers(self) -> None:
+        """Mark the corrupt objects, and unmark those that have been repaired."""
+        self._repository.mark_corrupt(self._problems)
+        for name in list(self._repository.store.names(CORRUPT)):
+            if name in self._checked and name not in self._problems:
+                self._repository.store.delete(CORRUPT, name)
 
     async def _is_intact(self, snapshot: BackupSnapshot) -> bool:
         is_intact = await self._check_all(snapshot.root_objects, f"verifying {snapshot.id}")
