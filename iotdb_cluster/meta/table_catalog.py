@@ -280,6 +280,35 @@ class TableCatalog:
                 return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
 
+    def take_id(self) -> int:
+        """Reserve the id of a table that is being restored."""
+        self._last_id += 1
+        return self._last_id
+
+    def check_restorable(self, database: str, tables: Sequence[Table], *, is_renamed: bool = False) -> None:
+        """Raise CallerError unless these tables can be added to a database, which need not exist."""
+        if database == INFORMATION_SCHEMA:
+            raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
+        if database not in self._databases:
+            self._check_database_count()
+            if is_renamed:
+                self._check_new_database(database)
+        for table in tables:
+            if (existing := self.get(database, table.name)) is not None:
+                text = f"'{existing.full_name}' already exists: restore into another database with --as"
+                raise table_error(TableStatus.TABLE_ALREADY_EXISTS, text)
+        if sum(map(len, self._tables.values())) + len(tables) > TABLES_MAX:
+            raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+
+    def add_restored(self, database: Database, tables: Sequence[Table]) -> None:
+        """Add restored tables, and their database if it is missing. Existing tables keep their line sources."""
+        self.check_restorable(database.name, tables)
+        self._databases.setdefault(database.name, database)
+        by_name = self._tables.setdefault(database.name, {})
+        taken = set(self._sources(database.name))
+        for table in tables:
+            by_name[table.name] = structs.replace(table, line_source=None) if table.line_source in taken else table
+
     def update_columns(self, newer: Mapping[int, Table]) -> None:
         """Update the columns from newer versions of the tables, by id. Used on the copy of the catalog in a backup."""
         for old in self.all_tables():
