@@ -11,7 +11,7 @@ from bench.harness.resources import cpu_ms, memory_mb
 from bench.harness.thrift import RequestFailed
 from iotdb_cluster.cli.client.admin_client import send_admin_request
 
-POLL_S, TIMEOUT_S = 0.2, 3_600
+POLL_S, TIMEOUT_S = 0.2, 3_600  # nodetool polls as often
 
 
 def send(cluster: Processes, command: str, **arguments: Any) -> dict[str, Any]:

@@ -6,12 +6,13 @@ import hashlib
 from collections.abc import Iterable
 from functools import partial
 
+import msgspec
+
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, read_pinned
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import RESTORE_CHECKSUMS, ChecksumRequest
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -21,11 +22,12 @@ from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, shard_checksum
 
 CHECKSUM_MS = 3_600_000
 LEADER_SEARCH_MS = 60_000
+_encode = msgspec.json.Encoder(order="sorted").encode
 
 
 def schema_checksum(series: Iterable[SeriesSpec]) -> int:
     """Return the sum of a hash of each series with all its properties."""
-    digests = (hashlib.blake2b(pack(item.to_json()), digest_size=8).digest() for item in interruptible(series))
+    digests = (hashlib.blake2b(_encode(item.to_json()), digest_size=8).digest() for item in interruptible(series))
     return sum(map(int.from_bytes, digests)) % CHECKSUM_MODULUS
 
 

@@ -16,12 +16,14 @@ from iotdb_cluster.data.splitting import nulls_in
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import ShardReader
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, piece_checksum
+from iotdb_cluster.storage.read.device_scan import merge_pieces
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 INSERT_BYTES = 3 * MIB  # below the size of a log entry, so that the writer need not sort and split an insert
 INSERT_DEVICES_MAX = 10_000  # the writer resolves the devices of a tablet without yielding the event loop
+SMALL_PIECE_BYTES = MIB // 8
 TypedSeries: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
 
 
@@ -55,7 +57,7 @@ class RowReader:
         prefix = len(self._schema.database)
         devices = [self._path + name[prefix:] for name in inventory.names]
         for group in inventory.groups():
-            for piece in inventory.scan(group):
+            for piece in _combine(inventory.scan(group)):
                 for keys, part in self._declared_parts(inventory.names, group.keys, piece):
                     self.checksum = (self.checksum + piece_checksum(devices, keys, part)) % CHECKSUM_MODULUS
                     yield from _split(devices, keys, part)
@@ -85,6 +87,21 @@ class RowReader:
             for indexes in ([index for index in declared if keys[index][1] is not DataType.TEXT], *strings):
                 if indexes and len((part := _select(piece, members, indexes)).times):
                     yield [keys[index] for index in indexes], part
+
+
+def _combine(pieces: Iterator[ScanPiece]) -> Iterator[ScanPiece]:
+    """Concatenate the small pieces of a scan, which has one for each device with row groups."""
+    small, size = list[ScanPiece](), 0
+    for piece in pieces:
+        if piece.rows.nbytes >= SMALL_PIECE_BYTES:
+            yield piece
+            continue
+        small.append(piece)
+        if (size := size + piece.rows.nbytes) >= INSERT_BYTES // 2:
+            yield merge_pieces(small)
+            small, size = [], 0
+    if small:
+        yield merge_pieces(small)
 
 
 def _select(piece: ScanPiece, devices: BoolArray, indexes: Sequence[int]) -> ScanPiece:
