@@ -65,15 +65,9 @@ class BackupSource(Capturer):
 
         state = SimpleNamespace(
             members_changed=1,
-            table=SimpleNamespace(slots_of=lambda _: [], dump=lambda: b"table"),
+            table=SimpleNamespace(epochs_of=lambda _: {}),
             moves=(),
-            restoring=False,
             move=lambda _: None,
-            groups=(SimpleNamespace(id=7),),
-            nodes=(SimpleNamespace(id=1),),
-            settings={},
-            tables=SimpleNamespace(all_tables=list),
-            dump=lambda: b"meta",
         )
         data = SimpleNamespace(number=7, slots=dict, imports=dict, outgoing_moves=list)
         self.context = context_of(
@@ -82,7 +76,6 @@ class BackupSource(Capturer):
             driver=SimpleNamespace(groups={7: SimpleNamespace(id=7, leads=True)}, read_barrier=barrier),
             machines={7: SimpleNamespace(data=data)},
             meta=SimpleNamespace(state=state, index=1, barrier=barrier),
-            leaders=SimpleNamespace(run=lambda _, attempt, deadline, **__: attempt(1, deadline)),
         )
         bandwidth = Bandwidth(self.context)
         self.copies = CopyServer(self.context, bandwidth)
