@@ -106,7 +106,7 @@ class BackupCommands:
     def _holder(self) -> int:
         """A number that identifies this node among those of all clusters."""
         record = self._node.meta.state.node(self._node.id)
-        return abs(record.incarnation) if record and record.registered else self._world.random.getrandbits(64)
+        return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
 
     async def _backup(self, request: _Json, job: Job) -> _Json:
         node = self._node
@@ -115,7 +115,7 @@ class BackupCommands:
             if "repository" in request:
                 repository = await self._open(request, create=True)
                 lock = await held.enter_async_context(locked(repository, self._holder, job))
-                writer = SnapshotWriter(node, repository, lock, job)
+                writer = await SnapshotWriter.prepare(node, repository, lock, job)
             else:
                 writer = FullCopyWriter(node, request["directory"], job)
                 await blocking(self._world, writer.prepare)

@@ -206,3 +206,16 @@ def test_backup_and_full_restore_need_no_feature_that_the_previous_release_lacks
                 )
             assert not run_job(target, "restore", repository=REPOSITORY)["failure"]
             assert target.send_command(1, "content") == content
+
+
+def test_the_age_metric_counts_from_the_last_successful_backup_across_restarts() -> None:
+    def age_s() -> Any:
+        return next(item.samples[0][1] for item in plant.nodes[1].metrics() if item.name == "backup_age_seconds")
+
+    with Plant() as plant:
+        assert age_s() == float("inf")
+        plant.job("backup")
+        plant.simulation.nodes["node1"].clock.jump(3_600_000)
+        assert "not empty" in run_job(plant, "backup", directory=REPOSITORY)["failure"]
+        plant.restart_all()
+        assert 3_600 <= age_s() < 3_700

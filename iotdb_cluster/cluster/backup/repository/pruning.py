@@ -95,8 +95,10 @@ class Pruning:
         self._job.begin_phase("reading snapshots", len(kept), "snapshots")
         unreadable = [name for name in corrupt if name not in removed]
         usable = await blocking(world, repository.usable_objects)
+        newest = {snapshot.cluster_id: snapshot for snapshot in kept}
         for snapshot in kept:
-            if not await blocking(world, self._keep, snapshot, usable):
+            required = usable if snapshot is newest[snapshot.cluster_id] else None  # it replaces the removed ones
+            if not await blocking(world, self._keep, snapshot, required):
                 unreadable.append(snapshot.id)
             self._job.done += 1
         if unreadable:
@@ -106,21 +108,21 @@ class Pruning:
             )
         return [snapshot.id for snapshot in kept], removed
 
-    def _keep(self, snapshot: BackupSnapshot, usable: ObjectSet) -> bool:
-        """Record a snapshot's objects as needed. Return False if it is corrupt, and so cannot replace older ones."""
+    def _keep(self, snapshot: BackupSnapshot, usable: ObjectSet | None = None) -> bool:
+        """Record a snapshot's objects as needed. Return False if they are unknown, or not all `usable`."""
         try:
             objects = ObjectSet(self._repository.objects_of(snapshot))
         except CorruptData as error:
             logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
             return False
         self._needed.merge(objects)
-        return objects.is_subset(usable)
+        return usable is None or objects.is_subset(usable)
 
     def _keep_pending(self) -> None:
         repository = self._repository
         for snapshot in repository.snapshots(PENDING)[0]:
             if repository.world.clock.wall_ms() - snapshot.taken_ms < PENDING_MS_MAX:
-                self._keep(snapshot, ObjectSet())
+                self._keep(snapshot)
             elif not self._dry_run:
                 repository.store.delete(PENDING, snapshot.id)
 

@@ -28,6 +28,7 @@ class BaseSnapshot:
     def __init__(self, repository: Repository, cluster_id: str, ancestors: Collection[str], last_loss: int) -> None:
         snapshots, _ = repository.snapshots()
         self.next_sequence = snapshots[-1].sequence + 1 if snapshots else 1
+        self.last_loss = last_loss
         self.root_objects: list[str] = []
         self._shards: dict[Hashable, ArchivedShard] = {}
         self._files: dict[Hashable, ArchivedFile] = {}

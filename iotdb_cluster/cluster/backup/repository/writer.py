@@ -9,7 +9,7 @@ from crc32c import crc32c
 from msgspec import structs
 
 from iotdb_cluster.cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, manifest_paths
-from iotdb_cluster.cluster.backup.capture import Capture, PinnedCopy, read_piece
+from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, read_piece
 from iotdb_cluster.cluster.backup.jobs import Job
 from iotdb_cluster.cluster.backup.repository.layout import PENDING, SNAPSHOTS, BackupSnapshot, Repository
 from iotdb_cluster.cluster.backup.repository.locks import check_lock
@@ -18,6 +18,7 @@ from iotdb_cluster.cluster.backup.repository.stores import is_shared
 from iotdb_cluster.cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import BACKUP_STORE, StoreObject
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
 
@@ -27,6 +28,10 @@ STORE_MS = 600_000  # for one object, including the wait for its turn
 def cluster_id_of(state: MetaState) -> str:
     """Return the label of a cluster's snapshots. It derives from a node's random number until a backup records it."""
     return state.backups.cluster_id or f"{state.nodes[0].incarnation & 0xFFFF_FFFF:08x}"
+
+
+def _last_loss(state: MetaState) -> int:
+    return state.losses[-1].meta_index if state.losses else 0
 
 
 class _GroupUpload:
@@ -62,20 +67,31 @@ class _GroupUpload:
 class SnapshotWriter:
     """Writes one snapshot into a repository that is locked with `lock`."""
 
-    def __init__(self, node: NodeContext, repository: Repository, lock: str, job: Job) -> None:
+    def __init__(self, node: NodeContext, repository: Repository, lock: str, base: BaseSnapshot, job: Job) -> None:
         self._node = node
         self._repository = repository
         self._lock = lock
+        self._base = base
         self._job = job
         self._generation = self._added_bytes = 0
 
+    @classmethod
+    async def prepare(cls, node: NodeContext, repository: Repository, lock: str, job: Job) -> SnapshotWriter:
+        """Read the previous snapshot. In a large repository, that can take longer than unused files stay pinned."""
+        job.begin_phase("reading the repository", 1, "snapshots")
+        await node.meta.barrier(node.deadline(BARRIER_MS))
+        state = node.meta.state
+        ancestors = {backup.snapshot for backup in state.backups.completed}
+        base = await blocking(node.world, BaseSnapshot, repository, cluster_id_of(state), ancestors, _last_loss(state))
+        return cls(node, repository, lock, base, job)
+
     async def write(self, capture: Capture) -> CompletedBackup:
-        world, state, repository = self._node.world, self._node.meta.state, self._repository
-        cluster_id, last_loss = cluster_id_of(state), state.losses[-1].meta_index if state.losses else 0
+        world, repository, base = self._node.world, self._repository, self._base
+        cluster_id, last_loss = cluster_id_of(self._node.meta.state), _last_loss(self._node.meta.state)
+        if last_loss != base.last_loss:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "data loss was accepted during the backup: start it again")
         self._job.begin_phase("comparing with the repository", len(capture.copies), "groups")
         self._generation = await blocking(world, repository.generation)
-        ancestors = {backup.snapshot for backup in state.backups.completed}
-        base = await blocking(world, BaseSnapshot, repository, cluster_id, ancestors, last_loss)
         uploads: list[_GroupUpload] = []
 
         async def plan(copy: PinnedCopy) -> None:
@@ -88,7 +104,7 @@ class SnapshotWriter:
         await for_each(capture.copies, plan)
         self._job.begin_phase("copying", sum(file.size for upload in uploads for file in upload.missing), "bytes")
         await for_each(uploads, copy_group, len(uploads))
-        (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads, base)
+        (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
         name = (
             f"{datetime.fromtimestamp(capture.taken_ms // 1000, UTC):%Y%m%dT%H%M%SZ}-{world.random.getrandbits(32):08x}"
         )
@@ -126,13 +142,11 @@ class SnapshotWriter:
         upload.copy.check(file, crc)
         upload.stored[file] = structs.replace(file, parts=tuple(names))
 
-    def _store_metadata(
-        self, capture: Capture, uploads: list[_GroupUpload], base: BaseSnapshot
-    ) -> tuple[list[ArchivedFile], int]:
+    def _store_metadata(self, capture: Capture, uploads: list[_GroupUpload]) -> tuple[list[ArchivedFile], int]:
         """Store the meta state and the indexes. Return their files, and the size of the whole snapshot."""
         indexes, files = [upload.index() for upload in uploads], []
         for data in (capture.meta.dump(), *map(msgspec.msgpack.encode, indexes)):
-            file, added_bytes = self._repository.put_compressed(data, self._generation, base.root_objects)
+            file, added_bytes = self._repository.put_compressed(data, self._generation, self._base.root_objects)
             files.append(file)
             self._added_bytes += added_bytes
         return files, sum(file.size for file in set(files).union(*(index.files() for index in indexes)))

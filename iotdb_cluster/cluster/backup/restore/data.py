@@ -110,29 +110,40 @@ class DataRestore:
         target = next((database for database in node.meta.state.databases(hidden=True) if database.path == path), None)
         if target is None:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"{name} was dropped during the restore")
-        loader, schema = (
-            DatabaseLoader(node, target, check_attempt),
-            await blocking(node.world, read_schema, self.archive, source),
-        )
-        batches, checksum = _series_batches(schema, path), 0
-        while batch := await blocking(node.world, next, batches, None):
-            await loader.create_series(batch[0])
-            checksum += batch[1]
+        loader = DatabaseLoader(node, target, check_attempt)
+        schema = await blocking(node.world, read_schema, self.archive, source)
+        checksum = await self._create_series(loader, schema, path)
         may_be_done = self.compares
         for step in self._steps[source.id]:
             span, done = (step.low, step.high), self._job.done
             rows = RowReader(schema, path, self.left_out)
-            if stored := await self._checksums.of(target.id, span) if may_be_done else 0:
+            stored = await self._checksums.of(target.id, span) if may_be_done else 0
+            if stored:
                 await self._read(step, rows, None)
-            if may_be_done := bool(stored) and stored == rows.checksum:
+            if stored and stored == rows.checksum:
                 self._resumed_points += rows.points
             else:
                 rows, self._job.done = RowReader(schema, path, self.left_out), done
                 await self._read(step, rows, loader)
                 await self._compare(name, target, span, rows.checksum)
+                may_be_done = self.compares and not rows.points  # a step without points reveals no progress
             self._points += rows.points
-        await self._compare(name, target, None, checksum % CHECKSUM_MODULUS)
+        await self._compare(name, target, None, checksum)
         self._series += len(schema)
+
+    async def _create_series(self, loader: DatabaseLoader, schema: SchemaTree, path: str) -> int:
+        """Create the series of a database, and return their checksum."""
+        job, batches, checksum = self._job, _series_batches(schema, path), 0
+        phase, done, total = job.phase, job.done, job.total
+        job.begin_phase("creating series", len(schema), "series")
+        while batch := await blocking(self._node.world, next, batches, None):
+            specs, batch_checksum = batch
+            await loader.create_series(specs)
+            checksum += batch_checksum
+            job.done += len(specs)
+        job.begin_phase(phase, total, "bytes")
+        job.done = done
+        return checksum % CHECKSUM_MODULUS
 
     async def _read(self, step: _Step, rows: RowReader, loader: DatabaseLoader | None) -> None:
         """Pass the points of a step through `rows`, and insert them if there is a loader."""
