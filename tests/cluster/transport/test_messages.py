@@ -158,7 +158,14 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ),
     ("move whole", '{"group":4,"index":57,"move":20}', m.StagedMove(4, 20, 57)),
     ("moves", "null", None),
-    ("backup open", '{"group":4}', m.GroupRequest(4)),
+    ("backup open", '{"group":4}', m.OpenBackup(4)),
+    (
+        "backup store",
+        '{"location":"/r","lock":"l","generation":1,"source":2,"crc32c":7,"candidates":["a"],'
+        '"piece":{"copy":3,"place":0,"file":"f","offset":0,"length":9,"urgent":true}}',
+        m.StoreObject("/r", "l", 1, 2, m.FileRangeRequest(3, 0, "f", 0, 9, True), 7, ["a"]),
+    ),
+    ("restore checksums", '{"group":4,"database_id":9,"partitions":[1,2]}', m.ChecksumRequest(4, 9, (1, 2))),
     (
         "snapshot offer",
         '{"files":[["units/8.1.1/manifest",236,2026382080]],"generation":1,"group":2,"index":65,'
@@ -345,6 +352,8 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '"phase":"copying","receiver":4,"round":2,"since_ms":1234.5,"slots":834,"waits_for":""}]',
         [m.MoveProgress(20, 1, 4, 834, "copying", 2, 5, 9, 2.5, 1.6, "", 1234.5)],
     ),
+    ("backup store", '{"name":"a","crc32c":7,"added_bytes":9}', m.StoredObject("a", 7, 9)),
+    ("restore checksums", "[[1,5]]", [(1, 5)]),
     (
         "backup open",
         '{"copy":2,"files":[[0,"state-65.ckpt",268,3701838229]],"index":65,"term":7}',
