@@ -12,6 +12,7 @@ from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.source import ParseSource, abbreviate, syntax_error
+from iotdb_cluster.tables.ambiguous_dates import UTC_OFFSET
 
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAMMAR)))
@@ -19,7 +20,8 @@ TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAM
 SPACE = r"(?>\s++|--[^\n]*+|/\*(?s:.*?)\*/)*+"
 DATE = (
     r"[0-9]{4}[-/.][0-9]{1,2}[-/.][0-9]{1,2}"
-    r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:[Zz]|[+-][0-9]{2}:[0-9]{2})?)?"
+    r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"
+    rf"(?:[Zz]|{UTC_OFFSET})?)?"
 )
 NUMBER = r"(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?"
 STRING = r"'(?>[^']++|'')*+'"

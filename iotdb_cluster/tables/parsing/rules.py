@@ -11,7 +11,7 @@ from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, abbreviate
 from iotdb_cluster.sql.times import duration_of, integer_of
 from iotdb_cluster.tables import statements as st
-from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, check_offset, is_arithmetic
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
@@ -148,7 +148,6 @@ def _check_time(first: Token) -> None:
     """Refuse the time that starts with this token if it can be read both as a date and as arithmetic."""
     text, start = SOURCE.get().text, first.start_pos or 0
     if first.type == "DATE":
-        check_offset(text, start, start + len(first))
         if is_arithmetic(text, start, start + len(first)):
             raise ambiguous_date(first)
     elif date := MISWRITTEN_DATE.match(text, start):

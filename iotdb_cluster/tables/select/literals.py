@@ -15,7 +15,7 @@ from sqlglot.dialects.dialect import Dialect
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, check_offset, is_arithmetic
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is_arithmetic
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
@@ -31,7 +31,9 @@ _TOKEN = re.compile(
     |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
     |(?P<string>'(?>[^']++|'')*+')
     |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}
-        (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:Z|[-+][0-9]{2}:[0-9]{2})?)?(?![\w.]))
+        (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"""
+    rf"(?:Z|{UTC_OFFSET})?)?(?![\w.]))"
+    r"""
     |(?P<duration>(?>[0-9]++(?:mo|ms|us|ns|[ywdhms]))++(?!\w))
     |(?P<integer>[0-9]++(?![\w.]))
     |(?P<decimal>(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:E[-+]?[0-9]++)?(?![\w.]))
@@ -85,10 +87,8 @@ class QueryText:
 def _tokens(text: str) -> Iterator[re.Match[str]]:
     position, previous = 0, ""
     while token := _TOKEN.match(text, position):
-        if token.lastgroup == "time":
-            check_offset(text, *token.span())
-            if is_arithmetic(text, *token.span(), previous):
-                token = _INTEGER.match(text, position) or token
+        if token.lastgroup == "time" and is_arithmetic(text, *token.span(), previous):
+            token = _INTEGER.match(text, position) or token
         yield token
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
 

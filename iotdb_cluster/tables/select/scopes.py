@@ -196,6 +196,7 @@ class Workspace:
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)
         self.rules.system.catalog = self.catalog
+        self.time_keys.needs_exact_ranges = "_gapfill" in self.statement.shape.lower()
         self.has_column_patterns = "columns" in self.dialect.calls and "columns" in self.statement.shape.lower()
 
     def device_of(self, sql: str) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.sql.times import ParseContext, time_of
+from iotdb_cluster.tables.ambiguous_dates import with_full_offset
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.temporal.units import SECOND_US
 from iotdb_cluster.tables.select.temporal.zones import fixed_offset, instant_at
@@ -59,7 +60,7 @@ class Calendar:
 
     def parse(self, text: str) -> int:
         """Return the timestamp of a date with an optional time and offset. Raises CallerError."""
-        text = _NO_SECONDS.sub(":00", re.sub("[Zz]$", "+00:00", text), count=1)
+        text = _NO_SECONDS.sub(":00", re.sub("[Zz]$", "+00:00", with_full_offset(text)), count=1)
         timestamp = time_of(text, ParseContext(self.zone, precision=self.precision), lenient=True)
         year, month, day = map(int, re.findall("[0-9]+", text)[:3])
         if day > monthrange(year, month)[1]:

@@ -67,6 +67,7 @@ def calls():
                 for index, parameter in enumerate(parameters)
             ]
             call = f"{function.name}({', '.join(arguments).replace('CAST(x AS TEXT)', 'k')})"
+            call = call.replace("{} AS BLOB", "CAST({} AS TEXT) AS BLOB")
             call = f"length({call})" if function.returns is BLOB else call
             over = " OVER ()" * (function.kind is SqlFunctionKind.WINDOW)
             yield call if function.kind is SqlFunctionKind.SCALAR else f"(SELECT {call}{over} FROM t)"

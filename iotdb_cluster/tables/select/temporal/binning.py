@@ -91,7 +91,7 @@ def _width(compiler: SqlCompiler, node: exp.Expr, function: str) -> tuple[int, F
         raise semantic_error(f"the width of {function} cannot be {type_name(width.type)}: use an interval", "42883")
     elif width.constant is not None:
         months, micros = width.months, Fraction(width.constant * SECOND_US, calendar.per_second)
-    if min(months, micros) < 0 or (months and micros):
+    if months < 0 or micros < 0 or (months and micros):
         raise semantic_error(f"{function} needs a constant, positive width that does not mix months with shorter units")
     if months > 12 * WINDOW_YEARS_MAX:
         raise semantic_error(f"the width of {function} may be at most {WINDOW_YEARS_MAX} years")

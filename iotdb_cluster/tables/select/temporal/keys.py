@@ -28,6 +28,7 @@ class TimeKeys:
     epochs: dict[str, SqlValue] = field(default_factory=dict)
     local_times: dict[str, tuple[str, Calendar]] = field(default_factory=dict)
     dates: dict[str, str] = field(default_factory=dict)
+    needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
 
     def common_windows(self, sql: str, time: str) -> tuple[Bins | None, str]:
         """Return windows within which all steps of the column `time` in `sql` are constant, and the remaining SQL."""
@@ -59,7 +60,7 @@ class TimeKeys:
 
     def with_range(self, test: SqlValue, symbol: str, key: SqlValue, bound: SqlValue, rules: TypeRules) -> SqlValue:
         """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
-        if bound.constant is None or bound.placeholder or symbol == "<>" or key.is_column:
+        if bound.constant is None or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
             return test
         day = rules.calendar.units_of(DAY_US)
         if key.sql in self.bins and key.type is TIMESTAMP:
