@@ -112,6 +112,9 @@ bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 
 	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
 
+bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
+	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
+
 bench-rollup: env ## the CPU time that an hourly materialized view adds to a load: WEEKS=52; ARGS=--help
 	$(PY) -m bench.history.rollup --seed $(SEED) $(if $(WEEKS),--weeks $(WEEKS)) $(ARGS)
 
