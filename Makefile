@@ -186,4 +186,4 @@ migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS
 
 conformance: env ## replay the transcripts of Apache IoTDB 0.12.5 on every node, with and without flushes; PRECISION=us, ns
 	$(PY) -m tests.conformance.run --long --precision $(PRECISION)
-	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_newest_client.py -k table_transcripts
+	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_newest_client.py::test_table_model_responses_match_iotdb_transcripts
