@@ -61,6 +61,7 @@ WIDE_COLUMNS = 64
 COLUMN_BLOCK_BYTES = 256 * KIB  # what an operator may allocate per column; a few rows touch little of it
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
 _FAILURE = re.compile(r"iotdb(\w{5})?: (.*)", re.DOTALL)  # from `values.failure`
+_DECIMAL_OVERFLOW = re.compile(r"^Overflow in (?:HUGEINT|\w+ of DECIMAL)|to (?:type )?DECIMAL\(38")
 _ERROR = re.compile(r"(?:([A-Za-z ]+) Error: )?(.*?)(?:\n\n.*)?", re.DOTALL)
 
 
@@ -417,6 +418,8 @@ class EngineConnection:
             return CallerError(Status.INTERNAL_SERVER_ERROR, f"the query engine failed: {shorten(message)}")
         if message.startswith("Division by zero"):
             return table_error(TableStatus.DIVISION_BY_ZERO, "division by zero")
+        if _DECIMAL_OVERFLOW.search(message):
+            return semantic_error("an exact result needs more than 38 digits: cast the values to double precision")
         if message.startswith("Overflow") or "out of range for the destination" in message:
             return table_error(TableStatus.NUMERIC_OVERFLOW, f"numeric overflow: {shorten(message)}")
         if message.startswith("More than one row returned"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pyarrow as pa
@@ -83,6 +83,10 @@ class TableQueryOptions:
         return Calendar(self.times.zone, self.times.precision, self.dialect.is_postgres)
 
     def workspace(self, statement: QueryText) -> Workspace:
+        if self.parameters:
+            statement = replace(
+                statement, parameter_bytes=max(len((value or "").encode()) for _, value in self.parameters)
+            )
         return Workspace(
             self.dialect,
             statement,

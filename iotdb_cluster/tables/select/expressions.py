@@ -26,7 +26,15 @@ from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.picks import RowPick
 from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.scopes import ColumnScope, OrderTerm, Relation, Workspace, only_field, order_by
+from iotdb_cluster.tables.select.scopes import (
+    ColumnScope,
+    OrderTerm,
+    Relation,
+    RelationField,
+    Workspace,
+    only_field,
+    order_by,
+)
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     DOUBLE,
@@ -46,6 +54,8 @@ from iotdb_cluster.tables.select.values import (
     condition,
     constant,
     evaluate_once,
+    is_volatile,
+    names_in,
 )
 from iotdb_cluster.tables.select.windows import ordering, over_clause
 
@@ -154,6 +164,11 @@ class SqlCompiler:
         """
         value = self.value(node)
         return self.as_column(value) if not value.is_repeatable and node.find(exp.Query, exp.Values) else value
+
+    def window_key(self, node: exp.Expr) -> SqlValue:
+        """Translate a part of OVER. DuckDB allows no volatile function there, so such a key becomes a column."""
+        value = self.row_operand(node)
+        return self.as_column(value) if is_volatile(value.sql) else value
 
     def relation(self, node: exp.Expr) -> Relation:
         if self.subquery is None:
@@ -428,7 +443,7 @@ def _aggregate_or_window(
         if compiler.windows is None:
             raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
         inner = replace(compiler, windows=None, clause="a window function")
-        over = over_clause(window, compiler.windows, inner.row_operand, compiler.rules)
+        over = over_clause(window, compiler.windows, inner.window_key, compiler.rules)
         compiler.select_state.has_window = True
         compiler.workspace.record_operation("window")
     elif function.kind is SqlFunctionKind.WINDOW:
@@ -446,6 +461,8 @@ def _aggregate_or_window(
         values = [constant(1, INT32)]
     else:
         values = [inner.row_operand(argument) for argument in arguments]
+    if window is None and compiler.workspace.dialect.is_postgres:
+        _check_aggregate_level(inner.scope, values)
     values = _with_time(inner, function, values)
     clause = modifiers.get(exp.Filter)
     where = "" if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
@@ -470,11 +487,45 @@ def _aggregate_or_window(
     return _apply_aggregate(compiler, call, function, *compiler.rules.arguments(function, values))
 
 
+def visible_fields(scope: ColumnScope | None) -> list[RelationField]:
+    return [] if scope is None else [*scope.fields, *visible_fields(scope.outer)]
+
+
+def _check_aggregate_level(scope: ColumnScope, values: Sequence[SqlValue]) -> None:
+    """Refuse an aggregate that reads only outer columns, which PostgreSQL computes in the enclosing query."""
+    outer = {field.value.sql for field in visible_fields(scope.outer)}
+    if outer and (names := {name for value in values for name in names_in(value.sql)}) and names <= outer:
+        raise unsupported("an aggregate of only the columns of an enclosing query")
+
+
+def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
+    """Return whether an aggregate would sort its group by an expression that `window_key` turns into a column."""
+    keys: list[str] = []
+
+    def record(window: GroupWindow) -> str:
+        keys.extend((window.order, *window.partition))
+        return "NULL"
+
+    if any(map(is_volatile, (*call.sql, call.filter))):
+        function.translate(replace(call, window=record))
+    return any(map(is_volatile, keys))
+
+
 def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFunction, *values: SqlValue) -> SqlValue:
     """Apply an aggregate or window function to values, with the modifiers of `call`."""
     call = replace(call, values=function.check_arguments(values))
     if function.compose is not None:
         return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call))
+    if compiler.rows and not call.over and _has_volatile_window(function, call):
+        values = tuple(
+            value
+            if value.constant is not None
+            else compiler.rows.as_column(computed_value(call.apply_filter(value.sql), value.type))
+            for value in call.values
+        )
+        call = replace(
+            call, values=values, filter=call.filter and compiler.rows.as_column(SqlValue(call.filter, BOOLEAN)).sql
+        )
     value, pick = function.translate(call), function.pick(call) if function.pick else None
     if call.over and pick is not None:
         return compiler.select_state.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from iotdb_cluster.tables.select.values import names_in
+from iotdb_cluster.tables.select.values import is_volatile, names_in
 
 WHOLE_PARTITION = " ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
 
@@ -27,6 +27,11 @@ class GroupWindow(NamedTuple):
 
 def with_group_windows(body: str, windows: Mapping[GroupWindow, str], keys: Sequence[str]) -> str:
     """Add named windows to the rows in `body`. Those that do not depend on each other can share a sort."""
+    # DuckDB allows no volatile function in OVER.
+    computed = {key: f"key{index}" for index, key in enumerate(keys) if windows and is_volatile(key)}
+    if computed:
+        body = f"FROM (SELECT *, {', '.join(f'{key} AS {name}' for key, name in computed.items())} {body})"
+        keys = [computed.get(key, key) for key in keys]
     layers: list[dict[str, str]] = []
     for window, name in windows.items():
         sql = window.sql(keys)

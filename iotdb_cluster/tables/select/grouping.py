@@ -29,8 +29,8 @@ from iotdb_cluster.tables.select.scopes import (
 from iotdb_cluster.tables.select.state_pushdown import push_states, unmerged_columns
 from iotdb_cluster.tables.select.temporal.arithmetic import POINTS
 from iotdb_cluster.tables.select.temporal.bins import Bins
-from iotdb_cluster.tables.select.types import DOUBLE, TIMESTAMP, DecimalType
-from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
+from iotdb_cluster.tables.select.types import DOUBLE, NUMERIC, TIMESTAMP, DecimalType
+from iotdb_cluster.tables.select.values import SqlValue, comparison_key, names_in, substitute
 
 GAP_FILL_WINDOWS_MAX = 10_000_000  # for each group
 
@@ -78,7 +78,7 @@ class GroupByTranslator:
         for name in names_in(sql):
             if name in self._ungrouped:
                 label = self._ungrouped[name]
-                raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function")
+                raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function", "42803")
         return sql
 
     def device_keys(self) -> tuple[str, ...]:
@@ -131,7 +131,13 @@ class GroupByTranslator:
         keys = {name: sql for (key, name), sql in zip(self._names.items(), merge.keys, strict=True) if key in grouped}
         body = with_group_windows(merge.body, merge.windows, list(keys.values()))
         if keys and needs_grouping:
-            body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"
+            numerics = {self._names[key.sql] for key in self._keys if key.type is NUMERIC}
+            terms = (
+                comparison_key(keys[name], NUMERIC) if name in numerics else str(number)
+                for number, name in enumerate(keys, 1)
+            )
+            body += f" GROUP BY {', '.join(terms)}"
+            keys = {name: f"min({sql})" if name in numerics else sql for name, sql in keys.items()}
         names = [aggregate.column.sql for aggregate in self._select_state.aggregates.values()]
         columns = dict(zip(names, merge.aggregates, strict=True))
         sql = select_with_picks([f"{key} AS {name}" for name, key in keys.items()], columns, body)

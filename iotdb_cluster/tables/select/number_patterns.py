@@ -10,7 +10,9 @@ from iotdb_cluster.tables.select.types import DOUBLE, FLOAT, FLOATS, SQL_TYPES, 
 from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, failure
 
 PATTERN_DIGITS_MAX = 30
-_PATTERN = re.compile(r"(?P<compact>FM)?(?P<whole>[90](?:[,G]?[90])*)(?:[.D](?P<fraction>0+9*|9+))?(?P<unit> ?%)?")
+_PATTERN = re.compile(
+    r"(?P<compact>FM)?(?P<sign>S)?(?P<whole>[90](?:[,G]?[90])*)(?:[.D](?P<fraction>0+9*|9+))?(?P<unit> ?%)?"
+)
 _SIGNIFICANT_DIGITS: dict[Type, int] = {FLOAT: 6, DOUBLE: 15}
 
 
@@ -38,7 +40,7 @@ def format_number(value: SqlValue, pattern: str, rules: TypeRules) -> SqlValue:
         integer = f"if(w || {decimals} = '' AND {required} = 0, '0', {integer})"
     overflow = re.sub("[09]", "#", whole + "." * bool(scale) + fraction)
     text = f"if(length(w) > {len(digits)}, '{overflow}', {integer} || '{'.' * bool(scale)}' || {decimals})"
-    text = f"if(s[1] = '-', '-', '') || {text}"
+    text = f"if(s[1] = '-', '-', '{'+' * bool(match['sign'])}') || {text}"
     text = text if match["compact"] else f"lpad({text}, {len(overflow) + 1}, ' ')"
     if value.type in FLOATS:  # PostgreSQL would shorten the pattern
         is_imprecise = f"{scale} > 0 AND greatest(length(w), 1) + {scale} > {_SIGNIFICANT_DIGITS[value.type]}"

@@ -79,6 +79,10 @@ class Conversion(exp.Expression):
     arg_types: ClassVar = {"this": True, "to": True, "safe": False, "modifiers": False}
 
 
+class UnaryPlus(exp.Expression):
+    """The prefix operator +, which sqlglot would drop."""
+
+
 class Operator(exp.Expression):
     """A binary operator that is looked up in `SqlDialect.operators` by its `symbol`."""
 
@@ -363,6 +367,7 @@ class _Generator(Generator):
         **Generator.TRANSFORMS,
         exp.Array: lambda self, node: f"ARRAY[{self.expressions(node, flat=True)}]",
         Conversion: lambda self, node: f"CAST({self.sql(node, 'this')} AS {node.args['to']})",
+        UnaryPlus: lambda self, node: f"+{self.sql(node, 'this')}",
         Operator: lambda self, node: f"{self.sql(node, 'this')} {node.args['symbol']} {self.sql(node, 'expression')}",
     }
 

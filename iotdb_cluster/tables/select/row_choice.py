@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.scopes import OrderTerm, RelationField, Workspace, order_by
-from iotdb_cluster.tables.select.values import SqlValue, comparison_key
+from iotdb_cluster.tables.select.values import SqlValue, comparison_key, is_volatile
 
 
 def choose_rows(
@@ -26,7 +26,7 @@ def choose_rows(
     columns: dict[str, str] = {}
 
     def computed_first(sql: str) -> str:
-        if " OVER (" not in sql:
+        if " OVER (" not in sql and not is_volatile(sql):
             return sql
         name = columns.setdefault(sql, workspace.new_column(None).sql)
         workspace.device_keys[name] = workspace.device_of(sql)

@@ -12,7 +12,7 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.arrays.expansion import expand_rows
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.column_patterns import for_column, is_columns_call, matching_columns
-from iotdb_cluster.tables.select.constants import integer_literal, position
+from iotdb_cluster.tables.select.constants import integer_literal, position, position_literal
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
 from iotdb_cluster.tables.select.fill import translate_fill
@@ -42,8 +42,8 @@ from iotdb_cluster.tables.select.scopes import (
     qualifier_of,
 )
 from iotdb_cluster.tables.select.state_pushdown import push_end_rows, push_states
-from iotdb_cluster.tables.select.types import INT64
-from iotdb_cluster.tables.select.values import NULL, SqlValue, names_in, substitute, widen
+from iotdb_cluster.tables.select.types import INT64, NUMERIC
+from iotdb_cluster.tables.select.values import NULL, SqlValue, comparison_key, names_in, substitute, widen
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -66,6 +66,16 @@ class _Item:
     def value(self, compiler: SqlCompiler) -> SqlValue:
         compiler = compiler if self.matched is None else for_column(compiler, self.matched)
         return self.source.value if isinstance(self.source, RelationField) else compiler.value(self.source)
+
+
+def _distinct_clause(values: Sequence[SqlValue]) -> str:
+    if all(value.type is not NUMERIC for value in values):
+        return "DISTINCT "
+    keys = (
+        comparison_key(value.sql, NUMERIC) if value.type is NUMERIC else str(number)
+        for number, value in enumerate(values, 1)
+    )
+    return f"DISTINCT ON ({', '.join(keys)}) "
 
 
 class SelectTranslator:
@@ -348,7 +358,7 @@ class SelectTranslator:
 
     def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: SqlCompiler) -> SqlValue:
         """Translate a key of GROUP BY. A name is an input column if there is one, and otherwise an alias."""
-        number = integer_literal(node, self._workspace)
+        number = position_literal(node, self._workspace)
         if number is not None:
             return items[position(number, len(items), "GROUP BY")].value(compiler)
         if isinstance(node, exp.Column) and not node.table and only_field(self._source.fields, node.name) is None:
@@ -369,7 +379,7 @@ class SelectTranslator:
         return [ordering(key, self._sort_key(key.this, fields, compiler)) for key in clause.expressions]
 
     def _sort_key(self, node: exp.Expr, fields: Sequence[RelationField], compiler: SqlCompiler) -> SqlValue:
-        if (number := integer_literal(node, self._workspace)) is not None:
+        if (number := position_literal(node, self._workspace)) is not None:
             value = fields[position(number, len(fields), compiler.clause)].value
         elif self._workspace.dialect.is_postgres and not isinstance(operands(node, exp.Paren)[0], exp.Column):
             value = compiler.value(node)
@@ -412,6 +422,8 @@ class SelectTranslator:
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit, offset = self._count("limit"), self._count("offset")
         is_plain = fill is None and not self._select_state.has_window
+        if limit == 0 and source.scan is not None and workspace.dialect.is_postgres:  # tools probe for columns this way
+            source.scan.narrow(1, 0)
         if limit is not None and is_plain and workspace.pushdown:
             self._push_limit(order, grouping, limit + (offset or 0))
         times = {field.value.sql for field in source.fields if field.is_time}
@@ -437,7 +449,8 @@ class SelectTranslator:
         )
         if self._derived and not self._distinct:
             workspace.definitions.update(outputs)
-        sql = f"SELECT {'DISTINCT ' * self._distinct}{', '.join(f'{sql} AS {name}' for name, sql in outputs.items())} "
+        sql = f"SELECT {_distinct_clause(values) if self._distinct else ''}"
+        sql += f"{', '.join(f'{sql} AS {name}' for name, sql in outputs.items())} "
         sql += body + order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in order])
         sql += ("" if limit is None else f" LIMIT {limit}") + (
             f" OFFSET {offset or 0}" if offset or self._is_barrier else ""
@@ -446,7 +459,11 @@ class SelectTranslator:
         pushable = source.origins if grouping is None else grouping.label_keys()
         origins = {name: pushable[sql] for name, sql in outputs.items() if is_transparent and sql in pushable}
         results = [
-            RelationField(field.label, column, is_time=field.value.sql in times)
+            RelationField(
+                field.label,
+                replace(column, literal=field.value) if field.value.is_untyped else column,
+                is_time=field.value.sql in times,
+            )
             for field, column in zip(fields, columns, strict=True)
         ]
         has_no_modifiers = is_plain and limit is None and not offset and not self._distinct

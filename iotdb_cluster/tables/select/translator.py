@@ -31,8 +31,8 @@ from iotdb_cluster.tables.select.scopes import (
 )
 from iotdb_cluster.tables.select.selects import SelectTranslator
 from iotdb_cluster.tables.select.system_access import PythonFunction
-from iotdb_cluster.tables.select.types import Type, client_type
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX
+from iotdb_cluster.tables.select.types import NUMERIC, Type, client_type
+from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, comparison_key
 from iotdb_cluster.tables.select.window_tables import window_table
 
 QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
@@ -184,10 +184,10 @@ class _Translator:
         allow_only(clause, "expressions")
         names = [cte.alias.lower() for cte in clause.expressions]
         if len(set(names)) < len(names):
-            raise semantic_error("two queries in WITH have the same name")
+            raise semantic_error("two queries in WITH have the same name", "42712")
         for name, cte in zip(names, clause.expressions, strict=True):
             allow_only(cte, "this", "alias", "materialized")
-            first = _apply_alias(self.query(cte.this, context, derived=True), cte)
+            first = self._apply_alias(self.query(cte.this, context, derived=True), cte)
             context = _Context(context.scope, {**context.ctes, name: _Cte(cte, context, first)})
         return context
 
@@ -212,7 +212,7 @@ class _Translator:
         is_cte = isinstance(node, exp.Table) and not node.db and node.name.lower() in context.ctes
         for translation in () if is_cte else self._workspace.dialect.relations:
             if (relation := translation(self._compiler(context), node)) is not None:
-                return self._apply_joins(_apply_alias(relation, node), node, context)
+                return self._apply_joins(self._apply_alias(relation, node), node, context)
         if isinstance(node, exp.Table):
             relation = self._resolve_table(node, context)
         elif isinstance(node, exp.Subquery) and _is_table(node.this):
@@ -220,10 +220,10 @@ class _Translator:
             relation = self._table(node.this, context)
         elif isinstance(node, exp.Subquery | exp.Values):
             relation = self.query(node, context, derived=True)
-            relation = _apply_alias(relation, node.this) if isinstance(node.this, exp.Values) else relation
+            relation = self._apply_alias(relation, node.this) if isinstance(node.this, exp.Values) else relation
         else:
             raise unsupported_node(node)
-        return self._apply_joins(_apply_alias(relation, node), node, context)
+        return self._apply_joins(self._apply_alias(relation, node), node, context)
 
     def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
         if isinstance(node.this, WindowTable):
@@ -238,10 +238,31 @@ class _Translator:
         cte = None if name[0] else context.ctes.get(name[1])
         if cte is not None:
             relation, cte.unused = cte.unused, None
-            return relation or _apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
+            return relation or self._apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
         if name not in self.tables:
             self.tables[name] = self._lookup(*name)
         return self._scan(self.tables[name])
+
+    def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:
+        """Apply the node's table alias, which may also name the columns."""
+        alias = node.args.get("alias")
+        if alias is None:
+            return relation
+        fields = [field for field in relation.fields if not field.hidden]
+        labels = [field.label for field in fields]
+        if alias.columns:
+            may_omit_names = self._workspace.dialect.is_postgres or isinstance(node.this, exp.Anonymous)
+            if len(alias.columns) > len(fields) or (len(alias.columns) < len(fields) and not may_omit_names):
+                raise semantic_error(
+                    f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names", "42P10"
+                )
+            labels[: len(alias.columns)] = [column.name for column in alias.columns]
+        qualifier = (alias.name.lower(),)
+        fields = [
+            RelationField(label, field.value, qualifier, is_time=field.is_time)
+            for field, label in zip(fields, labels, strict=True)
+        ]
+        return replace(relation, fields=fields)
 
     def _scan(self, table: Table) -> Relation:
         workspace = self._workspace
@@ -297,12 +318,18 @@ class _Translator:
         self._workspace.record_operation(operation.lower())
         fields, left_columns, right_columns = [], [], []
         for first, second in zip(left.fields, right.fields, strict=True):
-            values = self._workspace.rules.unify((first.value, second.value), operation)
+            values = self._workspace.rules.unify(
+                (first.value.literal or first.value, second.value.literal or second.value), operation
+            )
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             right_columns.append(values[1].sql)
         left_list, right_list = ", ".join(left_columns), ", ".join(right_columns)
         sql = f"(SELECT {left_list} FROM {left.sql} {operation} SELECT {right_list} FROM {right.sql})"
+        if operation != "UNION ALL" and any(field.value.type is NUMERIC for field in fields):
+            sql = _numeric_set_operation(
+                operation, f"{left_list} FROM {left.sql}", f"{right_list} FROM {right.sql}", fields
+            )
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
 
 
@@ -314,6 +341,19 @@ def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Con
     return _Context(
         ColumnScope([field for relation in preceding for field in relation.fields], context.scope), context.ctes
     )
+
+
+def _numeric_set_operation(operation: str, left: str, right: str, fields: Sequence[RelationField]) -> str:
+    """Return a set operation that first gives equal NUMERIC values of both sides the same scale."""
+    columns = ", ".join(
+        f"min({value.sql}) OVER (PARTITION BY {comparison_key(value.sql, NUMERIC)}) AS {value.sql}"
+        if value.type is NUMERIC
+        else value.sql
+        for value in (field.value for field in fields)
+    )
+    rows = f"SELECT is_left, {columns} FROM (SELECT true AS is_left, {left} UNION ALL SELECT false, {right})"
+    side = "SELECT * EXCLUDE (is_left) FROM sides WHERE"
+    return f"(WITH sides AS MATERIALIZED ({rows}) {side} is_left {operation} {side} NOT is_left)"
 
 
 def _inline_projection(source: Relation, node: exp.Select) -> Relation:
@@ -334,23 +374,3 @@ def _is_table(node: exp.Expr) -> bool:
     if isinstance(node, exp.Subquery):
         return bool(node.args.get("joins") or node.args.get("alias")) or _is_table(node.this)
     return isinstance(node, exp.Table) or (isinstance(node, exp.Values) and bool(node.args.get("joins")))
-
-
-def _apply_alias(relation: Relation, node: exp.Expr) -> Relation:
-    """Apply the node's table alias, which may also name the columns."""
-    alias = node.args.get("alias")
-    if alias is None:
-        return relation
-    fields = [field for field in relation.fields if not field.hidden]
-    labels = [field.label for field in fields]
-    if alias.columns:
-        is_function = isinstance(node.this, exp.Anonymous)  # its last columns may keep their names
-        if len(alias.columns) > len(fields) or (len(alias.columns) < len(fields) and not is_function):
-            raise semantic_error(f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names")
-        labels[: len(alias.columns)] = [column.name for column in alias.columns]
-    qualifier = (alias.name.lower(),)
-    fields = [
-        RelationField(label, field.value, qualifier, is_time=field.is_time)
-        for field, label in zip(fields, labels, strict=True)
-    ]
-    return replace(relation, fields=fields)

@@ -38,6 +38,7 @@ SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 COORDINATOR_MARK = "c0"
 
 _WORD_CHARACTER = re.compile(r"\w")
+_VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+)\(")
 _NAME = re.compile(r"\bc[0-9]+\b")
 
 
@@ -82,6 +83,7 @@ class SqlValue:
     ambiguous_text: str = ""
     is_untyped: bool = False
     placeholder: int = 0
+    literal: SqlValue | None = None  # the untyped string in a result column, to which a UNION may still give a type
     quotient_of: tuple[SqlValue, SqlValue] | None = None  # the fixed-scale operands of a numeric division
 
     def __post_init__(self) -> None:
@@ -181,6 +183,11 @@ def condition(value: SqlValue, context: str) -> SqlValue:
     if value.type not in (BOOLEAN, None):
         raise semantic_error(f"{context} needs a BOOLEAN, not {type_name(value.type)}", "42804")
     return widen(value, BOOLEAN)
+
+
+def is_volatile(sql: str) -> bool:
+    """Return whether SQL calls a function that DuckDB considers to have side effects."""
+    return _VOLATILE.search(sql) is not None
 
 
 def names_in(sql: str) -> list[str]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.scopes import OrderTerm, order_by
@@ -16,8 +16,22 @@ from iotdb_cluster.tables.select.temporal.arithmetic import POINTS, add_interval
 from iotdb_cluster.tables.select.temporal.conversions import duration_from, micros_of
 from iotdb_cluster.tables.select.temporal.zones import fixed_offset
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import AS_NUMBER, DATE, INSTANTS, INTEGERS, INTERVAL, MICRO_TIMESTAMP, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue
+from iotdb_cluster.tables.select.types import (
+    AS_NUMBER,
+    DATE,
+    DOUBLE,
+    FLOATS,
+    INSTANTS,
+    INT16,
+    INT64,
+    INTEGERS,
+    INTERVAL,
+    MICRO_TIMESTAMP,
+    TIMESTAMP,
+    DecimalType,
+    type_name,
+)
+from iotdb_cluster.tables.select.values import SqlValue, comparison_key
 
 _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
@@ -56,7 +70,7 @@ def over_clause(
     window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], SqlValue], rules: TypeRules
 ) -> str:
     parts = _parts(window, named)
-    partition = ", ".join(value(node).sql for node in parts.get("partition_by", ()))
+    partition = ", ".join(comparison_key(key.sql, key.type) for key in map(value, parts.get("partition_by", ())))
     keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
     sql = f"PARTITION BY {partition}" if partition else ""
     if "spec" not in parts:
@@ -100,6 +114,8 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
         is_over_time = unit == "RANGE" and len(keys) == 1 and keys[0].type in (*POINTS, INTERVAL)
         if is_over_time and (offset.type is INTERVAL or offset.is_untyped):
             return f"{_interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar)} {side}"
+        if rules.calendar.is_postgres:
+            return f"{_postgres_offset(offset, keys if unit == 'RANGE' else None, rules)} {side}"
         if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
             raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")
         if offset.constant < 0:
@@ -109,3 +125,19 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
         return f"{offset.sql} {side}"
 
     return f" {unit} BETWEEN {bound('start')} AND {bound('end')}"
+
+
+def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: TypeRules) -> str:
+    """Return SQL for the numeric offset of a frame. `keys` are given for RANGE."""
+    if keys is not None and len(keys) != 1:
+        raise semantic_error("RANGE with an offset needs exactly one ORDER BY key", "42P20")
+    kind = INT64 if keys is None else keys[0].type
+    is_whole = keys is None or offset.is_untyped or offset.type in (INT16, *INTEGERS)
+    if not (kind in FLOATS or (is_whole and (kind in (INT16, *INTEGERS) or isinstance(kind, DecimalType)))):
+        raise unsupported(f"RANGE over {type_name(kind)} with an offset of type {type_name(offset.type)}")
+    offset = rules.cast(offset, DOUBLE if kind in FLOATS else INT64)
+    if offset.constant is None:
+        raise unsupported("a frame offset that is not a constant")
+    if not offset.constant >= 0:
+        raise semantic_error("the offset of a window frame must not be negative", "22013")
+    return offset.sql

@@ -15,6 +15,7 @@ from iotdb_cluster.tables.select.postgres.math_functions import MATH_CALLS, MATH
 from iotdb_cluster.tables.select.postgres.names import column_label, decode_names
 from iotdb_cluster.tables.select.postgres.nodes import GENERAL_CALLS, POSTGRES_NODES
 from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN_OPERATORS
+from iotdb_cluster.tables.select.postgres.row_comparisons import with_row_comparisons
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
 from iotdb_cluster.tables.select.postgres.system.dialect import with_system_catalog
@@ -55,4 +56,4 @@ _SCALAR_DIALECT = SqlDialect(
     message=_message,
     is_postgres=True,
 )
-POSTGRES_DIALECT = with_system_catalog(with_arrays(_SCALAR_DIALECT))
+POSTGRES_DIALECT = with_system_catalog(with_arrays(with_row_comparisons(_SCALAR_DIALECT)))

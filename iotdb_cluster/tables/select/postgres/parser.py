@@ -6,8 +6,10 @@ from functools import partial
 from typing import Any, ClassVar
 
 from sqlglot import exp
+from sqlglot.parser import IsPredicatePrecedence
 from sqlglot.tokenizer_core import TokenType
 
+from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.parser import (
     INTERVAL_FIELDS,
@@ -17,6 +19,7 @@ from iotdb_cluster.tables.select.parser import (
     QueryParser,
     QueryTokenizer,
     TableGrammar,
+    UnaryPlus,
 )
 
 POSTGRES_OPERATORS = frozenset(
@@ -71,6 +74,7 @@ class PostgresParser(QueryParser):
     """Parses PostgreSQL's operators, type names, arrays and keyword functions."""
 
     OPERATORS: ClassVar = POSTGRES_OPERATORS
+    IS_PREDICATE_PRECEDENCE: ClassVar = IsPredicatePrecedence.LOW
     INTERVAL_UNITS: ClassVar = frozenset(INTERVAL_FIELDS)
     FUNCTION_PARSERS: ClassVar = {
         name: parse for name, parse in QueryParser.FUNCTION_PARSERS.items() if name != "TRY_CAST"
@@ -105,11 +109,11 @@ class PostgresParser(QueryParser):
         return self.expression(build(this=left, expression=self._parse_term()))
 
     def converted(self, value: exp.Expr) -> Conversion:
-        self._match_text_seq("PG_CATALOG", ".")
+        is_qualified = self._match_text_seq("PG_CATALOG", ".")
         if not self._match_set((TokenType.VAR, TokenType.IDENTIFIER)):
             self.raise_error("Expected a type")
         name = self._prev.text
-        if self._prev.token_type is TokenType.VAR:
+        if self._prev.token_type is TokenType.VAR and not is_qualified:
             name = _TYPE_ALIASES.get(name, name)
         if name == "double" and self._match_text_seq("PRECISION"):
             name = "float8"
@@ -130,6 +134,26 @@ class PostgresParser(QueryParser):
         call = super().trim()
         call.set("this", "btrim" if call.name == "trim" else call.name)
         return call
+
+    def substring(self) -> exp.Anonymous:
+        call = super().substring()
+        if len(call.expressions) == 1 and self._match(TokenType.FOR):
+            one = Conversion(this=exp.true(), to="int4")  # a literal would be taken for a placeholder
+            call.set("expressions", [*call.expressions, one, self._required(self._parse_bitwise())])
+        return call
+
+    def _parse_null(self) -> exp.Expr | None:
+        is_unknown = self._prev.token_type in (TokenType.IS, TokenType.NOT) and self._match_text_seq("UNKNOWN")
+        return exp.Null() if is_unknown else super()._parse_null()
+
+    def _parse_query_modifiers(self, this: Any) -> Any:
+        query = super()._parse_query_modifiers(this)
+        if isinstance(query, exp.Select) and query.args.get("from_") and query.args.get("joins"):
+            items = [clause.this for clause in (query.args["from_"], *query.args["joins"])]
+            names = [item.alias or (item.text("db"), item.name) for item in items if item.alias_or_name]
+            if len(set(names)) < len(names):
+                raise semantic_error("a table name appears twice in FROM: give one an alias", "42712")
+        return query
 
     def _is_typed_literal(self) -> bool:
         if self._next.token_type is TokenType.STRING:
@@ -156,6 +180,8 @@ class PostgresParser(QueryParser):
     def _parse_unary(self) -> exp.Expr | None:
         if self._match(TokenType.TILDE):  # it binds less tightly than arithmetic
             return self.expression(exp.BitwiseNot(this=self._parse_term()))
+        if self._match(TokenType.PLUS):
+            return self.expression(UnaryPlus(this=self._parse_unary()))
         return super()._parse_unary()
 
 

@@ -6,6 +6,7 @@ import re
 import typing
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import cached_property
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -117,7 +118,14 @@ def number_type(left: Type, right: Type) -> Type:
 class PostgresRules(TypeRules):
     """The type rules of the PostgreSQL dialect."""
 
+    @cached_property
+    def relative_times(self) -> dict[str, SqlValue]:
+        """The values of the query's strings such as 'today', in case they are cast to a time."""
+        return {}
+
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
+        if value.type in STRING_TYPES and target in DATE_TIMES:
+            value = self.relative_times.get(value.constant, value)
         if (number := value.placeholder) and value.type in STRING_TYPES:
             if value.is_untyped:
                 self.parameter_types.setdefault(number, target)
@@ -174,6 +182,9 @@ class PostgresRules(TypeRules):
         return left, right
 
     def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
+        if left.type in DATE_TIMES and right.is_untyped and right.constant in ("infinity", "-infinity"):
+            is_true = ("<" if right.constant == "infinity" else ">") in symbol  # every time here is finite
+            return computed_value(f"CASE WHEN {left.sql} IS NOT NULL THEN {is_true} END", BOOLEAN)
         left, right = self.typed_operands(left, right)
         if left.constant is not None and right.constant is None:
             symbol, left, right = MIRRORED[symbol], right, left

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 from iotdb_cluster.common.postgres_types import COLUMN_TYPES, TYPES_BY_NAME, TYPES_BY_OID, PostgresType
-from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.types import (
     CHAR,
     INDEXED_ELEMENT,
@@ -41,6 +44,7 @@ _TYPES: dict[str, Type] = {
     "timestamp": LOCAL_TIMESTAMP,
     "timestamptz": MICRO_TIMESTAMP,
 }
+_OTHER_TYPES = re.compile("timetz|money|(var)?bit|xml|inet|cidr|macaddr8?|point|polygon|ts.*|reg.*|.*range")
 _NAMES = {kind: name for name, kind in _TYPES.items()} | {
     TEXT: "text",
     None: "text",
@@ -66,7 +70,9 @@ def type_of_name(name: str) -> Type:
     if name.endswith("[]"):
         return ArrayType(type_of_name(name[:-2]))
     if name not in _TYPES:
-        raise unsupported(f"the type {name}")
+        if name in TYPES_BY_NAME or _OTHER_TYPES.fullmatch(name):
+            raise unsupported(f"the type {name}")
+        raise semantic_error(f'type "{shorten(name)}" does not exist or is not supported', "42704")
     return _TYPES[name]
 
 
