@@ -17,7 +17,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-time-groups bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18

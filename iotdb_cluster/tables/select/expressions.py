@@ -407,7 +407,7 @@ def _without_order(
         modifiers[exp.Order], arguments = order, [*arguments[:-1], order.this]
     if (within := modifiers.get(exp.WithinGroup)) is None:
         return arguments
-    keys = within.expression.expressions if within.expression else ()
+    keys = within.expression.expressions if within.expression else []
     if function.name not in _ORDERED_SETS or len(keys) != 1:
         raise semantic_error(f"WITHIN GROUP needs one sort key and one of these functions: {', '.join(_ORDERED_SETS)}")
     return [keys[0].this, *arguments]

@@ -343,6 +343,8 @@ FUNCTION_ALIASES = {
     "ceiling": "ceil",
     "every": "bool_and",
     "percentile": "percentile_cont",
+    "quantile_cont": "percentile_cont",
+    "quantile_disc": "percentile_disc",
     "pow": "power",
     "substr": "substring",
     "stddev_samp": "stddev",

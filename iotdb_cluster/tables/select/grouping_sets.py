@@ -49,5 +49,6 @@ def _sets_of(node: exp.Expr, key: Callable[[exp.Expr], SqlValue]) -> list[list[S
 def grouping_mask(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     if compiler.rows is None:
         raise semantic_error(f"grouping needs GROUP BY, and is not allowed in {compiler.clause} here", "42803")
-    keys = tuple(value.sql for value in compiler.rows.arguments(node, *range(1, GROUPING_ARGUMENTS_MAX + 1)))
+    values = compiler.rows.arguments(node, *range(1, GROUPING_ARGUMENTS_MAX + 1))
+    keys = tuple(compiler.workspace.time_keys.epochs.get(value.sql, value).sql for value in values)
     return compiler.select_state.grouping_masks.setdefault(keys, compiler.workspace.new_column(INT32))

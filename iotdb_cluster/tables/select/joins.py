@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.operators import MIRRORED, all_of, comparable
 from iotdb_cluster.tables.select.parser import allow_only, operands
 from iotdb_cluster.tables.select.pushdown import push_condition
 from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, only_field
-from iotdb_cluster.tables.select.types import AS_DURATION, AS_TIME
+from iotdb_cluster.tables.select.types import AS_DURATION, AS_TIME, DURATION, INTERVAL
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, names_in
 
 _SIDES = {"": "INNER", "LEFT": "LEFT", "RIGHT": "RIGHT", "FULL": "FULL"}
@@ -126,6 +126,8 @@ def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: 
     if not node.args.get("tolerance"):
         return sql
     tolerance = compiler.value(node.args["tolerance"])
+    if tolerance.type is INTERVAL:
+        tolerance = compiler.rules.cast(tolerance, DURATION)
     if side != "INNER" or tolerance.type not in AS_DURATION:
         raise semantic_error("TOLERANCE needs an inner join and a duration")
     return f"(SELECT * FROM {sql} WHERE abs({nearest[0].left.sql} - {nearest[0].right.sql}) <= {tolerance.sql})"

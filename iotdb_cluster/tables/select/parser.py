@@ -26,6 +26,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import too_complex, unsupported
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.temporal.units import UNITS
 
 PARSE_CACHE_CHARS = 200_000  # total length of the cached shapes; a tree takes about 100 bytes per character
 NODES_MAX = 3 * STATEMENT_TOKENS_MAX  # created while parsing, which also bounds backtracking
@@ -130,9 +131,7 @@ class QueryParser(Parser):
     """Parses the queries of table sessions. Other dialects extend it."""
 
     OPERATORS: ClassVar = frozenset(("~", *_MATCH_OPERATORS))
-    INTERVAL_UNITS: ClassVar = frozenset(
-        unit + plural for unit in (*INTERVAL_FIELDS, "WEEK", "MILLISECOND", "MICROSECOND") for plural in ("", "S")
-    )
+    INTERVAL_UNITS: ClassVar = frozenset(unit.upper() for unit in UNITS if len(unit) > 1)  # a letter is an alias
     COLUMN_OPERATORS: ClassVar = {TokenType.DOT: None}
     BRACKETS: ClassVar = frozenset()
     FUNCTIONS: ClassVar = {}
@@ -169,7 +168,7 @@ class QueryParser(Parser):
         if fill.this == "CONSTANT":
             fill.set("constant", self._required(self._parse_unary()))
         if fill.this == "PREVIOUS" and self._match_text_seq("TIME_BOUND"):
-            fill.set("bound", self._number())
+            fill.set("bound", self._duration())
         if self._match_text_seq("TIME_COLUMN"):
             fill.set("time", self._number())
         if self._match_text_seq("FILL_GROUP"):
@@ -214,6 +213,8 @@ class QueryParser(Parser):
             if self._is_word(*self.INTERVAL_UNITS):
                 self._advance()
                 interval.set("unit", exp.Var(this=self._prev.text))
+            if self._is_word("TO"):
+                raise unsupported("an interval with a range of fields")
             return interval
         return super()._parse_type(*args, **options)
 
@@ -339,7 +340,7 @@ class QueryParser(Parser):
     def _parse_join(self, *args: Any, **options: Any) -> exp.Join | None:
         first, tolerance = self._curr.token_type, None
         if self._match_text_seq("ASOF", "(", "TOLERANCE"):
-            tolerance = self._number()
+            tolerance = self._duration()
             self._match_r_paren()
         join = super()._parse_join(*args, **options)
         if tolerance is not None:
@@ -352,6 +353,9 @@ class QueryParser(Parser):
 
     def _parse_string_as_identifier(self) -> None:
         """Disable sqlglot's use of string literals as identifiers."""
+
+    def _duration(self) -> exp.Expr:
+        return self._required(self.operand()) if self._is_word("INTERVAL") else self._number()
 
     def _number(self) -> exp.Expr:
         return self._required(self._parse_number())

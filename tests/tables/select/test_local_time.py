@@ -80,6 +80,7 @@ EXPRESSIONS = {
     "date_trunc('year', time, 'UTC')": "2025-01-01T01:00", "date_bin(INTERVAL '1 day', time)": "2025-03-29T01:00",
     "time_bucket('1 week', time)": "2025-03-24T01:00", "time_bucket(1d, time, 'Europe/Berlin', 6h)": "2025-03-29T06:00",
     "time = s AND time = '2025-03-29 05:30-0530' AND time = 2025-03-29T13:00:00+02": "true",
+    "time + INTERVAL '1' QUARTER": "2025-06-29T12:00", "nullif(time - time, INTERVAL '0 s') IS NULL": "true",
     "to_char(time - 2025-03-28, 'HH24:MI')": "36:00", "to_timestamp('29.3.25', 'DD.MM.YY')": "2025-03-29T00:00",
 }
 ERRORS = {
@@ -107,6 +108,15 @@ def test_invalid_time_expressions_are_explained(db, expression):
 def test_clients_receive_intervals_as_durations_and_wall_clock_times_as_strings(db):
     result = db.query("SELECT INTERVAL '1 min' AS a, time AT TIME ZONE 'UTC' AS b FROM t")
     assert result == (["a:INT64", "b:STRING"], [(60_000, "2025-03-29T11:00")])
+
+
+def test_fill_and_asof_joins_take_intervals():
+    db = MemoryTables().create("t", "v INT32", [(0, 1), (1_000, None), (2_000, None)])
+    filled = db.query("SELECT time, v FROM t FILL METHOD PREVIOUS TIME_BOUND INTERVAL '1 s'")[1]
+    assert filled == [(0, 1), (1_000, 1), (2_000, None)]
+    assert db.query("SELECT v * INTERVAL '1 s' FROM t FILL METHOD CONSTANT 0")[1] == [(1_000,), (None,), (None,)]
+    join = "t a ASOF (TOLERANCE INTERVAL 1 SECOND) JOIN (SELECT time FROM t WHERE v = 1) b ON a.time >= b.time"
+    assert db.query(f"SELECT count(*) FROM {join}")[1] == [(2,)]
 
 
 def test_gap_filling_adds_local_days(db):

@@ -120,10 +120,12 @@ PERCENTILES = (
                compose=_interpolated),
     _aggregate("percentile_cont", (_VALUE, _FRACTION), DOUBLE, None,
                "The percentile, interpolated between the two nearest values; a time if x is one. Also `percentile`, "
-               "and `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`.", "percentile_cont(n, 0.75) -> 7.0",
+               "`quantile_cont`, and `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`.",
+               "percentile_cont(n, 0.75) -> 7.0",
                compose=_interpolated),
     _aggregate("percentile_disc", (Parameter("x"), _FRACTION), None, None,
-               "The first value at or beyond this fraction of the sorted values. Also with `WITHIN GROUP`.",
+               "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
+               "`WITHIN GROUP`.",
                "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete)),
     _aggregate("approx_percentile", (_VALUE, Parameter("weight", NUMBERS, optional=True), _FRACTION), None, None,
                "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",

@@ -9,6 +9,7 @@ from datetime import date
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.parser import named_arguments
 from iotdb_cluster.tables.select.temporal.arguments import constant_text, number_argument, time_argument
@@ -50,7 +51,8 @@ _INTERVAL_ARGUMENTS = ("years", "months", "weeks", "days", "hours", "mins", "sec
 
 def current_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate `now()` and the other functions that read the clock."""
-    compiler.arguments(node, 0)
+    if node.expressions:
+        raise unsupported(f"{node.name} with an argument")
     workspace, name = compiler.workspace, node.name.lower()
     calendar, now = workspace.calendar, constant(workspace.now, TIMESTAMP)
     workspace.uses_now = True

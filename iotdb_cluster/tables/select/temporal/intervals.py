@@ -77,7 +77,7 @@ def _amounts(text: str, default_unit: str) -> list[tuple[str, Fraction]]:
         else:
             following = _FIELD.match(text, position)
             implied = default_unit if following is None else "day" if following["clock"] else ""
-            if (unit := UNITS.get(match["unit"] or implied)) is None or match["unit"] in ("quarter", "qtr"):
+            if (unit := UNITS.get(match["unit"] or implied)) is None or UNITS.get(match["unit"]) == "quarter":
                 return []
             amounts.append((unit, sign * Fraction(match["number"])))
     return amounts if position == len(text) else []

@@ -105,6 +105,8 @@ class TableRules(TypeRules):
     def arguments(self, function: TableSqlFunction, values: Sequence[SqlValue]) -> Sequence[SqlValue]:
         if not function.parameters or not any(value.type in _UNSTORED for value in values):
             return values
+        if function.name == "nullif":
+            return self._compatible(*values)
         pairs = [
             (function.parameters[min(index, len(function.parameters) - 1)], value) for index, value in enumerate(values)
         ]

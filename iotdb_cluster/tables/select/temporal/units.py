@@ -18,7 +18,7 @@ _SPELLINGS = {
     "day": "days d",
     "week": "weeks w",
     "month": "months mon mons",
-    "quarter": "qtr",
+    "quarter": "quarters qtr",
     "year": "years y yr yrs",
     "decade": "decades dec decs",
     "century": "centuries c cent",
