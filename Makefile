@@ -122,6 +122,10 @@ bench-history: env ## years of data and analytic queries, compared with DuckDB: 
 	$(PY) -m bench.history --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
 		$(if $(METERS),--meters $(METERS)) $(if $(WEEKS),--weeks $(WEEKS)) $(if $(DATA),--data $(DATA)) $(if $(SMALL),--small) $(ARGS)
 
+.PHONY: bench-postgres
+bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a real PostgreSQL; DATA=dir keeps the data
+	$(PY) -m bench.requests.postgres_export $(if $(ROWS),--rows $(ROWS)) $(if $(DATA),--data $(DATA))
+
 bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
 	$(PY) -m bench.fleet.join --seed $(SEED) $(if $(POINTS),--points $(POINTS))
 
@@ -166,6 +170,10 @@ fuzz: env        ## malformed requests to a test cluster for MINUTES=1: each get
 
 fuzz-sql: env    ## N statements generated from the grammars: none may cause an internal error
 	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_internal_errors.py
+
+.PHONY: fuzz-postgres
+fuzz-postgres: env ## N mutated statements and messages to the PostgreSQL port: none may cause an internal error
+	FUZZ_MESSAGES=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -q --timeout=0 tests/server/postgres -k mutated
 
 agree: env       ## N random queries: a naive model, one node and two sharded clusters must return the same results; PRECISION=us, ns; FLEETS=1: only fleets
 	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
