@@ -33,6 +33,11 @@ class RefreshFailure(PeerMessage, frozen=True):
     is_lasting: bool
     may_quote_rows: bool = False
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a definition, a privilege or the cluster's mode kept the query from running at all."""
+        return self.is_lasting and not self.may_quote_rows
+
 
 class AwaitRefresh(PeerMessage, frozen=True):
     """A request to refresh a view now, and to wait briefly for that. A repetition has the last response's `ticket`."""

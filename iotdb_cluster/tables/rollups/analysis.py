@@ -8,24 +8,25 @@ from dataclasses import dataclass
 from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.rollups.windows import RollupWindows
 from iotdb_cluster.tables.select.execution import TableQueryOptions
 from iotdb_cluster.tables.select.parser import parse
 from iotdb_cluster.tables.select.scopes import GroupedSelect, Workspace
-from iotdb_cluster.tables.select.temporal.bins import Bins
 from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import client_type
 from iotdb_cluster.tables.select.values import names_in
 
-_CALENDAR_RANGE_S = (-62_104_060_800, 253_370_764_800)  # the years 2 to 9998
-_YEAR_S = 366 * 86_400
-_ZONE_STEP_S = 900  # the offsets of today's time zones are multiples of this
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort")
-_OPERATION_NAMES = {"window": "a window function", "gap fill": "date_bin_gapfill", "diff": "diff"}
+_OPERATION_NAMES = {
+    "window": "a window function",
+    "gap fill": "gap filling",
+    "diff": "diff",
+    "counter_diff": "counter_diff",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,29 +36,7 @@ class RollupPlan:
     source: Table
     source_columns: tuple[tuple[str, int], ...]
     columns: tuple[TableColumn, ...]
-    bins: Bins
-
-    @property
-    def window_length(self) -> int:
-        """The length of a window; for calendar windows, an estimate."""
-        century = 100 * _YEAR_S * self.bins.calendar.per_second
-        return self.bins.width or century // self.bins.count(0, century)
-
-    @property
-    def grid(self) -> tuple[int, int]:
-        """The width and origin of the cells in which data groups record changes."""
-        if self.bins.width:
-            return self.bins.width, self.bins.origin % self.bins.width
-        return min(self.window_length, _ZONE_STEP_S * self.bins.calendar.per_second), 0
-
-    @property
-    def time_domain(self) -> tuple[int, int]:
-        """The range of times whose windows can be computed without overflow."""
-        margin, low, high = 2 * self.window_length, INT64_MIN, INT64_MAX
-        if not self.bins.width:
-            first, last = (seconds * self.bins.calendar.per_second for seconds in _CALENDAR_RANGE_S)
-            low, high = max(low, first), min(high, last)
-        return low + margin, high - margin
+    windows: RollupWindows
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -88,10 +67,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         )
     select, window = windows[0]
     source_columns = tuple((column.name, column.id) for column in scan.columns.values())
-    plan = RollupPlan(scan.table, source_columns, tuple(_columns(select, window)), select.bins[window])
-    if plan.window_length > 10 * _YEAR_S * plan.bins.calendar.per_second:
-        raise semantic_error("the windows of a materialized view can be at most ten years long")
-    return plan
+    return RollupPlan(scan.table, source_columns, tuple(_columns(select, window)), RollupWindows(select.bins[window]))
 
 
 def _check_clauses(workspace: Workspace) -> None:

@@ -71,7 +71,11 @@ def test_stray_timestamps_get_their_own_windows(sql: SqlSession) -> None:
 
 @pytest.mark.parametrize(
     ("window", "unit"),
-    [("date_bin(1mo, time, 2020-01-01T00:00:00)", {"day": 1})],
+    [
+        ("date_bin(1mo, time, 2020-01-01T00:00:00)", {"day": 1}),
+        ("date_trunc('month', time)", {"day": 1}),
+        ("date_trunc('day', time)", {}),
+    ],
 )
 def test_calendar_windows_are_in_the_zone_of_the_creator(
     trial: Trial, sql: SqlSession, window: str, unit: dict[str, int]
@@ -90,6 +94,7 @@ def test_calendar_windows_are_in_the_zone_of_the_creator(
 
 def test_views_of_many_forms_equal_their_queries_after_random_changes(sql: SqlSession) -> None:
     queries = [
+        "SELECT date_trunc('hour', time), median(kw) AS m, increase(kw) AS i FROM meters GROUP BY ALL",
         "SELECT date_bin(7m, time, 5), note, meter, last(kw) AS l, max(time) AS t FROM meters GROUP BY 1, 2, 3",
         "SELECT max(note) AS n, date_bin(1h, time) AS h, min(kw) > 1 AS b FROM meters m WHERE m.kw < 8 GROUP BY h",
         "SELECT date_bin(1h, time), upper(meter) AS m FROM meters GROUP BY 1, 2 HAVING sum(kw) > 9 ORDER BY 2",
@@ -145,3 +150,23 @@ def test_row_written_during_a_refresh_is_not_missed(sql: SqlSession, monkeypatch
     sql(CREATE_HOURLY)
     sql("REFRESH MATERIALIZED VIEW hourly")
     assert refreshed(sql) == [(0, "a", 2)]
+
+
+@pytest.mark.parametrize(
+    "window", ["time_bucket(30m, time, 'Europe/Berlin')", "date_trunc('hour', time, 'Europe/Berlin')"]
+)
+def test_late_rows_in_a_repeated_hour_update_their_local_windows(sql: SqlSession, window: str) -> None:
+    query = f"SELECT {window} AS start, count(*) AS n FROM meters GROUP BY 1 ORDER BY 1"
+    change = int(datetime.fromisoformat("2025-10-26T01:00Z").timestamp()) * 1_000
+    sql(f"CREATE MATERIALIZED VIEW counts AS {query}")
+    for times in (range(change - 2 * HOUR, change + 2 * HOUR, HOUR // 4), [change + 1], [change - HOUR + 1]):
+        insert(sql, [(time, "a", 1) for time in times])
+        assert refreshed(sql, "counts") == sql(query)
+
+
+def test_fill_gets_past_many_failing_windows(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(refresher, "FAILED_WINDOWS_MAX", 2)
+    insert(sql, [(hour * HOUR, "a", hour // 3) for hour in range(4)])
+    sql(CREATE_HOURLY.replace("avg(kw)", "6 / CAST(max(kw) AS INT32)"))
+    trial.until(lambda: metric(trial, "written_rows_total") > 0)
+    assert stored(sql) == [(3 * HOUR, "a", 6)]

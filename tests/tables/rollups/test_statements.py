@@ -34,7 +34,10 @@ REFUSED = {
     f"SELECT {WINDOW}, count(*) AS n FROM meters WHERE time > now() - 1d GROUP BY 1": "now",
     f"SELECT {WINDOW}, count(*) AS n FROM meters WHERE kw > (SELECT avg(kw) FROM meters) GROUP BY 1": "subquery",
     f"SELECT {WINDOW}, count(*) AS n FROM meters a JOIN meters b USING (time) GROUP BY 1": "a join",
-    "SELECT date_bin_gapfill(1h, time), count(*) AS n FROM meters WHERE time BETWEEN 0 AND 9 GROUP BY 1": "gapfill",
+    "SELECT date_bin_gapfill(1h, time), count(*) AS n FROM meters WHERE time BETWEEN 0 AND 9 GROUP BY 1": "gap fill",
+    f"SELECT {WINDOW}, sum(counter_diff(kw)) AS d FROM meters GROUP BY 1": "counter_diff",
+    HOURLY_QUERY.replace("1, 2", "ROLLUP (1, 2)"): "GROUPING SETS",
+    HOURLY_QUERY.replace("SELECT", "SELECT DISTINCT ON (meter)"): "window by window",
     f"{HOURLY_QUERY} LIMIT 5": "LIMIT",
     f"{HOURLY_QUERY} FILL METHOD PREVIOUS": "FILL",
     f"{HOURLY_QUERY} UNION {HOURLY_QUERY}": "set operation",
@@ -56,6 +59,8 @@ def test_queries_that_cannot_be_maintained_are_refused_with_a_reason(sql: SqlSes
     for head in ("TABLE t", "TABLE t (a, b)", "VIEW v", "OR REPLACE VIEW v (a, b)"):
         refuses(sql, f"CREATE {head} AS {HOURLY_QUERY}", "not supported.*CREATE MATERIALIZED VIEW")
     assert sql("SHOW MATERIALIZED VIEWS") == []
+    sql("SET SQL_DIALECT = TREE")
+    refuses(sql, CREATE_HOURLY, "uses the tree model")
 
 
 def test_view_is_listed_altered_and_dropped(trial: Trial, sql: SqlSession) -> None:
@@ -179,6 +184,7 @@ def test_failing_window_is_reported_and_does_not_block_the_others(trial: Trial, 
     sql(f"CREATE MATERIALIZED VIEW hourly AS SELECT {WINDOW}, max(CAST(note AS INT32)) AS n FROM meters GROUP BY 1")
     refuses(sql, "REFRESH MATERIALIZED VIEW hourly", f"window that starts at {HOUR}.*private")
     assert stored(sql) == [(0, 1), (2 * HOUR, 3)]
+    refuses(sql, f"ALTER TABLE meters SET PROPERTIES TTL={WEEK}", "has not read all rows")
     advance_clocks(trial, HOUR)
     trial.restart_all()
     reader = create_user(trial, "reader", "SELECT ON plant.hourly")

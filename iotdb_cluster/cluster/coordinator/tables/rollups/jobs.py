@@ -100,7 +100,7 @@ class RollupJobs:
         ):
             number = self._begun = self._begun + 1
             failure = await self._attempt(progress, number)
-            if failure is not None and failure != progress.failure:
+            if failure is not None and failure != progress.failure and progress.view.id in self.progress:
                 logger.warning("materialized view %s is not current: %s", progress.view.full_name, failure.message)
             progress.failure, progress.finished = failure, number
             await self._record(progress)
@@ -164,7 +164,7 @@ class RollupJobs:
     def _pause_ms(self, refresher: ViewRefresher, duration_ms: float) -> float:
         """Return the pause after a refresh. With a short TTL, each window must be refreshed before it freezes."""
         pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
-        window_ms = refresher.plan.window_length / PER_MS[self._node.settings.timestamp_precision]
+        window_ms = refresher.windows.length / PER_MS[self._node.settings.timestamp_precision]
         if (ttl_ms := refresher.binding.ttl_ms) is not None and ttl_ms > window_ms:
             return min(pause_ms, max(ROUND_MS_MIN, (ttl_ms - window_ms) / 4))
         return pause_ms

@@ -71,9 +71,6 @@ class RollupReads:
         reader = _BoundReader(self._node, self._session, self._binding.source, 0)
         return plan_rollup(self._binding.rollup.query, times, reader.table)
 
-    async def select_integers(self, sql: str) -> list[int]:
-        return await self._queries.select_integers(self._call(), sql)
-
     async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
         return await self._select(self._call(), self._binding.source, (low, high), account)

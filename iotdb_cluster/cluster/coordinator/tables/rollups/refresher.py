@@ -12,21 +12,20 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBindi
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.cluster.coordinator.tables.rollups.trackers import TrackerClient
-from iotdb_cluster.cluster.coordinator.tables.rollups.windows import RollupWindows
 from iotdb_cluster.cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.time_ranges import Intervals, complement, intersect, subtract, unite
-from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
+from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, TrackedSource
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows
 
-PHASE_MS = 10_000  # of each refresh, for new changes and again for the backlog
+PHASE_MS = 10_000  # of each refresh, for new changes, for the backlog, and for windows that failed before
 FAILED_WINDOWS_MAX = 8  # per phase
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the windows that are computed together
 SLICE_SPAN_MS_MAX = 7 * 86_400_000
@@ -53,15 +52,15 @@ class ViewRefresher:
         node = self._node = services.node
         self._services, self.binding, self._counters = services, binding, counters
         self._reads = RollupReads(node, services.executor, services.queries, services.next_query_id, binding)
-        plan = self.plan = self._reads.plan()
-        self._windows = RollupWindows(plan, self._reads.select_integers)
+        self.windows = self._reads.plan().windows
         self._trackers = TrackerClient(node, binding.storage_id)
         source, used = binding.source, dict(binding.rollup.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
         prefix = source.storage_path if source.view is None else source.view.prefix
-        self._tracked = TrackedSource(binding.databases, prefix, attributes, *plan.grid, binding.version)
-        self._span = plan.window_length  # the length of the next slice
+        self._tracked = TrackedSource(binding.databases, prefix, attributes, *self.windows.grid, binding.version)
+        self._span = self.windows.length  # the length of the next slice
         self._span_max = from_ms(SLICE_SPAN_MS_MAX, node.settings.timestamp_precision)
+        self._failed: Intervals = ()  # windows that earlier refreshes could not compute
         self.expired_before = binding.rollup.expired_before
 
     def _deadline(self) -> Deadline:
@@ -72,7 +71,7 @@ class ViewRefresher:
         slots_version = self._node.meta.state.members_changed
         responses = await self._trackers.read()
         trackers = [response.tracker for response in responses if response.tracker is not None]
-        claims = await self._trackers.claim(self._tracked) if await self._has_work(trackers, len(responses)) else {}
+        claims = await self._trackers.claim(self._tracked) if self._has_work(trackers, len(responses)) else {}
         await self._confirm_binding()
         # Changes that were moving between groups with their slots may have been missed.
         is_settled = slots_version == self._node.meta.state.members_changed
@@ -81,10 +80,10 @@ class ViewRefresher:
             await self._refresh_claims(claims, unite([tracker.pending for tracker in trackers]), result)
         return result
 
-    async def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
+    def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
         changed = unite([ranges for tracker in trackers for ranges in (tracker.pending, tracker.claimed)])
         return (
-            bool(intersect([changed, ((await self._first_unfrozen(trackers), INT64_MAX),)]))
+            bool(intersect([changed, ((self._first_unfrozen(trackers), INT64_MAX),)]))
             or len(trackers) < groups
             or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
         )
@@ -98,34 +97,39 @@ class ViewRefresher:
         ):
             raise RefreshSuperseded
 
-    async def _first_unfrozen(self, trackers: Iterable[ChangeTracker | None]) -> int:
+    def _first_unfrozen(self, trackers: Iterable[ChangeTracker | None]) -> int:
         """Return the start of the first window of which nothing has expired, in the source or in the view."""
         self.expired_before = max([self.expired_before, *(tracker.expired_before for tracker in trackers if tracker)])
         hidden_before = self._node.valid_from(self._node.world.clock.wall_ms(), self.binding.ttl_ms)
-        return await self._windows.first_start_from(max(self.expired_before, hidden_before))
+        return self.windows.first_start_from(max(self.expired_before, hidden_before))
 
     async def _refresh_claims(self, claims: Mapping[int, ChangeTracker], new: Intervals, result: RefreshResult) -> None:
         devices = {device for tracker in claims.values() for device in tracker.claimed_devices}
         device_ranges = await self._reads.extent_of(devices) if devices else ()
         claimed = unite([device_ranges, *(tracker.claimed for tracker in claims.values())])
         try:
-            for ranges in (new, claimed):  # a long backlog must not delay new changes
-                unfrozen = ((await self._first_unfrozen(claims.values()), INT64_MAX),)
-                windows = await self._windows.covering(intersect([ranges, unfrozen]))
-                is_finished = await self._refresh_ranges(
-                    subtract(windows, unite([result.refreshed, result.failed])), result
-                )
-            result.is_complete &= is_finished
+            # A long backlog must not delay new changes, and windows that keep failing must not block the backlog.
+            await self._refresh_ranges(new, result)
+            if await self._refresh_ranges(subtract(claimed, self._failed), result):
+                result.is_complete &= await self._refresh_ranges(intersect([claimed, self._failed]), result)
+            else:
+                result.is_complete = False
         except (CallerError, RefreshSuperseded):
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
                 await self._trackers.release(claims, result.refreshed, device_ranges)
             raise
+        self._failed = coarsen(subtract(unite([self._failed, result.failed]), result.refreshed), RANGES_MAX)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
-        computable = intersect([((self.expired_before, INT64_MAX),), (self.plan.time_domain,)])
+        computable = intersect([((self.expired_before, INT64_MAX),), (self.windows.domain,)])
         await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), device_ranges)
 
-    async def _refresh_ranges(self, ranges: Intervals, result: RefreshResult) -> bool:
-        """Refresh ranges of whole windows slice by slice, the shortest first. Return False if time ran out."""
+    async def _refresh_ranges(self, changed: Intervals, result: RefreshResult) -> bool:
+        """Refresh the windows of some ranges slice by slice, the shortest range first. Return False if time ran out."""
+        unfrozen = intersect([changed, ((self._first_unfrozen(()), INT64_MAX),)])
+        windows = (
+            await self._node.world.workers.run(self.windows.covering, unfrozen, pool=Pool.LONG) if unfrozen else ()
+        )
+        ranges = subtract(windows, unite([result.refreshed, result.failed]))
         phase, failures = self._node.deadline(PHASE_MS), 0
         for first, last in sorted(ranges, key=lambda bounds: bounds[1] - bounds[0]):
             low, may_be_empty = first, True
@@ -136,7 +140,7 @@ class ViewRefresher:
                     low = await self._skip_empty(low, last, result)
                 if low > last:
                     break
-                high = await self._slice_end(low, last)
+                high = self._slice_end(low, last)
                 try:
                     async with self._services.permits:
                         may_be_empty = not await self._refresh_slice(low, high, result)
@@ -145,7 +149,7 @@ class ViewRefresher:
                     if not (is_permanent(error) or is_over_budget(error)):
                         raise
                     await self._confirm_binding()
-                    if high > (await self._windows.bounds(low))[1]:
+                    if high > self.windows.bounds(low)[1]:
                         continue
                     failures, result.failed = failures + 1, unite([result.failed, ((low, high),)])
                     text = f"the window that starts at {low} cannot be computed: {error.message}"
@@ -153,16 +157,16 @@ class ViewRefresher:
                 low = high + 1
         return True
 
-    async def _slice_end(self, low: int, last: int) -> int:
+    def _slice_end(self, low: int, last: int) -> int:
         """Return the end of the slice that starts at `low`. It avoids reading a small part of another partition."""
         end = low + self._span
         partition_start = end - end % self._node.partition_interval
-        return (await self._windows.bounds(min(last, (partition_start if partition_start > low else end) - 1)))[1]
+        return self.windows.bounds(min(last, (partition_start if partition_start > low else end) - 1))[1]
 
     async def _skip_empty(self, low: int, last: int, result: RefreshResult) -> int:
         """Skip the windows in which neither the source nor the view has rows, and return the start of the next one."""
         time = await self._reads.next_row_time(low, last)
-        start = last + 1 if time is None else (await self._windows.bounds(time))[0]
+        start = last + 1 if time is None else self.windows.bounds(time)[0]
         if (low := max(low, await self._confirm_read())) < start:
             result.refreshed = unite([result.refreshed, ((low, start - 1),)])
         return max(low, start)
@@ -171,7 +175,7 @@ class ViewRefresher:
         """Confirm that a finished read is valid, and return the first time from which it saw complete windows."""
         responses = await self._trackers.read()
         await self._confirm_binding()
-        return await self._first_unfrozen(response.tracker for response in responses)
+        return self._first_unfrozen(response.tracker for response in responses)
 
     async def _refresh_slice(self, low: int, high: int, result: RefreshResult) -> bool:
         """Recompute the windows in [low, high]. Return whether they have or had any rows."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
@@ -13,7 +12,6 @@ from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.cluster.coordinator.tables.rollups.binding import current_view, source_ttl
 from iotdb_cluster.cluster.coordinator.tables.rollups.listing import failure_text
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices
-from iotdb_cluster.cluster.coordinator.tables.rollups.windows import RollupWindows
 from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh, Deadline, RefreshFailure
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
@@ -66,7 +64,7 @@ class RollupStatements:
 
         await self._services.queries.load()
         plan = await node.world.workers.run(analyze, pool=Pool.LONG)
-        windows = await RollupWindows(plan, partial(self._services.queries.select_integers, call)).signature()
+        windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
@@ -139,10 +137,12 @@ class RollupStatements:
             return ""
         if (failure := await self._wait_until_current(call, view)) is None:
             return self._short_ttl_warning(rollup, ttl_ms)
-        if not failure.is_lasting:
-            text = "the TTL was not changed, because a materialized view has not read all rows yet: try again"
-            raise CallerError(Status.TIME_OUT, text)
-        return "A materialized view of this table is failing, and will lack the rows that now expire."
+        if failure.is_stopped:
+            return "A materialized view of this table is stopped, and will lack the rows that now expire."
+        text = f"the TTL was not changed, because the materialized view '{view.full_name}' has not read all rows yet"
+        if failure.is_lasting:
+            raise semantic_error(f"{text}: fix its error (see SHOW MATERIALIZED VIEWS), or drop it")
+        raise CallerError(Status.TIME_OUT, f"{text}: try again")
 
 
 def _stops_view(change: changes.AnyChange, source: Table, rollup: Rollup) -> bool:
