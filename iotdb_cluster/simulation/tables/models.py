@@ -14,6 +14,7 @@ from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedT
 
 DEVICES = ("a", "b", "c", "d", "e")
 CENTURY_MS = 100 * 365 * 86_400_000  # no row expires under this TTL, but devices without rows do
+REFRESH_SHARE = 0.25  # of the reads of a materialized view
 DROPPED_S = 2  # until all groups have applied a drop
 
 
@@ -259,7 +260,7 @@ class RollupWorkload(TableWorkload):
 
     async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         times = [cell * self._width // 2 for cell in range(-2, 8)]
-        kind = rng.choice(("insert", "insert", "insert", "delete", "delete", "devices", "update", "refresh", "refresh"))
+        kind = rng.choice(("insert", "insert", "insert", "delete", "delete", "devices", "update", "read", "read"))
         selected = f"k IN ({', '.join(map(repr, rng.sample(DEVICES, rng.choice((1, 2, 3)))))})"
         if kind == "insert":
             rows = [f"({rng.choice(times)}, '{device}', {next(self._numbers)})" for device in DEVICES * 2]
@@ -272,9 +273,10 @@ class RollupWorkload(TableWorkload):
         elif kind == "update":
             await session.execute(f"UPDATE plant.raw SET kind = 'kind{rng.randrange(3)}' WHERE {selected}")
         else:
-            await session.execute("REFRESH MATERIALIZED VIEW plant.coarse")
-        visible = await session.select("SELECT time, n FROM plant.fine WHERE k = 'fixed'")
-        _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
+            if rng.random() < REFRESH_SHARE:
+                await session.execute("REFRESH MATERIALIZED VIEW plant.fine")
+            visible = await session.select("SELECT time, n FROM plant.fine WHERE k = 'fixed'")
+            _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
 
     async def check(self, session: SimulatedTableSession) -> None:
         refresh = await session.execute("REFRESH MATERIALIZED VIEW plant.coarse")

@@ -84,17 +84,6 @@ class TableQueries:
 
         return await self._queries.execute_with(call, start)
 
-    async def select_integers(self, call: StatementCall, sql: str) -> list[int]:
-        """Run generated SQL that reads no table, and return its only column."""
-
-        async def compute(runner: QueryStepRunner) -> list[int]:
-            lease = await self._lease(call, runner)
-            calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, lease.connection.interrupt)
-            with self._requeue_if_exhausted(lease):
-                return list((await calls.run(partial(lease.connection.table, sql, {}))).column(0).to_pylist())
-
-        return await self._queries.compute(call, compute)
-
     async def load(self) -> None:
         """Import the query engine's libraries on a worker, unless that is done."""
         await self._engines.load()

@@ -70,8 +70,8 @@ class RollupStatements:
         source = plan.source.database, plan.source.id, plan.source_columns
         rollup = Rollup(statement.query, session.zone, windows, owner, *source, stale_since_ms=context.now_ms)
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
-        deadline = self._deadline()
-        await change_catalog(node, changes.DefineRollup(*statement.table, plan.columns, rollup, *options), deadline)
+        (database, name), deadline = statement.table, self._deadline()
+        await change_catalog(node, changes.DefineRollup(database, name, plan.columns, rollup, *options), deadline)
         await node.meta.settle(deadline)
         warning = self._short_ttl_warning(rollup, source_ttl(node.meta.state, plan.source))
         return Completion(warning) if warning else None
