@@ -89,16 +89,15 @@ class _SqlTypes(dict[Type, str]):
         return f"{self[kind.element]}[]" if isinstance(kind, ArrayType) else f"DECIMAL({DECIMAL_DIGITS}, {kind.scale})"
 
 
-SQL_TYPES = _SqlTypes(
-    {
-        **{kind: kind.name for kind in (BOOLEAN, FLOAT, DOUBLE, DATE, BLOB, INTERVAL)},
-        **dict.fromkeys((INT64, DURATION, *INSTANTS, LOCAL_TIMESTAMP, TIME_OF_DAY, OID, *OBJECT_TYPES), "BIGINT"),
-        INDEXED_ELEMENT: "STRUCT(x SMALLINT, n INTEGER)",
-        **dict.fromkeys((*STRING_TYPES, NUMERIC, None), "VARCHAR"),
-        INT32: "INTEGER",
-        INT16: "SMALLINT",
-    }
-)
+_PLAIN_SQL_TYPES: dict[Type, str] = {
+    **{kind: kind.name for kind in (BOOLEAN, FLOAT, DOUBLE, DATE, BLOB, INTERVAL)},
+    **dict.fromkeys((INT64, DURATION, *INSTANTS, LOCAL_TIMESTAMP, TIME_OF_DAY, OID, *OBJECT_TYPES), "BIGINT"),
+    **dict.fromkeys((*STRING_TYPES, NUMERIC, None), "VARCHAR"),
+    INT32: "INTEGER",
+    INT16: "SMALLINT",
+    INDEXED_ELEMENT: "STRUCT(x SMALLINT, n INTEGER)",
+}
+SQL_TYPES = _SqlTypes(_PLAIN_SQL_TYPES)
 _WIDENING = (INT32, INT64, DURATION, TIMESTAMP, FLOAT, DOUBLE)
 
 

@@ -20,13 +20,13 @@ _STRIDES = (65_536, 256, 1)
 class RowSet(NamedTuple):
     """A call of a set-returning function, whose values become the column `column`.
 
-    `count` returns SQL for the number of rows, given the operands as columns. `element` returns SQL for the value of a
+    `size` returns SQL for the number of rows, given the operands as columns. `element` returns SQL for the value of a
     row, given its position from 0 and the operands.
     """
 
     column: SqlValue
     operands: Sequence[SqlValue]
-    count: Callable[..., str]
+    size: Callable[..., str]
     element: Callable[..., str]
 
 
@@ -49,7 +49,7 @@ def expand_rows(
         [value if value.constant is not None else add_column(resolve(value.sql), value.type) for value in each.operands]
         for each in sets
     ]
-    counts = [add_column(each.count(*values)).sql for each, values in zip(sets, operands, strict=True)]
+    counts = [add_column(each.size(*values)).sql for each, values in zip(sets, operands, strict=True)]
     longest = f"greatest(0, {', '.join(counts)})"
     too_many = failure(f"a function may return at most {SET_ROWS_MAX:,} rows: use a shorter range or a larger step")
     total = add_column(f"CASE WHEN {longest} > {SET_ROWS_MAX} THEN {too_many} ELSE CAST({longest} AS BIGINT) END").sql
