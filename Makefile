@@ -184,6 +184,10 @@ bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; P
 	$(PY) -m bench.backup --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(WEEKS),--weeks $(WEEKS)) \
 		$(if $(DATA),--data $(DATA)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
 
+.PHONY: agree-postgres
+agree-postgres: env ## QUERIES=10000 random queries must return the same results on the PostgreSQL port and on PostgreSQL 15; ALL_ZONES=1: each in all three zones
+	$(PY) -m tests.tables.select.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
+
 .PHONY: agree-types
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
 	$(PY) -m tests.tables.select.differential --cases $(or $(CASES),50000) --seed $(SEED)

@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
 from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATES
 from iotdb_cluster.tables.select.binary_functions import BINARY_FUNCTIONS
 from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.java_format import format_sql
 from iotdb_cluster.tables.select.operators import compare
 from iotdb_cluster.tables.select.picks import RowPick
@@ -34,12 +35,13 @@ from iotdb_cluster.tables.select.types import (
     INT32,
     INT64,
     INTEGERS,
+    NUMERIC,
     SQL_TYPES,
     STRING,
     STRING_TYPES,
     TIMESTAMP,
 )
-from iotdb_cluster.tables.select.values import SqlValue, bind, failure, widen
+from iotdb_cluster.tables.select.values import SqlValue, bind, comparison_key, failure, widen
 
 X, Y = Parameter("x"), Parameter("y")
 SHARED = Parameter("x", shared=True)
@@ -156,8 +158,11 @@ def _count_distinct(call: SqlCall) -> str:
 def _mode(call: SqlCall) -> str:
     if call.distinct or call.over:
         return call.apply("min" if call.distinct else "mode", *call.sql)
+    (value,) = call.sql
+    if call.values[0].type is NUMERIC:  # equal numbers may have different scales
+        value = call.window(GroupWindow(f"min({value})", partition=(comparison_key(value, NUMERIC),)))
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(call.sql[0])}{' DESC' * call.descending})"
+    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(value)}{' DESC' * call.descending})"
 
 
 def _of_conditions(side: str, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:

@@ -63,6 +63,8 @@ _FOREIGN_SYNTAX = {
     r"\bTABLE\s*\(": "this table function",
     r"\b(?:UN)?PIVOT\s*\(": "PIVOT",
     r"\bSIMILAR\s+TO\b": "SIMILAR TO",
+    r"\bOVERLAY\s*\(": "overlay",
+    r"\)\s*OVERLAPS\b": "OVERLAPS",
     r"\bCOLLATE\b": "COLLATE",
     r"\bFOR\s+(?:UPDATE|SHARE)\b": "row locking",
 }

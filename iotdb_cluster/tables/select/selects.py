@@ -43,7 +43,7 @@ from iotdb_cluster.tables.select.scopes import (
 )
 from iotdb_cluster.tables.select.state_pushdown import push_end_rows, push_states
 from iotdb_cluster.tables.select.types import INT64, NUMERIC
-from iotdb_cluster.tables.select.values import NULL, SqlValue, comparison_key, names_in, substitute, widen
+from iotdb_cluster.tables.select.values import NULL, SqlValue, comparison_key, is_volatile, names_in, substitute, widen
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -145,7 +145,9 @@ class SelectTranslator:
         if row_sets:
             body, _ = expand_rows(self._workspace, body, row_sets, str if grouping is None else grouping.resolve)
         body, resolve = self._with_window_picks(body, grouping), str if grouping is None else grouping.resolve
-        if qualify is not None or keys:
+        # The key of a NUMERIC is an expression over it, in which DuckDB cannot refer to a volatile result column.
+        has_volatile_key = any(key.type is NUMERIC and is_volatile(key.sql) for key in order)
+        if qualify is not None or keys or has_volatile_key:
             keys = [replace(key, sql=resolve(key.sql)) for key in keys]
             body, fields, order = choose_rows(self._workspace, body, fields, order, qualify and resolve(qualify), keys)
         return self._result(body, fields, order, grouping)

@@ -135,6 +135,7 @@ def _width_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 
 def _bitwise(symbol: str, rules: PostgresRules, left: SqlValue, right: SqlValue) -> SqlValue:
+    right = rules.cast(right, INT32) if symbol in ("<<", ">>") and is_unknown(right) else right
     left, right = rules.typed_operands(left, right)
     if left.type not in _BITS or right.type not in _BITS:
         raise no_operator(symbol, left, right)

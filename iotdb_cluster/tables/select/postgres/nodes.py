@@ -141,7 +141,7 @@ def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
         tables = {field.qualifier[-1] for field in visible_fields(compiler.scope) if field.qualifier}
         if node.table and node.table not in tables:
             raise semantic_error(f'missing FROM-clause entry for table "{shorten(node.table)}"', "42P01") from None
-        if not node.table and node.name in tables and error.detailed_code == TableStatus.COLUMN_NOT_EXIST:
+        if node.is_star or (node.name in tables and error.detailed_code == TableStatus.COLUMN_NOT_EXIST):
             raise unsupported("a whole row as a value") from None
         raise
 

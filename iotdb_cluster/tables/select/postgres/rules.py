@@ -40,6 +40,7 @@ from iotdb_cluster.tables.select.types import (
     INSTANTS,
     INT16,
     INTERVAL,
+    LOCAL_TIMESTAMP,
     MICRO_TIMESTAMP,
     NUMERIC,
     OBJECT_TYPES,
@@ -101,6 +102,8 @@ def shared_type(kinds: Sequence[Type]) -> Type:
         return None if element is None else ArrayType(element)
     if WHOLE in kinds and all(fixed_scale(kind) == 0 for kind in kinds):
         return WHOLE
+    if {TIMESTAMP, LOCAL_TIMESTAMP} <= set(kinds):  # the cluster's unit may be too coarse
+        kinds = [*kinds, MICRO_TIMESTAMP]
     general = {NUMERIC if is_numeric(kind) else kind for kind in kinds}
     return next((max(general, key=ladder.index) for ladder in _LADDERS if general <= {*ladder}), None)
 
