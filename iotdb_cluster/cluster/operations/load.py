@@ -63,7 +63,9 @@ class LoadReporter:
         def add_up() -> dict[str, Any]:
             return {"storage": storage_totals(reports, databases, tables), "rejected_writes": rejection_totals(reports)}
 
-        return await self._node.world.workers.run(add_up, pool=Pool.SHORT)
+        backup = state.backups.last  # its location is only for administrators
+        last_backup = None if backup is None else {"taken_ms": backup.taken_ms, "bytes": backup.bytes}
+        return {**await self._node.world.workers.run(add_up, pool=Pool.SHORT), "last_backup": last_backup}
 
     async def _hottest(self, request: dict[str, Any]) -> dict[str, Any]:
         """Return the points per second of the busiest devices. The first call starts counting and lists none."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 import pytest
 
 from tests.support.browser import MARKUP, console_tab, expect_texts, log_in, saved_csv, search_field, start_page, zoom
+from tests.support.commands import run_nodetool
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
@@ -236,12 +238,19 @@ def test_completion_and_examples_follow_the_selected_database(page: Any) -> None
         page.locator(".answer:not(.busy) .rows").wait_for()
 
 
-def test_cluster_page_shows_disk_use_rejected_writes_rollups_and_the_last_backup(page: Any, port: int) -> None:
+def test_cluster_page_shows_disk_use_rejected_writes_rollups_and_the_last_backup(
+    page: Any, port: int, node: Processes, tmp_path: Path
+) -> None:
+    query = "SELECT date_bin(1d, time) AS time, region, avg(speed) AS speed FROM trucks GROUP BY 1, 2"
+    execute(port, f"CREATE MATERIALIZED VIEW daily AS {query}", "REFRESH MATERIALIZED VIEW daily")
+    assert run_nodetool(node, "backup", tmp_path / "backup").returncode == 0
     assert write_lines(port, "depot", [f"trucks speed={MARKUP}"]) == 400
     page.get_by_role("link", name="Cluster").click()
     page.locator(".rejected").get_by_text("Line protocol", exact=True).wait_for()
     page.locator(".storage").get_by_text("root.fleet").wait_for()
-    page.locator(".storage").get_by_text("depot.trucks", exact=True).click()
+    page.locator(".rollups tr", has_text="depot.daily").get_by_text("current").wait_for()
+    page.locator(".tile", has_text="Last backup").get_by_text("ago").wait_for()
+    page.locator(".storage").get_by_text("depot.trucks", exact=True).press("Enter")
     expect_lines(page, ["speed"])
 
 
