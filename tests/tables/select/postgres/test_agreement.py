@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.tables.select.postgres.agree import Verdict, compare, loaded_servers, run, set_zone
+from tests.tables.select.postgres.analyst_queries import QUERIES
 from tests.tables.select.postgres.dataset import ZONES
 from tests.tables.select.postgres.generator import GeneratedQuery, generate
 
@@ -34,6 +35,13 @@ def test_listed_queries_give_the_same_rows_or_sqlstate(servers):
     outcomes = {query.text: compare(*servers, query) for query in listed_queries()}
     same = Verdict.SAME_ROWS, Verdict.SAME_ERROR
     assert [f"{text}: {why}" for text, (verdict, why) in outcomes.items() if verdict not in same] == []
+
+
+def test_time_functions_and_analytic_clauses_give_the_same_rows(servers):
+    set_zone(servers, "America/New_York")
+    # Unordered results are compared with the tolerance that sums of products need.
+    outcomes = {text: compare(*servers, GeneratedQuery(text, is_ordered="regr_" not in text)) for text in QUERIES}
+    assert [f"{text}: {why}" for text, (verdict, why) in outcomes.items() if verdict is not Verdict.SAME_ROWS] == []
 
 
 @pytest.mark.parametrize("zone", ZONES)
