@@ -129,13 +129,11 @@ class GroupByTranslator:
     def _aggregate(self, merge: AggregateMerge, grouped: Collection[str], needs_grouping: bool = True) -> str:
         """Return a query for the groups of one grouping set."""
         keys = {name: sql for (key, name), sql in zip(self._names.items(), merge.keys, strict=True) if key in grouped}
-        body = with_group_windows(merge.body, merge.windows, list(keys.values()))
+        numerics = {self._names[key.sql] for key in self._keys if key.type is NUMERIC}
+        compared = {name: comparison_key(sql, NUMERIC) if name in numerics else sql for name, sql in keys.items()}
+        body = with_group_windows(merge.body, merge.windows, list(compared.values()))
         if keys and needs_grouping:
-            numerics = {self._names[key.sql] for key in self._keys if key.type is NUMERIC}
-            terms = (
-                comparison_key(keys[name], NUMERIC) if name in numerics else str(number)
-                for number, name in enumerate(keys, 1)
-            )
+            terms = (compared[name] if name in numerics else str(number) for number, name in enumerate(keys, 1))
             body += f" GROUP BY {', '.join(terms)}"
             keys = {name: f"min({sql})" if name in numerics else sql for name, sql in keys.items()}
         names = [aggregate.column.sql for aggregate in self._select_state.aggregates.values()]

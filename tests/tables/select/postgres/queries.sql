@@ -60,6 +60,7 @@ SELECT count(*) FROM readings WHERE n / 0 > 1 LIMIT 0
 SELECT DISTINCT round((power * 2)::numeric, 1) AS p FROM readings ORDER BY p DESC LIMIT 5
 SELECT site, round((sum(power) / 4)::numeric, 1) AS p FROM readings GROUP BY 1 ORDER BY p, 1
 SELECT mode() WITHIN GROUP (ORDER BY x)::float8 FROM (VALUES (1.0), (1), (1.00), (2), (2)) v(x)
+SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY y) FROM (VALUES (1.0, 1), (1, 2), (1.00, 3)) v(x, y) GROUP BY x
 
 -- Times
 SELECT coalesce(seen, timestamp '2025-01-01 00:00:00.0005') FROM readings ORDER BY id
