@@ -48,6 +48,7 @@ from iotdb_cluster.tables.select.types import (
 from iotdb_cluster.tables.select.values import (
     NULL,
     SqlValue,
+    bind,
     comparison_key,
     computed_value,
     constant,
@@ -219,6 +220,16 @@ def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return computed_value(sql, value.type)
 
 
+def _greatest_or_least(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate greatest or least. Of equal numerics, such as 0.0 and 0, the first one is returned."""
+    values = compiler.rules.unify(compiler.arguments(node), node.name.upper())
+    if not values or values[0].type is not NUMERIC:
+        return call_function(compiler, FUNCTIONS[node.name], values)
+    extreme = comparison_key("list_min(l)" if node.name == "least" else "list_max(l)", NUMERIC)
+    first = f"l[list_position(list_transform(l, lambda e: {comparison_key('e', NUMERIC)}), {extreme})]"
+    return computed_value(bind(first, l=f"[{', '.join(value.sql for value in values)}]"), NUMERIC)
+
+
 def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return computed_value(
         " + ".join(("0", *(f"CAST({value.sql} {test} AS INTEGER)" for value in compiler.arguments(node)))), INT32
@@ -240,6 +251,7 @@ def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
 
 GENERAL_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
     **dict.fromkeys(("date", "text", "bool", "int2", "int4", "int8", "float4", "float8", "timestamptz"), _cast_call),
+    **dict.fromkeys(("greatest", "least"), _greatest_or_least),
     "random": _random,
     "nullif": _nullif,
     "num_nulls": partial(_count_nulls, "IS NULL"),

@@ -61,6 +61,7 @@ SELECT DISTINCT round((power * 2)::numeric, 1) AS p FROM readings ORDER BY p DES
 SELECT site, round((sum(power) / 4)::numeric, 1) AS p FROM readings GROUP BY 1 ORDER BY p, 1
 SELECT mode() WITHIN GROUP (ORDER BY x)::float8 FROM (VALUES (1.0), (1), (1.00), (2), (2)) v(x)
 SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY y) FROM (VALUES (1.0, 1), (1, 2), (1.00, 3)) v(x, y) GROUP BY x
+SELECT least(0.0, 0), greatest(1, NULL, 1.00), least(NULL::numeric, NULL)
 
 -- Times
 SELECT coalesce(seen, timestamp '2025-01-01 00:00:00.0005') FROM readings ORDER BY id
