@@ -276,7 +276,8 @@ class SelectTranslator:
         self._conditions = [test for _, test in tests]
         pushed = tests
         # diff sees all rows of the selected devices.
-        if any(function.name == "diff" for function, _ in calls_in(where, self._workspace.dialect)):
+        calls = calls_in(where, self._workspace.dialect) if "diff" in self._workspace.statement.shape.lower() else ()
+        if any(function.name == "diff" for function, _ in calls):
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = self._push_conditions(pushed, source.origins)
