@@ -13,6 +13,7 @@ import { Rates, secondsUntilFull } from "./rates.js";
 import { showSlots } from "./slots.js";
 
 const POLL_MS = 5_000;
+const FORECAST_S_MAX = 365 * 86_400;
 const FIRST_POLL_MS = 1_000; // delay before the second poll, which gives the first rates
 
 /** Names each node, by its host if that is unique, and sets `address` to its client address. */
@@ -207,7 +208,8 @@ export function showCluster(view) {
     const free = nodes.filter((node) => node.figures.disk_free_bytes !== undefined);
     const fullest = free.reduce((a, b) => (a && a.figures.disk_free_bytes <= b.figures.disk_free_bytes ? a : b), null);
     const secondsLeft = Math.min(...lasting.values());
-    const forecast = secondsLeft < Infinity ? `the first disk will be full in ${span(secondsLeft)}` : "of all nodes";
+    const forecast =
+      secondsLeft < FORECAST_S_MAX ? `the first disk will be full in ${span(secondsLeft)}` : "of all nodes";
     const value = (rate) => (rate === null ? "–" : short(rate < 10 ? Math.round(rate * 10) / 10 : Math.round(rate)));
     fill(
       parts.tiles,

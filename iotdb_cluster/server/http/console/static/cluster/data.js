@@ -2,7 +2,7 @@
 
 import { linkTo } from "../address.js";
 import { fill, grid, make, pager, refill } from "../dom.js";
-import { age, bytes, number, span } from "../formats.js";
+import { age, bytes, countOf, span } from "../formats.js";
 import { SYSTEM_DATABASE } from "../schema/tables.js";
 import { records } from "../server.js";
 
@@ -60,11 +60,10 @@ export function showStorage(parent, storage) {
 export const showRejected = (parent, rejected) =>
   showCard(parent, {
     title: "Rejected writes",
-    headings: ["Interface", "Requests", "Latest error"],
+    headings: ["Interface", "Latest error"],
     items: rejected,
     render: (entry) => [
-      entry.interface,
-      number(entry.requests),
+      [make("b", {}, entry.interface), make("small", {}, countOf(entry.requests, "request"))],
       [entry.message, make("small", {}, `${age(entry.last_ms)}, from ${entry.sender}`)],
     ],
     whenEmpty: "None since the nodes started.",

@@ -141,6 +141,7 @@ class Explorer {
   follow(params) {
     this.steps = Math.max(0, this.steps - 1);
     this.select(selectionOf(params), rangeOf(params));
+    if (!this.source) this.sidebar.reload(); // opens the branches of the new selection
     this.draw();
   }
 

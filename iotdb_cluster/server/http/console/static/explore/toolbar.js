@@ -82,7 +82,6 @@ export function makeToolbar(parent, chart, { chosen, back }) {
     customRange,
     live,
     resolution,
-    make("span", { class: "gap" }),
     make(
       "span",
       { class: "exports" },
