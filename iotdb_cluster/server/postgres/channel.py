@@ -9,13 +9,14 @@ from contextlib import suppress
 from typing import cast
 
 from iotdb_cluster.common.addresses import format_host_ports
-from iotdb_cluster.common.limits import CLIENT_STALL_MS_MAX, KIB
+from iotdb_cluster.common.limits import CLIENT_STALL_MS_MAX, KIB, MIB
 from iotdb_cluster.rpc.port_limits import TransferBuffers
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.server.postgres.errors import FatalError, SqlState
 
 BUFFER_BYTES = 64 * KIB  # input that is read ahead, and output that is collected for one write
+WRITE_AHEAD_BYTES = 16 * MIB  # unsent rows that keep a fast client busy while its query reads more
 POLL_MS = 1_000  # interval at which a stalled transfer reports its progress
 LINGER_MS = 1_000  # how long a half-closed connection stays open
 
@@ -31,7 +32,7 @@ class ClientChannel(asyncio.Protocol):
         self._input, self._output = bytearray(), bytearray()
         self._needed_bytes = 0
         self._changed = asyncio.Event()
-        self._is_paused = self._is_stalled = self._at_eof = self._is_lost = self._is_closing = False
+        self._is_paused = self._at_eof = self._is_lost = self._is_closing = False
 
     @property
     def is_encrypted(self) -> bool:
@@ -65,11 +66,7 @@ class ClientChannel(asyncio.Protocol):
         self._report_buffers()
         self.on_lost()
 
-    def pause_writing(self) -> None:
-        self._is_stalled = True
-
     def resume_writing(self) -> None:
-        self._is_stalled = False
         self._changed.set()
 
     def evict(self) -> None:
@@ -83,9 +80,11 @@ class ClientChannel(asyncio.Protocol):
             self._is_paused = is_paused
             (self._transport.pause_reading if is_paused else self._transport.resume_reading)()
 
+    def _unsent_bytes(self) -> int:
+        return 0 if self._is_lost or self._transport.is_closing() else self._transport.get_write_buffer_size()
+
     def _report_buffers(self) -> None:
-        unsent = self._transport.get_write_buffer_size() if self._is_stalled and not self._is_lost else 0
-        self._buffers.update(self, 0 if self._is_lost else len(self._input) + unsent, self.address)
+        self._buffers.update(self, 0 if self._is_lost else len(self._input) + self._unsent_bytes(), self.address)
 
     async def _wait(self) -> None:
         self._changed.clear()
@@ -144,18 +143,20 @@ class ClientChannel(asyncio.Protocol):
         if not (self._is_lost or self._transport.is_closing()):
             self._transport.write(data)
 
-    async def drain(self) -> None:
-        """Wait until the client has read most of the output."""
-        silent_ms = 0
-        while self._is_stalled and not self._is_lost:
-            unsent = self._transport.get_write_buffer_size()
+    async def drain(self, *, writes_ahead: bool = False) -> None:
+        """Wait until the client has read most of the output. A port that lacks memory does not write ahead."""
+        has_memory = self._buffers.used_bytes < self._buffers.soft_bytes // 4
+        unsent_max, silent_ms = WRITE_AHEAD_BYTES if writes_ahead and has_memory else BUFFER_BYTES // 2, 0
+        if not self._transport.is_closing():
+            self._transport.set_write_buffer_limits(unsent_max, unsent_max - 1)
+        while not self._is_lost and (unsent := self._unsent_bytes()) > unsent_max:
             self._report_buffers()
-            if not self._is_lost and not await completes_within(self._wait(), POLL_MS) and not self._is_lost:
-                silent_ms = silent_ms + POLL_MS if self._transport.get_write_buffer_size() == unsent else 0
+            if not self._is_lost and not await completes_within(self._wait(), POLL_MS):
+                silent_ms = silent_ms + POLL_MS if self._unsent_bytes() == unsent else 0
             if silent_ms >= CLIENT_STALL_MS_MAX:
                 self.evict()
         self._report_buffers()
-        if self._is_lost:
+        if self._is_lost or self._transport.is_closing():
             raise ConnectionResetError
 
     async def start_tls(self, context: ssl.SSLContext) -> None:

@@ -30,7 +30,7 @@ from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueri
 from iotdb_cluster.server.postgres.settings import TRANSACTION_MODES, SessionSettings, display_name, parse_boolean
 from iotdb_cluster.server.postgres.transactions import TransactionState
 
-BATCH_ROWS_MIN, BATCH_ROWS_MAX = 1_000, 65_536
+BATCH_ROWS_MIN, BATCH_ROWS_MAX = 1_000, 32_768
 _TEXT = TYPES_BY_NAME["text"]
 _ALLOWED_AFTER_FAILURE = (commands.EndTransaction, commands.RollbackToSavepoint, commands.EmptyCommand)
 

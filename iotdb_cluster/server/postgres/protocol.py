@@ -232,7 +232,7 @@ class QueryProtocol:
         with rows.processing(ENCODING_FACTOR * size):
             cost = max(batch.num_columns / INLINE_COLUMNS, size / INLINE_BATCH_BYTES)
             self._channel.send(await run_by_cost(self._workers, cost, encode, batch))
-        await self._channel.drain()  # the query is idle meanwhile, so the node can reclaim its memory
+        await self._channel.drain(writes_ahead=True)  # the query is idle meanwhile, so the node can reclaim its memory
 
 
 def _formats(portal: Portal | None, columns: Sequence[PostgresColumn]) -> list[bool]:

@@ -26,6 +26,7 @@ async def test_remote_login_needs_tls(host: str, has_tls: bool, allows_plain: bo
     channel = ClientChannel(server.buffers, lambda _: None)
     facts = {"peername": (host, 1), "sslcontext": Mock() if has_tls else None}
     transport = Mock(get_extra_info=facts.get, is_closing=lambda: False, close=channel.evict)
+    transport.get_write_buffer_size.return_value = 0
     channel.connection_made(transport)
     channel.data_received(startup())
     channel.eof_received()
