@@ -69,7 +69,7 @@ def test_docker_image_installs_all_dependencies_from_lock_file() -> None:
 
 def test_the_exposed_ports_of_the_image_are_reachable(tmp_path: Path) -> None:
     settings = container_settings(json.loads(instructions("CMD")[0]), tmp_path)
-    assert reachable_ports(settings) == {55_560, 18_080, 1883, 8086}
+    assert reachable_ports(settings) == {55_560, 18_080, 1883, 8086, 5432}
     assert reachable_ports(settings) <= set(map(int, instructions("EXPOSE")[0].split()))
     assert settings.web_plain_passwords  # a browser on the host does not come from the container's loopback
 
