@@ -53,11 +53,8 @@ class TabletClient(HttpClient):
                     session.call("insertTablet", request)
 
     def finish_load(self, deletes: Sequence[str]) -> None:
-        self.execute(*deletes, "FLUSH")
-
-    def execute(self, *statements: str) -> None:
         with self._session() as session:
-            for sql in statements:
+            for sql in (*deletes, "FLUSH"):
                 session.execute(sql)
 
     def query(self, sql: str) -> bytes:

@@ -514,11 +514,6 @@ class ListQueries:
     """Requests the running queries, except the requesting one. Response: list[RunningQuery], ordered by id."""
 
 
-@dataclass(frozen=True, slots=True)
-class ListRollups:
-    """Requests the states of all materialized views from the leader of the meta group. Response: list[RollupStatus]."""
-
-
 Request: TypeAlias = (
     MatchSeries
     | MatchSets
@@ -548,7 +543,6 @@ Request: TypeAlias = (
     | FlushTasks
     | MergeTasks
     | ListQueries
-    | ListRollups
 )
 
 Steps: TypeAlias = Generator[Request, Any, T]

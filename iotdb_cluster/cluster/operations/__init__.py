@@ -1,1 +1,1 @@
-"""Commands for operators: status, metrics and diagnostics."""
+"""Commands for operators: status, metrics, diagnostics, backup and restore."""

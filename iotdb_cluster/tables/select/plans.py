@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
-import pyarrow as pa
 from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -14,7 +12,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.temporal.bins import Bins
+from iotdb_cluster.tables.select.times import Bins
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +39,6 @@ class Reduction:
     keys: dict[str, str] = field(default_factory=dict)
     aggregates: dict[str | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
-    sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +62,6 @@ class StateScanPlan:
 
     `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if it has `ends`. The
     time column is named `time`, and holds any time within the row's window and the scan's range.
-
-    `key` is the SQL of the windows' label, if that is the query's only time key. For calendar windows, the scan then
-    returns the label in the column `label`.
     """
 
     time: str
@@ -75,8 +69,6 @@ class StateScanPlan:
     fields: dict[str, Needs] = field(default_factory=dict)
     columns: dict[str, str] = field(default_factory=dict)
     ends: tuple[str, ...] = ()
-    key: str = ""
-    label: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,16 +84,15 @@ class DirectRead:
 
 @dataclass(frozen=True, slots=True)
 class WindowRead:
-    """A query that only merges the partial aggregates of each window.
+    """A query that only merges the partial aggregates of each fixed-width window.
 
     If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
-    column `time` represents the label of the window, which is divided by `time_divisor`.
+    column `time` represents the start of the window.
     """
 
     columns: tuple[tuple[str, str | None], ...]
     time: str
     bins: Bins
-    time_divisor: int = 1
 
 
 @dataclass(eq=False, slots=True)
@@ -129,13 +120,6 @@ class ScanPlan:
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
-    compute_rows: Callable[[Sequence[str]], pa.Table] | None = (
-        None  # returns named columns of a PostgreSQL system table
-    )
-
-    def within(self, low: int, high: int) -> ScanPlan:
-        """Return a copy of the plan that reads only the rows in [low, high]."""
-        return replace(self, low=max(self.low, low), high=min(self.high, high))
 
     def narrow(self, low: int, high: int) -> None:
         self.low, self.high = max(self.low, low), min(self.high, high)

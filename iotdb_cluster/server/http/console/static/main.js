@@ -44,12 +44,12 @@ function showBar() {
   bar.hidden = false;
 }
 
-let lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
+const lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
 
 function route() {
   if (user() === null) return;
   const { view: requested, params } = currentLocation();
-  const name = Object.hasOwn(VIEWS, requested) ? requested : "explore";
+  const name = requested in VIEWS ? requested : "explore";
   if (activeView?.name === name) {
     activeView.follow?.(params);
     return;
@@ -59,9 +59,6 @@ function route() {
     go(name, lastParams[name], false);
     return show(name, currentLocation().params);
   }
-  // Query starts in the database that is being explored.
-  if (name === "query" && !params.toString() && lastParams.explore?.has("database"))
-    params.set("database", lastParams.explore.get("database"));
   show(name, params);
 }
 
@@ -87,7 +84,6 @@ function begin() {
   activeView?.leave?.();
   activeView = null;
   if (user() === null) {
-    lastParams = {};
     bar.hidden = true;
     view.className = "";
     showLogin(view, begin);

@@ -1,1 +1,0 @@
-"""Materialized views: their statements, and the refreshes that the leader of the meta group runs."""

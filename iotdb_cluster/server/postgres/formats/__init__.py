@@ -1,1 +1,0 @@
-"""Encodes Arrow columns in the text and binary formats of PostgreSQL, without a Python loop over rows."""

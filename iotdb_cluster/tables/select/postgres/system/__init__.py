@@ -1,1 +1,0 @@
-"""Makes the relations and functions of `tables.pg_catalog` available to PostgreSQL queries."""
