@@ -17,7 +17,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-senders bench-join bench-scale bench-peers bench-restart curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-time-groups bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -112,9 +112,19 @@ bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 
 	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
 
+bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
+	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
+
+bench-rollup: env ## the CPU time that an hourly materialized view adds to a load: WEEKS=52; ARGS=--help
+	$(PY) -m bench.history.rollup --seed $(SEED) $(if $(WEEKS),--weeks $(WEEKS)) $(ARGS)
+
 bench-history: env ## years of data and analytic queries, compared with DuckDB: PARTS="history tree nodes short untidy analytics billion"; QUERIES; DATA=dir; SMALL=1; ARGS=--help
 	$(PY) -m bench.history --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
 		$(if $(METERS),--meters $(METERS)) $(if $(WEEKS),--weeks $(WEEKS)) $(if $(DATA),--data $(DATA)) $(if $(SMALL),--small) $(ARGS)
+
+.PHONY: bench-postgres
+bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a real PostgreSQL; DATA=dir keeps the data
+	$(PY) -m bench.requests.postgres_export $(if $(ROWS),--rows $(ROWS)) $(if $(DATA),--data $(DATA))
 
 bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
 	$(PY) -m bench.fleet.join --seed $(SEED) $(if $(POINTS),--points $(POINTS))
@@ -124,6 +134,10 @@ bench-scale: env ## one database on 1 to 12 nodes against its targets; ROWS="sha
 
 bench-restart: env ## restart a killed node with MB=1024 MiB of log to replay: recovery time, CPU, memory
 	$(PY) -m bench.cluster.restart --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
+
+bench-rebalance: env ## a join of 2 GB under writes, compared with the previous release; the idle log's size; SIDES="previous here"; DATA=dir; REPLICATION=1
+	$(PY) -m bench.cluster.rebalance --seed $(SEED) $(if $(SIDES),--sides $(SIDES)) $(if $(DATA),--data $(DATA)) \
+		$(if $(PREVIOUS),--previous $(PREVIOUS)) $(if $(REPLICATION),--replication $(REPLICATION)) $(ARGS)
 
 bench: env       ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
 	$(PY) -m bench.requests.cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
@@ -157,9 +171,22 @@ fuzz: env        ## malformed requests to a test cluster for MINUTES=1: each get
 fuzz-sql: env    ## N statements generated from the grammars: none may cause an internal error
 	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_internal_errors.py
 
+.PHONY: fuzz-postgres
+fuzz-postgres: env ## N mutated statements and messages to the PostgreSQL port: none may cause an internal error
+	FUZZ_MESSAGES=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -q --timeout=0 tests/server/postgres -k mutated
+
 agree: env       ## N random queries: a naive model, one node and two sharded clusters must return the same results; PRECISION=us, ns; FLEETS=1: only fleets
 	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 	$(if $(FLEETS),,$(PY) -m tests.tables.select.agree --queries $$(($(N) / 10)) --seed $(SEED))
+
+.PHONY: bench-backup
+bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; PARTS="snapshots restores cost"; DATA=dir; PREVIOUS=checkout; ARGS=--help
+	$(PY) -m bench.backup --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(WEEKS),--weeks $(WEEKS)) \
+		$(if $(DATA),--data $(DATA)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
+
+.PHONY: agree-postgres
+agree-postgres: env ## QUERIES=10000 random queries must return the same results on the PostgreSQL port and on PostgreSQL 15; ALL_ZONES=1: each in all three zones
+	$(PY) -m tests.tables.select.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
 
 .PHONY: agree-types
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model

@@ -22,9 +22,9 @@ USER iotdb
 WORKDIR /var/lib/iotdb
 VOLUME /var/lib/iotdb
 ENV IOTDB_HOME=/var/lib/iotdb
-# Clients, web, MQTT and Influx (if enabled); between nodes: the meta and data ports, each with its heartbeat port.
+# Clients, web, MQTT, Influx and PostgreSQL (if enabled); between nodes: the meta and data ports, each with its heartbeat port.
 # With --processes, each further process uses the next two ports of both kinds.
-EXPOSE 55560 18080 1883 8086 9003 9004 40010 40011
+EXPOSE 55560 18080 1883 8086 5432 9003 9004 40010 40011
 
 HEALTHCHECK --start-period=60s --interval=10s --timeout=5s \
   CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:18080/health', timeout=4)"]

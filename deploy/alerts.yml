@@ -74,6 +74,15 @@ groups:
             The dashboard shows the status codes, and docs/status-codes.md explains them. 413: memory or disk is full;
             500: an internal error, see the log; 70x: other nodes are not responding.
 
+      - alert: IotdbRollupFallsBehind
+        expr: max by (job, view) (iotdb_rollup_lag_seconds) > 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The materialized view {{ $labels.view }} is {{ $value | humanizeDuration }} behind its source"
+          description: >-
+            SHOW MATERIALIZED VIEWS has its last error. Rows that expire before it catches up will be missing from it.
+
       - alert: IotdbSlowDisk
         expr: histogram_quantile(0.9, rate(iotdb_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m
@@ -82,6 +91,15 @@ groups:
           summary: "The p90 log sync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
             Every insert waits for a log sync. `iotdb doctor` measures the disk; consider a faster one for wal_dir.
+
+      - alert: IotdbBackupOld
+        expr: min without (instance) (iotdb_backup_age_seconds) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has had no successful backup for over a day"
+          description: >-
+            `journalctl -u iotdb-backup` shows why the scheduled backup failed. docs/backup.md explains how to set it up.
 
       - alert: IotdbClockWrong
         expr: abs(iotdb_clock_offset_seconds) > 1

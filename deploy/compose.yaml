@@ -28,21 +28,24 @@ services:
     hostname: node1
     command: [node, -cluster_rpc_ip, node1, -default_replica_num, "3", -seed_nodes, *seeds, --processes, *processes,
               --idle-if-refused]
-    ports: ["127.0.0.1:55560:55560", "127.0.0.1:18080:18080", "127.0.0.1:11883:1883", "127.0.0.1:18086:8086"]
+    ports: ["127.0.0.1:55560:55560", "127.0.0.1:18080:18080", "127.0.0.1:11883:1883", "127.0.0.1:18086:8086",
+            "127.0.0.1:15432:5432"]
     volumes: ["node1:/var/lib/iotdb"]
   node2:
     <<: *node
     hostname: node2
     command: [node, -cluster_rpc_ip, node2, -default_replica_num, "3", -seed_nodes, *seeds, --processes, *processes,
               --idle-if-refused]
-    ports: ["127.0.0.1:55561:55560", "127.0.0.1:18081:18080", "127.0.0.1:11884:1883", "127.0.0.1:18087:8086"]
+    ports: ["127.0.0.1:55561:55560", "127.0.0.1:18081:18080", "127.0.0.1:11884:1883", "127.0.0.1:18087:8086",
+            "127.0.0.1:15433:5432"]
     volumes: ["node2:/var/lib/iotdb"]
   node3:
     <<: *node
     hostname: node3
     command: [node, -cluster_rpc_ip, node3, -default_replica_num, "3", -seed_nodes, *seeds, --processes, *processes,
               --idle-if-refused]
-    ports: ["127.0.0.1:55562:55560", "127.0.0.1:18082:18080", "127.0.0.1:11885:1883", "127.0.0.1:18088:8086"]
+    ports: ["127.0.0.1:55562:55560", "127.0.0.1:18082:18080", "127.0.0.1:11885:1883", "127.0.0.1:18088:8086",
+            "127.0.0.1:15434:5432"]
     volumes: ["node3:/var/lib/iotdb"]
 
 volumes:

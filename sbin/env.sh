@@ -17,6 +17,7 @@ unfinished=$venv.unfinished  # exists during an installation, so that an interru
 
 is_current() {
   [ ! -e "$unfinished" ] || return 1
+  [ "$lock" = server ] || cmp -s "$venv/.installed-clients" "$root/requirements/clients.txt" || return 1
   cmp -s "$stamp" "$root/requirements/$lock.lock" && return 0
   [ "$lock" = server ] && cmp -s "$venv/.installed-dev" "$root/requirements/dev.lock"
 }
@@ -57,6 +58,7 @@ if [ "$lock" = dev ]; then
   # Its own pins allow neither Python 3.12 nor numpy 2: install it without them; the lock file has its dependencies.
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-deps \
     --requirement "$root/requirements/clients.txt" || die "could not install it: see above"
+  cp "$root/requirements/clients.txt" "$venv/.installed-clients"
 fi
 cp "$root/requirements/$lock.lock" "$stamp"
 rm "$unfinished"

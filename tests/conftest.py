@@ -14,6 +14,7 @@ import pytest
 from bench.harness.processes import RELEASED_OFFSET, hold
 from iotdb_cluster.cli.local_cluster.loopback import spawn
 from tests.support.fork_server import ForkServers
+from tests.support.postgres_port import PostgresNode, postgres_node
 from tests.support.processes import Processes
 from tests.support.write_interfaces import Target, reserved_port
 
@@ -113,6 +114,14 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
             with closing(node.admin):
                 yield node
         assert cluster.complaints() == []
+
+
+@pytest.fixture(scope="module")
+def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgresNode]:
+    """One node with the PostgreSQL port and the table database `plant`, shared by the tests of a module."""
+    with postgres_node(tmp_path_factory.mktemp("postgres")) as node:
+        yield node
+    assert node.cluster.complaints() == [], node.cluster.tails(100)
 
 
 @pytest.fixture

@@ -53,8 +53,11 @@ class TabletClient(HttpClient):
                     session.call("insertTablet", request)
 
     def finish_load(self, deletes: Sequence[str]) -> None:
+        self.execute(*deletes, "FLUSH")
+
+    def execute(self, *statements: str) -> None:
         with self._session() as session:
-            for sql in (*deletes, "FLUSH"):
+            for sql in statements:
                 session.execute(sql)
 
     def query(self, sql: str) -> bytes:

@@ -51,7 +51,8 @@ class TableGrants:
         """Return whether any privilege is granted on this scope, on one that covers it, or on one within it."""
         if any(key in self._scopes for key in (scope, (scope.database, ""), ("", ""))):
             return True
-        return not scope.table and any(database == scope.database for database, _ in self._scopes)
+        # The copy is for catalog queries, which call this on a worker thread.
+        return not scope.table and any(database == scope.database for database, _ in list(self._scopes))
 
     def grant(self, privileges: Iterable[TablePrivilege], scope: GrantScope, option: bool) -> None:
         for privilege in privileges:

@@ -11,6 +11,7 @@ import click
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.findings import findings
 from iotdb_cluster.server.ports import connection_on, port_taken
@@ -81,5 +82,5 @@ def doctor(host: str, port: int, as_json: bool) -> int:
             )
             click.echo(f"        -> {finding.do}")
         nodes = len(responses[0]["nodes"])
-        click.echo(f"{nodes} nodes checked: {'see above' if has_problems else 'no problems found'}")
+        click.echo(f"{count_of(nodes, 'nodes')} checked: {'see above' if has_problems else 'no problems found'}")
     return UNREACHABLE if has_problems else DONE

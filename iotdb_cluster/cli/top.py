@@ -22,6 +22,7 @@ from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.server.exit_codes import DONE
 
 FIRST_INTERVAL_S = 1.0  # between the first two samples
@@ -181,7 +182,7 @@ ORDERS: dict[str, Callable[[NodeActivity], Any]] = {
 
 def format_sample(sample: ClusterSample, order: str) -> list[str]:
     up = [row for row in sample.nodes if row.state != "off"]
-    groups = f"{sample.groups} groups, largest lag {sample.lag_entries}"
+    groups = f"{count_of(sample.groups, 'groups')}, largest lag {sample.lag_entries}"
     if sample.leaderless:
         groups = f"WITHOUT A LEADER: {', '.join(map(str, sample.leaderless))} of {groups}"
     lines = [

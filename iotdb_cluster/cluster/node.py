@@ -202,7 +202,7 @@ class ClusterNode:
         maintenance = self.maintenance = Maintenance(
             node, machine, self._replicas, lambda group_id, replica: is_leaving(machine.state, group_id, replica)
         )
-        slot_moves = self.slot_moves = SlotMoveServices(node, maintenance.checkpointer)
+        slot_moves = self.slot_moves = SlotMoveServices(node, maintenance.checkpointer, maintenance.bandwidth)
         moves, peers = slot_moves.moves.cluster_progress, self._peers
         membership = self.membership = Membership(
             node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard

@@ -137,7 +137,13 @@ class Devices:
             return Devices(self.names)
         if self.index is None:
             return Devices(self.names[rows] if isinstance(rows, slice) else pick(self.names, rows))
-        used, index = np.unique(self.index[rows], return_inverse=True)
+        selected = self.index[rows]
+        if len(selected) >= len(self.names):  # marking the names is cheaper than sorting the rows
+            is_used = np.bincount(selected) > 0
+            return Devices(
+                pick(self.names, np.flatnonzero(is_used)), (is_used.cumsum(dtype=np.int32) - 1).take(selected)
+            )
+        used, index = np.unique(selected, return_inverse=True)
         return Devices(pick(self.names, used), index.astype(np.int32))
 
     def per_row(self, values: Array, count: int) -> Array:

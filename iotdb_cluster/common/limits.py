@@ -98,6 +98,12 @@ MQTT_CONNECT_MS_MAX = 10_000  # from the connection to the end of its first pack
 MQTT_MESSAGES_OPEN_MAX = 100  # unstored messages per connection; beyond this, reading pauses
 MQTT_BATCH_ROWS = 200  # rows per insert, which bounds the time on the event loop
 
+# --- PostgreSQL port --------------------------------------------------------------------------------------------------
+POSTGRES_CONNECTIONS_MAX = 1_000  # default of postgres_max_connections
+POSTGRES_LOGIN_MS_MAX = 60_000  # from the connection to the end of its login, which may be throttled
+POSTGRES_STARTUP_BYTES_MAX = 10_000  # size of a message before the login
+POSTGRES_MESSAGE_BYTES_MAX = STATEMENT_CHARS_MAX  # size of any other message of a client
+
 # --- consensus --------------------------------------------------------------------------------------------------------
 ENTRY_BYTES_MAX = 4 * MIB  # size of a log entry; larger calls are split by group, then by rows
 ENTRY_POINTS_BYTES_MAX = ENTRY_BYTES_MAX - 128  # size of an entry's points, excluding its header
@@ -116,24 +122,28 @@ COMMITTED_BYTES_PER_READY_MAX = 16 * MIB  # entries handed to apply at once
 COMMITTED_ENTRIES_PER_READY_MAX = 100_000  # the same, in entries
 SNAPSHOT_PIECE_BYTES = 4 * MIB  # snapshot data per call
 SNAPSHOT_PIECES_IN_FLIGHT = 2  # per transfer: one is read while the other is written
-SNAPSHOT_BYTES_PER_S = 64 * MIB  # combined rate of all snapshots that a node sends
+SNAPSHOT_BYTES_PER_S = 1024 * MIB  # combined rate of all snapshots that a node sends
+SNAPSHOT_BYTES_PER_S_MIN = 64 * MIB  # client latency does not slow a snapshot that restores redundancy below this
 COPY_BYTES_PER_S = 1024 * MIB  # a node's send rate, and its receive rate, for slot moves and repairs
 MOVE_ROUND_BYTES = 1 * MIB  # a move is fenced after a copy round smaller than this
 MOVE_FINAL_BYTES_MAX = 16 * MIB  # a move is cancelled if its last allowed round copies more
 MOVE_ROUNDS_MAX = 10
 THROTTLE_MS_FIRST = 25.0  # write delay if a move's copy rounds do not shrink; doubles with each such round
 THROTTLE_MS_MAX = 400.0
-FENCE_MS_MAX = 1_200  # a move is cancelled if its slots stay fenced for longer
-FENCE_MS_INHERITED = 400  # the same for a new leader: clients have already waited for its election
-COPY_BUSY_BYTES_PER_S = 8 * MIB  # rate of slot moves and repairs while clients are active
-COPY_PIECE_BYTES_BUSY = 256 * KIB  # file data per call while clients are active
+FENCE_SILENCE_MS_MAX = 1_200  # a fenced move is cancelled if the target's leader does not confirm it for this long
+FENCE_MS_FIRST = 5_000  # a move is cancelled if its slots stay fenced for longer; both timeouts then double
+FENCE_MS_MAX = 80_000  # where the doubling ends
+FENCE_MS_INHERITED = 400  # the timeout under a new leader: clients have already waited for its election
+COPY_SLOWDOWN_TARGET = 1.5  # transfers adapt their rate so that clients see this multiple of their usual latency
+COPY_BYTES_PER_S_FIRST = 160 * MIB  # the rate at which a transfer starts while clients are active
+COPY_BYTES_PER_S_MIN = 8 * MIB  # client latency does not lower the rate any further
+COPY_PIECE_BYTES_BUSY = 1 * MIB  # file data per call while clients are active
 COPY_PIECE_BYTES_MIN = 64 * KIB  # file data per call under a low bandwidth limit
 COPY_PIECES_QUEUED = 64  # pieces of other copies that a request may have to queue behind
-COPY_PIECES_IN_FLIGHT = 4  # per copy, so that reads and writes overlap; 1 while clients are active
+COPY_PIECES_IN_FLIGHT = 4  # per copy, so that reads and writes overlap; half as many while clients are active
 COPY_SYNCS_IN_FLIGHT = 2  # files synced while the next is received; 0 while clients are active
-COPY_UNSYNCED_BYTES = 64 * MIB  # a file being received is synced after this many bytes
+COPY_UNSYNCED_BYTES = 16 * MIB  # a file being received is synced after this many bytes
 COPY_UNSYNCED_BYTES_BUSY = 1 * MIB  # the same while clients are active, since the log shares the disk
-FOREGROUND_OPERATIONS_PER_S = 2  # rate of data entries and reads above which clients count as active
 MOVE_EMPTY_SLOTS_MAX = 2_000  # empty slots per move
 MOVE_SHARDS_MAX = 8  # shards per move; they are fenced together, then flushed and synced
 MOVE_BYTES_MAX = 512 * MIB  # total size of the shards of one move
@@ -245,6 +255,7 @@ LOOP_BLOCKED_MS_MAX = 10  # longer work goes to a worker thread
 # --- worker threads ---------------------------------------------------------------------------------------------------
 SHORT_THREADS = 4  # for packing, decoding and other brief work
 MAINTENANCE_THREADS = 4  # for flushes, compaction and copies
+BACKUP_THREADS = 8  # more than a job has transfers, so that its lock is renewed on time
 ENGINE_THREADS = 18  # table queries that compute at the same time, including the reserve for short ones
 FRAGMENT_THREADS = 4  # fragments of table queries that compute at the same time
 PASSWORD_THREADS = 1  # hashing occupies a core, and a burst of logins must leave the other cores free

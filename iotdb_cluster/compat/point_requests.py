@@ -113,15 +113,17 @@ def decode_request(data: bytes | memoryview) -> DecodedRequest:
     """Decode a request of this or the previous release. Raises CorruptData."""
     text, buffers = split(data)
     if not bytes(text[2:3]).isupper():
-        return _with_current_response(codec.decode_request(data))
+        return _with_current_response(codec.decode_request(data), compact=True)
     try:
         return _translate(_DECODER.decode(text), codec.unpack_windows(buffers))
     except (IndexError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed request is corrupt: {error!r}") from None
 
 
-def _with_current_response(request: PointRequest) -> DecodedRequest:
-    return DecodedRequest((request,), lambda results, counters: codec.encode_response(request, results[0], counters))
+def _with_current_response(request: PointRequest, *, compact: bool = False) -> DecodedRequest:
+    return DecodedRequest(
+        (request,), lambda results, counters: codec.encode_response(request, results[0], counters, compact=compact)
+    )
 
 
 def _translate(header: Any, windows: list[Int64Array]) -> DecodedRequest:

@@ -48,6 +48,8 @@ class EntryKind(IntEnum):
     STAGE_STEPS = 37
     ABORT_STATEMENT = 38
     RUN_STEP = 39
+    CLAIM_CHANGES = 45
+    RELEASE_CHANGES = 46
 
 
 class EntryBody(msgspec.Struct, frozen=True):

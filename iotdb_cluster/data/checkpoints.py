@@ -17,7 +17,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
 from iotdb_cluster.data.state import MoveImport
 from iotdb_cluster.runtime.world import FileSystem, read_file, replace_file
-from iotdb_cluster.schema import TreeSnapshot
+from iotdb_cluster.schema import SchemaTree, TreeSnapshot
 from iotdb_cluster.storage import AnyFlushJob
 
 _ENVELOPE = ChecksumEnvelope("a checkpoint", b"DATAGRP", 1, length=True)
@@ -66,6 +66,11 @@ class Checkpoint:
 
 def _read(files: FileSystem, path: str) -> bytes:
     return bytes(_ENVELOPE.open(read_file(files, path), path)[1])
+
+
+def load_schema(data: bytes) -> SchemaTree:
+    """Parse the content of a checkpoint's schema file. Raises CorruptData."""
+    return SchemaTree.load(bytes(_ENVELOPE.open(data)[1]))
 
 
 def write_checkpoint(files: FileSystem, directory: str, checkpoint: Checkpoint) -> None:

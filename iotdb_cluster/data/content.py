@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from iotdb_cluster.common.packing import pack
-from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.data.group import DataGroup
@@ -28,6 +28,16 @@ class ContentHashes:
     schemas: dict[int, str] = field(default_factory=dict)
     partitions: dict[tuple[int, int], str] = field(default_factory=dict)
     shards: list[tuple[int, int]] = field(default_factory=list)
+
+    def add_schema(self, database_id: int, tree: SchemaTree) -> None:
+        self.schemas[database_id] = _schema_digest(tree)
+
+    def add_partition(
+        self, key: tuple[int, int], readers: Sequence[ShardReader], without: Collection[tuple[str, str, DataType]] = ()
+    ) -> None:
+        """Hash the shards of a partition, in order of time, unless they have only points of the series in `without`."""
+        if any(series not in without for reader in readers for series in reader.series()):
+            self.partitions[key] = f"{digest_of(readers, without):016x}"
 
     def to_json(self) -> list[Any]:
         partitions = [[*key, digest] for key, digest in sorted(self.partitions.items())]
@@ -53,33 +63,15 @@ class PinnedContent(PinnedGroup):
 
     def digests(self) -> ContentHashes:
         """Compute the group's digests. Shards above bucket 0 are only listed, as their partitions span groups."""
-        content = digests_of([self], first_buckets_only=True)
-        content.shards.extend(shard for shard in self.readers if key_bucket(shard[1]))
+        content = ContentHashes()
+        for database_id, tree in self.trees.items():
+            content.add_schema(database_id, SchemaTree.load(tree.dump()))
+        for shard, reader in self.readers.items():
+            if key_bucket(shard[1]):
+                content.shards.append(shard)
+            else:
+                content.add_partition(shard, [reader])
         return content
-
-
-def digests_of(
-    groups: Iterable[PinnedContent],
-    partitions_per_digest: int = 1,
-    without: Collection[tuple[str, str, DataType]] = (),
-    *,
-    first_buckets_only: bool = False,
-) -> ContentHashes:
-    """Compute the combined digests of several groups, treating `partitions_per_digest` consecutive partitions as one.
-
-    Points of the series in `without` are skipped. Call on a worker. Raises CorruptData if a shard is corrupt.
-    """
-    content, shards = ContentHashes(), dict[tuple[int, int], dict[tuple[int, int], ShardReader]]()
-    for group in groups:
-        for database_id, tree in group.trees.items():
-            content.schemas[database_id] = _schema_digest(SchemaTree.load(tree.dump()))
-        for (database_id, shard), reader in group.readers.items():
-            partition, bucket = key_partition(shard), key_bucket(shard)
-            if not (bucket and first_buckets_only) and any(series not in without for series in reader.series()):
-                shards.setdefault((database_id, partition // partitions_per_digest), {})[partition, bucket] = reader
-    for key, parts in shards.items():
-        content.partitions[key] = f"{digest_of([reader for _, reader in sorted(parts.items())], without):016x}"
-    return content
 
 
 def _schema_digest(tree: SchemaTree) -> str:

@@ -42,6 +42,7 @@ from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Time
+from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
 from iotdb_cluster.schema import (
@@ -382,6 +383,7 @@ _BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
         *(DeleteIntent, DeleteInShard, DeleteRetire),
         *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
+        *(ClaimChanges, ReleaseChanges),
         *(
             DropDatabaseEntry,
             Expire,

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
+import msgspec
+
 from iotdb_cluster.common.blocks import Block, RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, Status, SystemFault, check
@@ -18,6 +20,7 @@ from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BY
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, admission_error
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
+from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges
 from iotdb_cluster.data.checkpoints import (
     Checkpoint,
     ImportBlob,
@@ -137,6 +140,7 @@ _NEEDS_REQUEST = frozenset(
         EntryKind.STAGE_STEPS,
         EntryKind.EXPIRE,
         EntryKind.EXPIRE_PATHS,
+        EntryKind.CLAIM_CHANGES,
     }
 )
 
@@ -192,7 +196,6 @@ class DataGroup:
         # A slot's newest epoch in this node's meta state. The group's log may not have that decision yet, or may have
         # lost it in a forced recovery.
         self.meta_epoch_of: Callable[[int], int] = _no_epoch
-        self.moving_entries = 0  # entries about slot moves, applied since the replica was opened
         self.instance_id = next(_INSTANCE_IDS)  # identifies this object within the process; never reused
         self.applied = index
         self.applied_term = term
@@ -222,6 +225,8 @@ class DataGroup:
             EntryKind.DROP_DATABASE: self._drop_database,
             EntryKind.EXPIRE: self._expire,
             EntryKind.EXPIRE_PATHS: self._expire_paths,
+            EntryKind.CLAIM_CHANGES: self._claim_changes,
+            EntryKind.RELEASE_CHANGES: self._release_changes,
             **dict.fromkeys(_STATEMENT_KINDS, self._apply_statement),
             **dict.fromkeys(_CLEANUP_KINDS, self._apply_cleanup),
             **dict.fromkeys(_MOVE_KINDS, self._apply_move),
@@ -269,7 +274,7 @@ class DataGroup:
 
     def slots(self) -> dict[int, int]:
         """Return the epoch of every slot that this group owns, including fenced slots."""
-        return {slot: state.epoch for slot, state in sorted(self._state.slots.items()) if state.owned}
+        return {slot: state.epoch for slot, state in self._state.slots.items() if state.owned}
 
     def is_fenced(self, slot: int) -> bool:
         """Return whether the slot is fenced for a move."""
@@ -297,6 +302,10 @@ class DataGroup:
         stored = [self.store.generation(shard) for shard in self.store.shards() if shard.database_id == database_id]
         schema = self._state.databases.get(database_id)
         return max(self._state.cleanups.get(database_id, 0), schema.last_cleanup if schema else 0, *shards, *stored)
+
+    def tracker(self, view: int) -> ChangeTracker | None:
+        """Return the change tracker of a materialized view, by the id of its hidden database. Read only."""
+        return self._state.trackers.by_view.get(view)
 
     def series_count(self) -> int:
         """Count the series of the databases whose schema slot this group owns."""
@@ -566,12 +575,14 @@ class DataGroup:
             by_shard = decode_points(kind, payload) if decoded is None else decoded[2]
         except CorruptData as error:
             raise _invalid_entry(str(error)) from None
-        inserted = self.inserted
+        inserted, trackers = self.inserted, self._state.trackers
         for shard_header, blocks in zip(headers, by_shard, strict=True):
             shard_id = ShardId(shard_header.database_id, shard_header.shard_key)
             self._state.shards[shard_id].marked = False
             self.store.write(shard_id, shard_header.slot_epoch, index, blocks)
             inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
+            if shard_header.database_id in trackers.watching:
+                trackers.record_insert(shard_header.database_id, header.request, blocks)
 
     # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
 
@@ -605,7 +616,9 @@ class DataGroup:
         return "done" if is_duplicate else alter(self._schema(header), body, index)
 
     def _set_attributes(self, index: int, header: EntryHeader, body: SetAttributes, is_duplicate: bool) -> Any:
-        return set_attributes(self._schema(header), body, index, is_duplicate)
+        oversized = set_attributes(self._schema(header), body, index, is_duplicate)
+        self._state.trackers.record_attributes(header.database_id, body.values)
+        return oversized
 
     def _list_partition(self, index: int, header: EntryHeader, body: ListPartition, is_duplicate: bool) -> Any:
         del index, is_duplicate
@@ -643,6 +656,7 @@ class DataGroup:
         pattern = "|".join(pattern.regex() for pattern in delete.patterns)
         self.store.delete(shard_id, header.slot_epoch, index, pattern, delete.low, delete.high)
         self.last_deletions[header.database_id] = index
+        self._state.trackers.record_delete(header.database_id, delete.low, delete.high)
         shard.last_intent = body.number
         if delete.intent is IntentKind.TIMESERIES:
             shard.floor = max(shard.floor, body.number)
@@ -657,11 +671,11 @@ class DataGroup:
             case BeginStatement():
                 return begin_statement(self._schema(header), header, is_duplicate)
             case StageSteps() if not is_duplicate:
-                stage_steps(self._schema(header), header, body, index)
+                stage_steps(self._schema(header), header, body, index, self._state.trackers)
             case AbortStatement():
                 abort_statement(self._schema(header), body)
             case RunStep():
-                run_step(self._schema(header), header, body, index)
+                run_step(self._schema(header), header, body, index, self._state.trackers)
         return "done"
 
     def _apply_cleanup(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
@@ -690,7 +704,6 @@ class DataGroup:
         """Apply an entry about slot moves."""
         del header, is_duplicate
         handoff, state = self.handoff, self._state
-        self.moving_entries += 1
         match body:
             case OwnSlots():
                 return handoff.own(state, index, body)
@@ -713,6 +726,7 @@ class DataGroup:
         if is_duplicate or body.before == INT64_MIN:
             return "done"
         self.last_deletions[header.database_id] = index
+        self._state.trackers.record_expiry(header.database_id, body.before)
         for (database_id, shard_key), shard in sorted(self._state.shards.items()):
             slot = self._state.slots[shard.slot]
             if database_id == header.database_id and not slot.fence:  # the next owner of a fenced slot expires it
@@ -722,11 +736,25 @@ class DataGroup:
     def _expire_paths(self, index: int, header: EntryHeader, body: ExpirePaths, is_duplicate: bool) -> Any:
         self._state.check_exists(header.database_id)
         self.last_deletions[header.database_id] = index
+        self._state.trackers.record_expiry(header.database_id, body.before, body.pattern)
         for shard_key in () if is_duplicate else body.partitions:
             shard = self._state.shards.get((header.database_id, shard_key))
             if shard is not None and not (slot := self._state.slots[shard.slot]).fence:
                 shard_id = ShardId(header.database_id, shard_key)
                 self.store.delete(shard_id, slot.epoch, index, body.pattern, INT64_MIN, body.before - 1)
+        return "done"
+
+    def _claim_changes(self, index: int, header: EntryHeader, body: ClaimChanges, is_duplicate: bool) -> Any:
+        del index
+        state = self._state
+        state.check_exists(header.database_id)
+        if not is_duplicate:
+            state.trackers.claim(header.database_id, body.source, header.request, state.stored_databases())
+        return msgspec.to_builtins(self.tracker(header.database_id))
+
+    def _release_changes(self, index: int, header: EntryHeader, body: ReleaseChanges, is_duplicate: bool) -> Any:
+        del index, is_duplicate
+        self._state.trackers.release(header.database_id, body)
         return "done"
 
     # --- before a proposal --------------------------------------------------------------------------------------------
@@ -783,7 +811,7 @@ class DataGroup:
         if self._validate_move(body) or isinstance(body, DropDatabaseEntry):
             return
         state.check_exists(header.database_id)
-        if isinstance(body, Expire | ExpirePaths):
+        if isinstance(body, Expire | ExpirePaths | ClaimChanges | ReleaseChanges):
             return
         if isinstance(body, MarkShards | CloseShards):
             check_shards(state, header.database_id, body)

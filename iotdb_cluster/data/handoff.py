@@ -10,13 +10,14 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, Status, SystemFault, check
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB
 from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
+from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.moves import (
     DiscardImport,
     Dissolve,
@@ -67,6 +68,7 @@ class SlotExport:
             "dropped": sorted(state.dropped.items()),
             "requests": state.requests.dump(),
             **state.cleanups_json(),
+            **state.trackers.to_json(),
         }
         self._trees: list[TreeSnapshot] = [database.tree.snapshot() for _, database in databases]
 
@@ -89,13 +91,15 @@ class _DecodedExport:
     dropped: dict[int, int]
     requests: RequestWindow
     cleanups: dict[int, int]
+    trackers: ChangeTrackers
 
 
 def _decode_export(content: bytes) -> _DecodedExport:
     """Decode the export of a slot move. Raises CorruptData if it is invalid."""
     try:
         head, trees = unpack(content)
-        decoded = _DecodedExport({}, {}, {}, RequestWindow.load(head["requests"]), dict(head.get("cleanups", ())))
+        requests, cleanups = RequestWindow.load(head["requests"]), dict(head.get("cleanups", ()))
+        decoded = _DecodedExport({}, {}, {}, requests, cleanups, ChangeTrackers.from_json(head))
         decoded.dropped.update((int(schema_id), int(meta_index)) for schema_id, meta_index in head["dropped"])
         for database_id, shard_key, *shard in head["units"]:
             decoded.shards[database_id, shard_key] = ShardState.from_json(shard)
@@ -135,7 +139,8 @@ class Handoff:
     def fence(self, state: DataGroupState, body: Fence) -> None:
         self.check_fence(state, body)
         for slot, epoch in slots_in(body.slots).items():
-            state.slots[slot] = replace(state.slots[slot], move=body.move, fence=epoch)
+            owned = state.slots[slot]
+            state.slots[slot] = SlotState(owned.epoch, owned.meta_index, move=body.move, fence=epoch)
 
     def check_drop(self, state: DataGroupState, body: DropSlots) -> dict[int, SlotState]:
         """Validate a DROP_SLOTS entry, and return the new states of the slots that it removes."""
@@ -278,6 +283,10 @@ class Handoff:
         state.requests.merge(decoded.requests)
         for database_id in sorted(decoded.cleanups.keys() - state.dropped.keys()):
             state.note_cleanup(database_id, decoded.cleanups[database_id])
+        for view in decoded.trackers.by_view.keys() & state.dropped.keys():
+            decoded.trackers.drop(view)
+        arriving = {*decoded.databases, *(database_id for database_id, _ in decoded.shards)}
+        state.trackers.adopt(decoded.trackers, arriving, set(state.stored_databases()))
         for database_id, database in sorted(decoded.databases.items()):
             if database_id not in state.dropped:
                 check(
@@ -323,6 +332,7 @@ class Handoff:
         state.dropped[database_id] = meta_index
         state.databases.pop(database_id, None)
         state.cleanups.pop(database_id, None)
+        state.trackers.drop(database_id)
         for key in sorted(key for key in state.shards if key[0] == database_id):
             epoch = state.slots[state.shards.pop(key).slot].epoch
             self._store.drop_shard(ShardId(*key), (epoch, index))

@@ -5,7 +5,7 @@ Only applied entries change it, so all replicas have equal states at equal log p
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby, repeat
 from typing import Any
@@ -16,6 +16,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSc
 from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
+from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.cleanup_entries import BeginCleanup
 from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, IntentKind, OpenShard
 from iotdb_cluster.data.moves import SlotRuns, runs_of
@@ -286,6 +287,12 @@ class DataGroupState:
     imports: dict[int, MoveImport] = field(default_factory=dict)
     dissolved: int = 0
     cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last cleanup seen by this group
+    trackers: ChangeTrackers = field(default_factory=ChangeTrackers, compare=False)
+
+    def stored_databases(self) -> Iterator[int]:
+        """Yield the ids of the databases that have a schema or a shard in this group, with repetitions."""
+        yield from self.databases
+        yield from (database_id for database_id, _ in self.shards)
 
     def note_cleanup(self, database: int, number: int) -> None:
         self.cleanups[database] = max(self.cleanups.get(database, 0), number)
@@ -383,6 +390,7 @@ class DataGroupState:
             "imports": [item.to_json(move) for move, item in sorted(self.imports.items())],
             "dissolved": self.dissolved,
             **self.cleanups_json(),
+            **self.trackers.to_json(),
         }
 
     @classmethod
@@ -410,6 +418,7 @@ class DataGroupState:
                 state.imports[move] = imported
             state.dissolved = value.get("dissolved", 0)
             state.cleanups = dict(map(tuple, value.get("cleanups", ())))
+            state.trackers = ChangeTrackers.from_json(value)
         except (KeyError, TypeError, ValueError) as error:
             raise CorruptData(f"a group's state cannot be read: {error!r}") from None
         return state

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import OPEN_STATEMENTS_MAX
+from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.entries import AbortStatement, EntryHeader, RunStep, StageSteps
 from iotdb_cluster.data.schema_slot import add_intent
 from iotdb_cluster.data.state import DatabaseState
@@ -32,7 +33,9 @@ def begin_statement(state: DatabaseState, header: EntryHeader, is_duplicate: boo
     raise _rollback_error()
 
 
-def stage_steps(state: DatabaseState, header: EntryHeader, body: StageSteps, index: int) -> None:
+def stage_steps(
+    state: DatabaseState, header: EntryHeader, body: StageSteps, index: int, trackers: ChangeTrackers
+) -> None:
     """Append steps to an uncommitted statement, renew its lease, and commit it if requested."""
     statement = state.statements.get(body.number)
     # After an accepted loss of data, another node's statement can have the same number.
@@ -46,7 +49,7 @@ def stage_steps(state: DatabaseState, header: EntryHeader, body: StageSteps, ind
     statement.steps += body.steps
     statement.is_committed = body.commit
     if body.commit and len(steps) == len(statement.steps) == 1 and isinstance(steps[0], AttributeChanges):
-        run_step(state, header, RunStep(body.number, 1), index)  # saves a small UPDATE one round of replication
+        run_step(state, header, RunStep(body.number, 1), index, trackers)  # saves a round of replication
 
 
 def abort_statement(state: DatabaseState, body: AbortStatement) -> None:
@@ -55,22 +58,26 @@ def abort_statement(state: DatabaseState, body: AbortStatement) -> None:
         del state.statements[body.number]
 
 
-def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: int) -> None:
+def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: int, trackers: ChangeTrackers) -> None:
     """Run the next step of a committed statement, and dequeue the statement once it is finished."""
     statement = state.statements.get(body.number)
     if statement is None or not statement.is_committed or len(statement.steps) != body.remaining:
         return
     if statement.steps:
-        statement.intent = _execute_step(state, header, decode_step(statement.steps[0]), index)
+        statement.intent = _execute_step(state, header, decode_step(statement.steps[0]), index, trackers)
         del statement.steps[0]
     if not statement.steps and statement.intent not in state.intents:
         del state.statements[body.number]
 
 
-def _execute_step(state: DatabaseState, header: EntryHeader, step: StatementStep, index: int) -> int:
+def _execute_step(
+    state: DatabaseState, header: EntryHeader, step: StatementStep, index: int, trackers: ChangeTrackers
+) -> int:
     """Execute a statement step. Return the number of the delete intent that it started, or 0."""
     if isinstance(step, AttributeChanges):
         _change_attributes(state, step, index)
+        keys = {key for changes in step.devices.values() for key in changes}
+        trackers.record_attributes(header.database_id, dict.fromkeys(keys, step.devices))
         return 0
     try:
         return add_intent(state, header, step)["intent"]

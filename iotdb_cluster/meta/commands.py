@@ -15,8 +15,10 @@ from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
+from iotdb_cluster.tables.catalog import Database, Table
 from iotdb_cluster.tables.changes import CatalogChange
 
 COMMAND_VERSION = 1
@@ -337,6 +339,36 @@ def restore_items(request: RequestId, attempt: int, items: Mapping[str, Mapping[
 def finish_restore(request: RequestId, attempt: int) -> bytes:
     """Build the command that marks a restore as verified, so that expiry and continuous queries run. Since level 4."""
     return _command("finish_restore", request, attempt=attempt)
+
+
+def record_backup(request: RequestId, cluster_id: str, backup: Sequence[Any]) -> bytes:
+    """Build the command that records a `CompletedBackup`. Since level 6."""
+    return _command("record_backup", request, cluster_id=cluster_id, backup=list(backup))
+
+
+def begin_partial_restore(request: RequestId, subject: RestoreSubject) -> bytes:
+    """Build the command that starts or resumes a partial restore. Since level 6. Result: {"attempt": its id}."""
+    return _command("begin_partial_restore", request, subject=msgspec.to_builtins(subject))
+
+
+def stage_table(request: RequestId, attempt: int, table: Table) -> bytes:
+    """Build the command that gives a backup's table a new id. Since level 6. Result: {"path": its storage path}."""
+    return _command("stage_table", request, attempt=attempt, table=msgspec.to_builtins(table))
+
+
+def publish_tables(request: RequestId, attempt: int, database: Database) -> bytes:
+    """Build the command that adds the staged tables of a partial restore to a database. Since level 6."""
+    return _command("publish_tables", request, attempt=attempt, database=msgspec.to_builtins(database))
+
+
+def publish_tree(request: RequestId, attempt: int, definitions: TreeDefinitions) -> bytes:
+    """Build the command that makes the staged tree database of a partial restore visible. Since level 6."""
+    return _command("publish_tree", request, attempt=attempt, definitions=msgspec.to_builtins(definitions))
+
+
+def abort_partial_restore(request: RequestId, attempt: int) -> bytes:
+    """Build the command that drops what a partial restore has staged. Since level 6."""
+    return _command("abort_partial_restore", request, attempt=attempt)
 
 
 def change_tables(request: RequestId, change: CatalogChange) -> bytes:

@@ -16,7 +16,7 @@ from iotdb_cluster.schema.paths import PathPattern, check_database_path, path_do
 class DatabaseRegistry:
     """The registry of databases. They are never nested, even while being dropped. A failed operation changes nothing.
 
-    The databases that store tables are hidden: no path or pattern finds them unless `hidden` is passed.
+    Staged databases and those that store tables are hidden: no path or pattern finds them unless `hidden` is passed.
     """
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class DatabaseRegistry:
             end = path.find(".", end + 1)
             existing = self._by_path.get(path if end < 0 else path[:end])
             if existing is not None:
-                return existing
+                return None if existing.staged else existing
         return None
 
     def by_id(self, database_id: int) -> DatabaseRecord | None:
@@ -48,6 +48,10 @@ class DatabaseRegistry:
 
     def by_path(self, path: str) -> DatabaseRecord | None:
         return self._by_path.get(path)
+
+    def is_staged(self, path: str) -> bool:
+        database = self._by_path.get(path)
+        return database is not None and database.staged and not database.dropping
 
     def select(self, pattern: PathPattern | None, *, dropping: bool, hidden: bool = False) -> list[DatabaseRecord]:
         """Return the databases at or below a pattern (None: all), by path. `dropping` includes those being dropped."""
@@ -68,36 +72,44 @@ class DatabaseRegistry:
     def _ordered(self, hidden: bool = False) -> list[DatabaseRecord]:
         if self._sorted is None:
             databases = [database for _, database in sorted(self._by_path.items())]
-            self._sorted = [database for database in databases if not is_table_path(database.path)], databases
+            visible = [database for database in databases if not (database.staged or is_table_path(database.path))]
+            self._sorted = visible, databases
         return self._sorted[hidden]
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
-    def create(self, path: str, index: int) -> DatabaseRecord:
+    def create(self, path: str, index: int, *, staged: bool = False) -> DatabaseRecord:
         nodes = check_database_path(path)
         for end in range(2, len(nodes) + 1):
             existing = self._by_path.get(".".join(nodes[:end]))
             if existing is not None:
-                self._refuse_while_dropping(existing)
+                self._refuse_while_busy(existing)
                 text = f"{existing.path} has already been set to storage group"
                 raise CallerError(Status.PATH_ALREADY_EXIST, text)
-        below = [database for database in self._ordered() if database.path.startswith(path + ".")]
+        below = [database for database in self._ordered(True) if database.path.startswith(path + ".")]
         for existing in below:
-            self._refuse_while_dropping(existing)
+            self._refuse_while_busy(existing)
         if below:
             text = f"some children of {path} have already been set to storage group"
             raise CallerError(Status.PATH_ALREADY_EXIST, text)
-        database = DatabaseRecord(id=index, path=path, changed=index)
+        database = DatabaseRecord(id=index, path=path, changed=index, staged=staged)
         self._put(database)
         return database
 
-    def create_hidden(self, path: str, index: int) -> None:
-        self._put(DatabaseRecord(id=index, path=path, changed=index))
+    def create_hidden(self, path: str, index: int, *, staged: bool = False) -> None:
+        self._put(DatabaseRecord(id=index, path=path, changed=index, staged=staged))
+
+    def publish(self, path: str, ttl_ms: int | None, index: int) -> None:
+        """Turn a staged database into an ordinary one with this TTL."""
+        self._put(replace(self._by_path[path], ttl_ms=ttl_ms, changed=index, staged=False))
 
     @staticmethod
-    def _refuse_while_dropping(database: DatabaseRecord) -> None:
+    def _refuse_while_busy(database: DatabaseRecord) -> None:
         if database.dropping:
             text = f"storage group {database.path} is being deleted, try again when the deletion is complete"
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
+        if database.staged:
+            text = f"{database.path} is being restored: try again when the restore is complete or aborted"
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
     def begin_drop(self, paths: Iterable[str], index: int, *, hidden: bool = False) -> list[DatabaseRecord]:
@@ -156,12 +168,13 @@ class DatabaseRegistry:
     def dump(self) -> list[list[Any]]:
         return [
             [database.id, database.path, database.ttl_ms, database.dropping, database.changed]
+            + [True] * database.staged
             for database in self._ordered(True)
         ]
 
     @classmethod
     def load(cls, dumped: Iterable[Any]) -> DatabaseRegistry:
         databases = cls()
-        for database_id, path, ttl_ms, dropping, changed in dumped:
-            databases._put(DatabaseRecord(database_id, path, ttl_ms, dropping, changed))
+        for fields in dumped:
+            databases._put(DatabaseRecord(*fields))
         return databases

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar
+
+import msgspec
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
+
+T = TypeVar("T")
 
 
 class CommandFields:
@@ -43,6 +47,12 @@ class CommandFields:
 
     def mapping(self, name: str) -> dict[str, Any]:
         return dict(self._typed(name, dict))
+
+    def struct(self, name: str, kind: type[T]) -> T:
+        try:
+            return msgspec.convert(self._values.get(name), kind)
+        except msgspec.ValidationError as error:
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a meta command's field {name}: {error}") from None
 
     def optional_number(self, name: str) -> int | None:
         return None if self._values.get(name) is None else self.number(name)

@@ -22,9 +22,12 @@ class Features(NamedTuple):
 
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
+    backend_signals: bool  # a PostgreSQL cancel request is forwarded to the node of its session
+    backup_repositories: bool  # uploads by each node, the backup history, partial restores and their checksums
     cleanup: bool  # removal of empty shards, devices without points and dropped columns
     exempt_partitions: bool  # a full database still accepts current and restored partitions
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
+    materialized_views: bool  # their definitions, and change tracking in the data groups
     packed_comparisons: bool  # inserts with truncated timestamps may have packed rows
     page_statistics: bool  # chunk files with bounds per page and totals per device
     unified_reads: bool  # the scan, aggregate and latest requests

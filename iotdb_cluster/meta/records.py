@@ -223,6 +223,7 @@ class DatabaseRecord:
     """The meta state's record of a database. `id` and `changed` are the meta indexes of its creation and last change.
 
     While it is `dropping`, it accepts no writes, and no database can be created at, above or below its path.
+    While it is `staged`, only the restore that fills it can reach it; see `partial_restores`.
     """
 
     id: int
@@ -230,6 +231,7 @@ class DatabaseRecord:
     ttl_ms: int | None = None
     dropping: bool = False
     changed: int = 0
+    staged: bool = False
 
 
 class RestoreAttempt(NamedTuple):

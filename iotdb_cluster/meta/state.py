@@ -14,12 +14,14 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import changes, groups, losses, members, moves, portable, table_storage
+from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.levels import ALL_FEATURES, Features, features_at
+from iotdb_cluster.meta.partial_restores import PartialRestores, TreeDefinitions
 from iotdb_cluster.meta.records import (
     META_GROUP,
     CommandResult,
@@ -65,6 +67,8 @@ class MetaState:
         self._continuous = ContinuousQueries()
         self._restore: RestoreAttempt | None = None
         self.tables = TableCatalog()  # read only
+        self.backups = BackupHistory()  # read only
+        self.partial_restores = PartialRestores()  # read only
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -209,7 +213,7 @@ class MetaState:
     ) -> list[DatabaseRecord]:
         """Return the databases at or below a pattern, sorted by path.
 
-        `dropping` includes those being dropped, and `hidden` those that store tables.
+        `dropping` includes those being dropped, and `hidden` those that are staged or store tables.
         """
         return self._databases.select(pattern, dropping=dropping, hidden=hidden)
 
@@ -246,6 +250,28 @@ class MetaState:
         """Whether a restore is incomplete. Until it is verified, no points expire and no continuous query runs."""
         return self._restore is not None
 
+    @property
+    def restore_attempt(self) -> RestoreAttempt | None:
+        """The latest attempt of an incomplete full restore."""
+        return self._restore
+
+    def is_staged(self, path: str) -> bool:
+        """Return whether a partial restore is filling the database with this path."""
+        return self._databases.is_staged(path)
+
+    def reconcile_backup(self, newer: MetaState) -> None:
+        """Adjust a backup's private copy of the state to data that was copied between it and `newer`.
+
+        Staged databases and those dropped meanwhile are incomplete, so they are left out. Columns added meanwhile are
+        included, because a restored table would otherwise reuse their ids.
+        """
+        intact = {database.id for database in newer.databases(hidden=True)}
+        paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
+        self._databases.begin_drop(paths, self._applied, hidden=True)
+        table_storage.drop_lost_tables(self.tables, paths)
+        self.tables.update_columns({table.id: table for table in newer.tables.all_tables()})
+        self.backups, self.partial_restores = BackupHistory(), PartialRestores()
+
     def export(self) -> dict[str, dict[str, Any]]:
         """Return everything that a restore carries to another cluster; see `portable`."""
         return portable.export(self._portable())
@@ -257,10 +283,10 @@ class MetaState:
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
         # A view has no hidden database, but its id may be that of a table in the backup.
-        is_empty = not len(self._databases) and not any(self.tables.all_tables())
+        is_empty = not (len(self._databases) or any(self.tables.all_tables()) or self.partial_restores.pending)
         if is_empty or (self._restore is not None and self._restore.backup == backup):
             return
-        text = "this cluster already has databases, tables or views: restore into a new cluster"
+        text = "this cluster already has databases, tables or views: restore into a new cluster, or use --database"
         if self._restore is not None:
             text = "the restore of another backup is incomplete: repeat that one, or drop all databases first"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -438,8 +464,32 @@ class MetaState:
         self._check_attempt(fields)
         self._restore = None
 
+    def _begin_partial_restore(self, index: int, fields: CommandFields) -> Any:
+        if self.restoring:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "a full restore is incomplete: finish it first")
+        return self.partial_restores.begin(self._databases, index, fields)
+
+    def _stage_table(self, index: int, fields: CommandFields) -> Any:
+        return self.partial_restores.stage_table(self.tables, self._databases, index, fields)
+
+    def _publish_tables(self, index: int, fields: CommandFields) -> Any:
+        self.partial_restores.publish_tables(self.tables, self._databases, index, fields, self._stored_ttl)
+
+    def _publish_tree(self, index: int, fields: CommandFields) -> Any:
+        definitions = fields.struct("definitions", TreeDefinitions)
+        merged = definitions.merged_with(self._ttls, self._templates)
+        self.partial_restores.publish_tree(self._databases, index, fields, self._stored_ttl(definitions.ttl_ms))
+        self._ttls, self._templates = merged
+
+    def _abort_partial_restore(self, index: int, fields: CommandFields) -> Any:
+        self.partial_restores.abort(self._databases, index, fields.number("attempt"))
+
     def _check_attempt(self, fields: CommandFields) -> None:
-        if self._restore is None or self._restore.id != fields.number("attempt"):
+        self.check_restore_attempt(fields.number("attempt"))
+
+    def check_restore_attempt(self, attempt: int) -> None:
+        """Raise CallerError unless this is the latest attempt of an incomplete full restore."""
+        if self._restore is None or self._restore.id != attempt:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR, "this restore was superseded by another one, or its databases were dropped"
             )
@@ -466,6 +516,8 @@ class MetaState:
                 **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
                 **({"restore": list(self._restore)} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
+                **({"backups": self.backups.dump()} if self.backups.last else {}),
+                **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
             }
         )
         return _ENVELOPE.seal(state)
@@ -488,6 +540,8 @@ class MetaState:
         state._continuous = ContinuousQueries.load(dumped.get("continuous", ()))
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
+        state.backups = BackupHistory(*dumped.get("backups", ()))
+        state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         return state
 
 
@@ -507,6 +561,12 @@ _HANDLERS: dict[str, Callable[[MetaState, int, CommandFields], Any]] = {
     "begin_restore": MetaState._begin_restore,
     "restore_items": MetaState._restore_items,
     "finish_restore": MetaState._finish_restore,
+    "record_backup": lambda state, _, fields: state.backups.record(fields),
+    "begin_partial_restore": MetaState._begin_partial_restore,
+    "stage_table": MetaState._stage_table,
+    "publish_tables": MetaState._publish_tables,
+    "publish_tree": MetaState._publish_tree,
+    "abort_partial_restore": MetaState._abort_partial_restore,
     "change_tables": MetaState._change_tables,
     "restore_table_storage": MetaState._restore_table_storage,
     "create_continuous_query": lambda state, index, fields: state._continuous.create(index, fields),
@@ -537,12 +597,14 @@ def _create_user(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.auth.create_user(fields.text("user"), fields.text("password"))
     if state.features.account_ids:  # an earlier release may have dropped a user of this name
         state.continuous.disown(fields.text("user"))
+        state.tables.disown(fields.text("user"))
 
 
 def _drop_user(state: MetaState, _: int, fields: CommandFields) -> Any:
     state.auth.drop_user(fields.text("user"))
     if state.features.account_ids:
         state.continuous.disown(fields.text("user"))
+        state.tables.disown(fields.text("user"))
 
 
 def _alter_password(state: MetaState, _: int, fields: CommandFields) -> Any:

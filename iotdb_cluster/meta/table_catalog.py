@@ -17,6 +17,8 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.meta import rollups
+from iotdb_cluster.meta.continuous import NO_OWNER
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,
@@ -41,6 +43,7 @@ DATABASE_NAME_CHARS_MAX = 64
 _DATABASE_NAME = re.compile(rf"[\w\-]{{1,{DATABASE_NAME_CHARS_MAX}}}")
 _LINE_DATABASE_NAME = re.compile(rf"(?!(?:\.\.?|\*)\Z)[^/\\\x00-\x1f\x7f-\x9f]{{1,{TABLE_NAME_CHARS_MAX}}}")
 DATABASE_SPELLINGS_MAX = 32
+MATERIALIZED_VIEWS_MAX = 200
 
 
 class TableCatalog:
@@ -74,6 +77,22 @@ class TableCatalog:
         tables = self._tables.get(database)
         return None if tables is None else tables.get(name)
 
+    def by_id(self, database: str, table_id: int) -> Table | None:
+        return next((table for table in self._tables.get(database, {}).values() if table.id == table_id), None)
+
+    def materialized_views(self) -> list[Table]:
+        """Return the materialized views of all databases, oldest first."""
+        views = [table for tables in self._tables.values() for table in tables.values() if table.rollup is not None]
+        return sorted(views, key=lambda view: view.id)
+
+    def source_of(self, table: Table) -> Table | None:
+        """Return the source of a materialized view, or None if it was dropped or the table is not such a view."""
+        return None if table.rollup is None else self.by_id(table.rollup.source_database, table.rollup.source_id)
+
+    def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
+        """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
+        return self._ttl(table.database, ttl_ms, table.view is not None or table.rollup is not None)
+
     # --- changing -----------------------------------------------------------------------------------------------------
 
     def apply(self, change: changes.AnyChange, *, keeps_backslashes: bool = False) -> tuple[list[Table], Table | None]:
@@ -82,6 +101,12 @@ class TableCatalog:
             raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         if isinstance(change, changes.CreateTable):
             return self._create_table(change, keeps_backslashes)
+        if isinstance(change, changes.DefineRollup):
+            return self._define_rollup(change)
+        if isinstance(change, changes.RecordRefresh):
+            if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
+                self._store(structs.replace(view, rollup=rollups.record_refresh(view.rollup, change)))
+            return [], None
         if isinstance(change, changes.DeclareLines):
             return self._declare_lines(change)
         if isinstance(change, changes.CreateLineDatabase):
@@ -190,6 +215,26 @@ class TableCatalog:
         self._last_id = table.id
         return [] if old is None else [old], table
 
+    def _store(self, table: Table) -> Table:
+        self._tables[table.database][table.name] = table
+        return table
+
+    def _define_rollup(self, change: changes.DefineRollup) -> tuple[list[Table], Table | None]:
+        old = self.get(change.database, change.table)
+        if old is not None and change.replace and not change.if_not_exists:
+            return [old], self._store(rollups.replace_query(old, change, self.source_of))
+        if old is None and len(self.materialized_views()) >= MATERIALIZED_VIEWS_MAX:
+            raise semantic_error(f"the limit of {MATERIALIZED_VIEWS_MAX} materialized views is reached: drop some")
+        ttl_ms = self._ttl(change.database, change.ttl_ms, True)  # it is meant to outlive the database's raw data
+        fields = change.database, change.table, change.columns, ttl_ms, change.comment
+        _, new = self._create_table(changes.CreateTable(*fields, if_not_exists=change.if_not_exists), True)
+        return [], None if new is None else self._store(structs.replace(new, rollup=change.rollup))
+
+    def disown(self, user: str) -> None:
+        """Detach a dropped user's materialized views from that name, so that a new account cannot inherit them."""
+        for view in rollups.with_owner_replaced(self.materialized_views(), user, NO_OWNER):
+            self._store(view)
+
     def _ttl(self, database: str, ttl_ms: int | None, is_view: bool) -> int | None:
         if ttl_ms != changes.DEFAULT_TTL:
             return ttl_ms
@@ -203,6 +248,8 @@ class TableCatalog:
             if change.database not in self._databases:
                 raise unknown_database(change.database)
             raise unknown_table(change.database, change.table)
+        if change.only_view and old.rollup is not None:
+            raise semantic_error(f"'{old.full_name}' is a materialized view: write MATERIALIZED VIEW instead of VIEW")
         if change.only_view and old.view is None:
             raise semantic_error(f"'{old.full_name}' is a table, not a view")
         new = None if isinstance(change, changes.DropTable) else self._alter_table(old, change)
@@ -213,13 +260,15 @@ class TableCatalog:
 
     def _alter_table(self, table: Table, change: changes.TableChange) -> Table:
         match change:
+            case changes.AddColumns() | changes.DropColumn() if table.rollup is not None:
+                raise semantic_error(f"'{table.full_name}' is a materialized view: its query determines its columns")
             case changes.RenameTable(new_name=name):
                 if (other := self.get(table.database, name)) is not None:
                     raise _table_exists_error(other)
                 _check_name(name, "table")
                 return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
-                return structs.replace(table, ttl_ms=self._ttl(table.database, ttl_ms, table.view is not None))
+                return structs.replace(table, ttl_ms=self.ttl_for(table, ttl_ms))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
                 return _with_columns(table, [new for new in columns if not (skips and new.name in table.by_name)])
             case changes.SetComment(column=None, comment=comment):
@@ -230,6 +279,35 @@ class TableCatalog:
             case changes.RecordLineSource():
                 return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
+
+    def take_id(self) -> int:
+        """Reserve the id of a table that is being restored."""
+        self._last_id += 1
+        return self._last_id
+
+    def check_restorable(self, database: str, tables: Sequence[Table], *, is_renamed: bool = False) -> None:
+        """Raise CallerError unless these tables can be added to a database, which need not exist."""
+        if database == INFORMATION_SCHEMA:
+            raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
+        if database not in self._databases:
+            self._check_database_count()
+            if is_renamed:
+                self._check_new_database(database)
+        for table in tables:
+            if (existing := self.get(database, table.name)) is not None:
+                text = f"'{existing.full_name}' already exists: restore into another database with --as"
+                raise table_error(TableStatus.TABLE_ALREADY_EXISTS, text)
+        if sum(map(len, self._tables.values())) + len(tables) > TABLES_MAX:
+            raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+
+    def add_restored(self, database: Database, tables: Sequence[Table]) -> None:
+        """Add restored tables, and their database if it is missing. Existing tables keep their line sources."""
+        self.check_restorable(database.name, tables)
+        self._databases.setdefault(database.name, database)
+        by_name = self._tables.setdefault(database.name, {})
+        taken = set(self._sources(database.name))
+        for table in tables:
+            by_name[table.name] = structs.replace(table, line_source=None) if table.line_source in taken else table
 
     def update_columns(self, newer: Mapping[int, Table]) -> None:
         """Update the columns from newer versions of the tables, by id. Used on the copy of the catalog in a backup."""
@@ -254,6 +332,7 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
+            _trim(table, [None])
             _trim(table, [None, False, ""])
             for column in table[2]:
                 _trim(column, [None])
@@ -282,7 +361,7 @@ def _trim(fields: list[Any], defaults: list[Any]) -> None:
 
 
 def _table_exists_error(table: Table) -> Exception:
-    kind = "table" if table.view is None else "view"
+    kind = "materialized view" if table.rollup else "table" if table.view is None else "view"
     return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{kind} '{table.full_name}' already exists")
 
 

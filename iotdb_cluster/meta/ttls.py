@@ -57,6 +57,10 @@ class TtlRules:
         nodes = split_path(device)
         return self._inherited(nodes[:-1], database, database_ttl)
 
+    def below(self, path: str, database: str, database_ttl: int | None) -> int | None:
+        """Return the TTL of the devices below a path, apart from those with a more specific rule."""
+        return self._inherited(split_path(path), database, database_ttl)
+
     def _inherited(self, nodes: tuple[str, ...], database: str, database_ttl: int | None) -> int | None:
         """Return the TTL that devices below the path `nodes` inherit if they have no rule of their own."""
         for length in range(len(nodes), 0, -1):

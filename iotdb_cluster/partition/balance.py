@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.partition.view import Slots
@@ -32,8 +33,8 @@ def even_moves(owners: Sequence[int], groups: Iterable[int]) -> Moves:
     targets = sorted(set(groups))
     check(targets, "slots need a group")
     owned: dict[int, list[int]] = {group: [] for group in targets}
-    for slot, owner in enumerate(owners):
-        owned.setdefault(owner, []).append(slot)
+    for owner, run in groupby(range(len(owners)), owners.__getitem__):
+        owned.setdefault(owner, []).extend(run)
     quota = quotas({group: len(owned[group]) for group in targets}, len(owners))
     needs = [(group, quota[group] - len(owned[group])) for group in targets if len(owned[group]) < quota[group]]
     moves: dict[tuple[int, int], list[int]] = {}

@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.partition.balance import even_moves, load_moves
 from iotdb_cluster.partition.domains import pick_voters, tolerance
 from iotdb_cluster.partition.placement import Placement, place_replicas
@@ -280,7 +281,7 @@ def waiting_for(cluster: ClusterView) -> list[str]:
             leaving = sorted(r.node for r in group.replicas if not r.in_target)
             reasons.append(f"group {group.id} is changing its members: {joining} joining, {leaving} leaving")
     reasons += [
-        f"move {move.id}: {len(move.slots)} slots from group {move.source} to group {move.target}"
+        f"move {move.id}: {count_of(len(move.slots), 'slots')} from group {move.source} to group {move.target}"
         for move in cluster.moves
     ]
     return reasons

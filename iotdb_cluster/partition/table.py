@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import Any
 
@@ -13,12 +13,15 @@ from iotdb_cluster.common.limits import SLOTS
 class PartitionTable:
     """The owning group and the epoch of each slot. The epoch increases with each decision of meta about the slot."""
 
-    __slots__ = ("_epochs", "_owners")
+    __slots__ = ("_by_group", "_epochs", "_owners")
 
     def __init__(self, owners: list[int], epochs: list[int]) -> None:
         check(len(owners) == len(epochs) == SLOTS, "a table of %s owners and %s epochs", len(owners), len(epochs))
         self._owners = owners
         self._epochs = epochs
+        self._by_group: dict[int, dict[int, int]] = {}  # the epoch of each slot of a group
+        for slot, (owner, epoch) in enumerate(zip(owners, epochs, strict=True)):
+            self._by_group.setdefault(owner, {})[slot] = epoch
 
     @classmethod
     def initial(cls, groups: Iterable[int]) -> PartitionTable:
@@ -38,20 +41,23 @@ class PartitionTable:
 
     def slots_of(self, group: int) -> list[int]:
         """Return the slots that a group owns, in ascending order."""
-        return [slot for slot, owner in enumerate(self._owners) if owner == group]
+        return sorted(self.epochs_of(group))
+
+    def epochs_of(self, group: int) -> Mapping[int, int]:
+        """Return the epoch of each slot that a group owns, in no particular order."""
+        return self._by_group.get(group, {})
 
     def counts(self) -> dict[int, int]:
         """Return the number of slots of each group that owns any, by ascending group id."""
-        counts: dict[int, int] = {}
-        for owner in self._owners:
-            counts[owner] = counts.get(owner, 0) + 1
-        return dict(sorted(counts.items()))
+        return {group: len(slots) for group, slots in sorted(self._by_group.items()) if slots}
 
     def decide(self, slot: int, group: int, epoch: int) -> None:
         """Record meta's decision about a slot; epochs only grow."""
         check(
             epoch > self._epochs[slot], "slot %s is at epoch %s already, not below %s", slot, self._epochs[slot], epoch
         )
+        del self._by_group[self._owners[slot]][slot]
+        self._by_group.setdefault(group, {})[slot] = epoch
         self._owners[slot] = group
         self._epochs[slot] = epoch
 

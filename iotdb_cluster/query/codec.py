@@ -34,6 +34,7 @@ from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import Partials, States
 
 Buffers: TypeAlias = list[memoryview]
+_TIME_BITS = 0b110  # first_time and last_time in the mask of `state_columns`
 _STATE_FIELDS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 # Windows are null in the head, because they travel as buffers.
 _REQUEST_ENCODER = msgspec.json.Encoder(enc_hook=lambda _: None)
@@ -89,6 +90,8 @@ def _state_from_columns(kind: int, present: int, columns: Sequence[Column]) -> P
     parts: dict[str, Any] = {
         name: next(values).values if present >> bit & 1 else None for bit, name in enumerate(_STATE_FIELDS)
     }
+    if not present & _TIME_BITS:
+        parts["first_time"] = parts["last_time"] = np.zeros(len(columns[0]), np.int64)
     return Partials(DataType(kind), **parts)
 
 
@@ -141,11 +144,13 @@ def _decode_pages(head: Any, buffers: Buffers) -> tuple[list[ScanPage], int]:
     return pages, used
 
 
-def _encode_states(response: StatesByKind) -> tuple[Any, list[bytes]]:
+def _encode_states(response: StatesByKind, *, with_times: bool = True) -> tuple[Any, list[bytes]]:
     heads: list[Any] = []
     buffers: list[bytes] = []
     for (kind, needs), states in response.items():
         present, columns = state_columns(states.partials)
+        if not with_times and Needs.ENDS not in needs:
+            present, columns = present & ~_TIME_BITS, [columns[0], *columns[3:]]
         types, new_buffers = pack_columns([Column(DataType.INT64, states.keys), *columns])
         heads.append([int(kind), int(needs), present, types])
         buffers += new_buffers
@@ -185,11 +190,19 @@ def _response_codec(request: Request) -> tuple[Callable[..., Any], Callable[...,
     return _RESPONSE_CODECS[type(request)]
 
 
-def encode_response(request: Request, result: Any, counters: Counter[str] | None = None) -> bytes:
-    """Encode the result of a request, with the counters of what was read for it."""
-    head, buffers = _response_codec(request)[0](
-        _keep_requested_end(request, result) if isinstance(request, Latest) else result
-    )
+def encode_response(
+    request: Request, result: Any, counters: Counter[str] | None = None, *, compact: bool = False
+) -> bytes:
+    """Encode the result of a request, with the counters of what was read for it.
+
+    `compact` leaves out the times of states unless they were requested. The previous release cannot decode that.
+    """
+    if compact and isinstance(request, Aggregate):
+        head, buffers = _encode_states(result, with_times=request.with_times)
+    else:
+        head, buffers = _response_codec(request)[0](
+            _keep_requested_end(request, result) if isinstance(request, Latest) else result
+        )
     return pack(head, [*buffers, msgspec.json.encode(dict(counters))] if counters else buffers)
 
 

@@ -6,7 +6,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.sql.intervals import ALL_TIME, Intervals
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 
 
 def _bounds(intervals: Intervals) -> tuple[Int64Array, Int64Array]:

@@ -514,6 +514,11 @@ class ListQueries:
     """Requests the running queries, except the requesting one. Response: list[RunningQuery], ordered by id."""
 
 
+@dataclass(frozen=True, slots=True)
+class ListRollups:
+    """Requests the states of all materialized views from the leader of the meta group. Response: list[RollupStatus]."""
+
+
 Request: TypeAlias = (
     MatchSeries
     | MatchSets
@@ -543,6 +548,7 @@ Request: TypeAlias = (
     | FlushTasks
     | MergeTasks
     | ListQueries
+    | ListRollups
 )
 
 Steps: TypeAlias = Generator[Request, Any, T]

@@ -32,6 +32,11 @@ class Tasks:
         for task in self._running:
             task.cancel()
 
+    async def wait(self) -> None:
+        """Wait until no task is running."""
+        while self._running:
+            await asyncio.wait(self._running)
+
     async def close(self) -> None:
         """Cancel all tasks and wait until they have ended."""
         await cancel_and_wait(*self._running)

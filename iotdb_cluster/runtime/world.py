@@ -28,6 +28,7 @@ from typing import Any, Protocol, TypeVar
 from crc32c import crc32c
 
 from iotdb_cluster.common.limits import (
+    BACKUP_THREADS,
     CLIENT_DESCRIPTORS_SHARE,
     ENGINE_THREADS,
     FRAGMENT_THREADS,
@@ -83,6 +84,7 @@ class FileSystem(Protocol):
     """
 
     def open(self, path: str, *, create: bool = False) -> File: ...
+    def open_read_only(self, path: str) -> File: ...
     def exists(self, path: str) -> bool: ...
     def list(self, path: str) -> list[str]: ...
     def make_directories(self, path: str) -> None: ...
@@ -136,6 +138,7 @@ class Pool(Enum):
     ENGINE = "engine"  # table queries in DuckDB, which releases the GIL; they wait for their input from LONG
     FRAGMENT = "fragment"  # the parts of table queries that data groups run in DuckDB
     LOG = "log"  # the durable log's writes, one after another
+    BACKUP = "backup"  # I/O of backups and restores, whose storage may stall
     PASSWORD = "password"  # password hashing, which is deliberately slow
 
 
@@ -297,6 +300,9 @@ class RealFileSystem:
     def open(self, path: str, *, create: bool = False) -> File:
         return _RealFile(os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o644))
 
+    def open_read_only(self, path: str) -> File:
+        return _RealFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+
     def exists(self, path: str) -> bool:
         return os.path.exists(path)
 
@@ -446,6 +452,7 @@ class RealWorkers:
             Pool.FRAGMENT: FRAGMENT_THREADS,
             Pool.LONG: LONG_THREADS_MAX,
             Pool.UPKEEP: MAINTENANCE_THREADS,
+            Pool.BACKUP: BACKUP_THREADS,
             Pool.PASSWORD: PASSWORD_THREADS,
         }
         self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}

@@ -1,1 +1,1 @@
-"""The node process: its arguments, directories, logs and ports, and the HTTP and MQTT servers."""
+"""The node process: its arguments, directories, logs and ports, and the HTTP, MQTT and PostgreSQL servers."""

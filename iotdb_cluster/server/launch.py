@@ -35,7 +35,11 @@ def run_in_home(arguments: NodeArguments, loaded: LoadedSettings, run: Callable[
         pid_file = lock_pid_file(home, process)
         start_logging(log_directory(home, process), os.environ, process)
     except BlockingIOError:
-        print(f"{home} is in use by the node with pid {running_node(home, process)}", file=sys.stderr)
+        print(
+            f"{home} is in use by the node with pid {running_node(home, process)}: give each node its own "
+            "directory with -home DIR, or run a local cluster with `iotdb start --nodes 3`",
+            file=sys.stderr,
+        )
         return DATA_UNUSABLE
     except OSError as error:
         print(f"the node cannot start: {error}", file=sys.stderr)

@@ -158,14 +158,24 @@ async def _serve(configuration: _Configuration) -> str:
     if link is not None:
         link.watch(request_stop, lambda: _follow_reload(configuration, node, in_loop))
     ports, opened = HeldPorts(addresses if link is None else own_addresses), list[PortThread]()
+    descriptors, postgres = DescriptorBudget(), contextlib.AsyncExitStack()
+
+    def on_serving() -> None:
+        node.context.exit_stack.push_async_callback(postgres.aclose)  # sessions end while the node can close queries
+        _on_serving(node, settings, link)
+
     try:
         await ports.wait_until_free(stop_requested)
         if stop_requested.done():
             return stop_requested.result()
-        opened += _open_ports(world.network, settings, node, configuration.machine_metrics())
-        await node.run(on_serving=lambda: _on_serving(node, settings, link))
+        opened += _open_ports(world.network, settings, node, descriptors, configuration.machine_metrics())
+        if settings.postgres_enabled:
+            await _open_postgres(world.network, node, descriptors, postgres)
+        if not stop_requested.done():
+            await node.run(on_serving)
         return await stop_requested
     finally:
+        await postgres.aclose()
         for port in opened:
             port.close()
         ports.close()
@@ -193,11 +203,14 @@ def _follow_reload(
 
 
 def _open_ports(
-    network: Network, settings: Settings, node: ClusterNode, machine: MachineMetrics | None
+    network: Network,
+    settings: Settings,
+    node: ClusterNode,
+    descriptors: DescriptorBudget,
+    machine: MachineMetrics | None,
 ) -> Iterator[PortThread]:
     """Open the web, InfluxDB and MQTT ports. A failure is only logged, because the node can run without them."""
     tls = settings.credentials.client_tls
-    descriptors = DescriptorBudget()
     descriptors.register(lambda: 0 if (clients := node.clients) is None else clients.connections)
     try:
         yield start_web(network, (settings.web_listen_host, settings.web_port), node, descriptors, tls, machine)
@@ -216,6 +229,20 @@ def _open_ports(
         yield start_mqtt(network, settings, node, descriptors, tls)
     except OSError as error:
         logger.warning("MQTT port %d: %s; the node runs without it", settings.mqtt_port, error)
+
+
+async def _open_postgres(
+    network: Network, node: ClusterNode, descriptors: DescriptorBudget, stack: contextlib.AsyncExitStack
+) -> None:
+    """Open the PostgreSQL port until `stack` is closed. A failure is only logged."""
+    from iotdb_cluster.server.postgres.listener import PostgresPort
+
+    port, settings = PostgresPort(node, descriptors), node.settings
+    stack.push_async_callback(port.close)
+    try:
+        await port.open(network, settings.postgres_listen_host, settings.postgres_port)
+    except OSError as error:
+        logger.warning("PostgreSQL port %d: %s; the node runs without it", settings.postgres_port, error)
 
 
 def _on_serving(node: ClusterNode, settings: Settings, link: SupervisorLink | None) -> None:

@@ -1,4 +1,4 @@
-"""Raises the open file limit, and keeps HTTP and MQTT connections from using the descriptors that storage needs."""
+"""Raises the open file limit, and keeps connections from using the descriptors that storage needs."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ def raise_file_limit(settings: Settings) -> None:
     """Raise the soft limit to what the configured connections need. Log a warning if that is not permitted."""
     connections = settings.web_connections_max * (1 + settings.influx_enabled)
     connections += settings.mqtt_connections_max * settings.mqtt_enabled
+    connections += settings.postgres_connections_max * settings.postgres_enabled
     wanted = max(OPEN_FILES_RECOMMENDED, math.ceil(connections / CONNECTIONS_FRACTION))
     soft, hard = _file_limits()
     if soft < min(wanted, hard):

@@ -110,6 +110,9 @@ class SimulatedDisk:
         self.calls = 0
 
     # --- world.FileSystem ---------------------------------------------------------------------------------------------
+    def open_read_only(self, path: str) -> File:
+        return self.open(path)
+
     def open(self, path: str, *, create: bool = False) -> File:
         path = _normalize(path)
         directory, name = self._parent(path)
@@ -551,6 +554,9 @@ class DiskMount:
         if self._generation != self._disk.generation:
             raise PowerCut
         return self._disk
+
+    def open_read_only(self, path: str) -> File:
+        return self.open(path)
 
     def open(self, path: str, *, create: bool = False) -> File:
         return self._live_disk().open(path, create=create)

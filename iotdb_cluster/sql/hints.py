@@ -13,7 +13,8 @@ _TABLES = (
     "a table session or /rest/table/v1, or enter the database in the console."
 )
 _TABLE_STATEMENT = re.compile(
-    r"\s*(?:show\s+(?:tables|create|current_database)|(?:create|drop|alter|truncate)\s+table|use|desc|describe|with)\b",
+    r"\s*(?:show\s+(?:tables|create|current_database)|(?:create|drop|alter|truncate)\s+table|use|desc|describe|with"
+    r"|(?:create(?:\s+or\s+replace)?|alter|drop|refresh|show)\s+materialized)\b",
     re.IGNORECASE,
 )
 _TABLE_NAME = re.compile(

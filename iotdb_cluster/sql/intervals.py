@@ -1,11 +1,9 @@
-"""Operations on sets of time intervals, and extraction of the time intervals from a condition."""
+"""Extracts the time intervals from a condition."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TypeAlias
-
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, complement, intersect, unite
 from iotdb_cluster.sql.ast.expressions import (
     Between,
     Binary,
@@ -19,36 +17,7 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.times import integer_of
 
-Intervals: TypeAlias = tuple[tuple[int, int], ...]
-"""Inclusive intervals of time: ascending, disjoint, and with a gap between neighbours."""
-
-ALL_TIME: Intervals = ((INT64_MIN, INT64_MAX),)
 _REVERSED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "=", "!=": "!="}
-
-
-def unite(parts: Sequence[Intervals]) -> Intervals:
-    result: list[tuple[int, int]] = []
-    for low, high in sorted(interval for part in parts for interval in part):
-        if result and low <= result[-1][1] + 1:
-            result[-1] = (result[-1][0], max(result[-1][1], high))
-        else:
-            result.append((low, high))
-    return tuple(result)
-
-
-def complement(part: Intervals) -> Intervals:
-    result, next_low = [], INT64_MIN
-    for low, high in part:
-        if next_low < low:
-            result.append((next_low, low - 1))
-        next_low = high + 1
-    if next_low <= INT64_MAX:
-        result.append((next_low, INT64_MAX))
-    return tuple(result)
-
-
-def intersect(parts: Sequence[Intervals]) -> Intervals:
-    return complement(unite([complement(part) for part in parts]))
 
 
 def _timestamp(node: Expression) -> int | None:

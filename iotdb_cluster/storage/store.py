@@ -598,6 +598,14 @@ class Store:
         """Return the files of all shards. May be called from any thread."""
         return [(shard.id, file.info) for shard in list(self._shards.values()) for file in list(shard.files)]
 
+    def memtable_sizes(self) -> list[tuple[ShardId, int]]:
+        """Return the size in bytes of every memtable. May be called from any thread."""
+        return [
+            (shard.id, memtable.bytes)
+            for shard in list(self._shards.values())
+            for memtable in (*(sealed.memtable for sealed in list(shard.sealed)), shard.active)
+        ]
+
     def oldest_unflushed(self, shard_id: ShardId) -> int | None:
         """Return the log index of a shard's oldest change that is not durable in the store, or None.
 

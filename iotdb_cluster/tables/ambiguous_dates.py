@@ -28,7 +28,9 @@ MISWRITTEN_DATE = re.compile(
 _THREE_NUMBERS = re.compile(r"[1-9][0-9]{3}([-/])[1-9][0-9]?\1[1-9][0-9]?")
 _ISO_DATE = re.compile("[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _LIKELY_DATE = re.compile(rf"{_YEAR}.(?:[1-9]|{_MONTH}).(?:[1-9]|{_DAY})")
-_SHORT_OFFSET = re.compile(r"(?<=[0-9])[-+](?:0[0-9]|1[0-4])(?:00|30|45)?(?![\w.:])")
+# The offset of an unquoted time. Other numbers after a sign are added to the time.
+UTC_OFFSET = r"[-+](?:[0-9]{2}:[0-9]{2}|(?:0[0-9]|1[0-4])(?:00|30|45)?(?![\w.:]))"
+_SHORT_OFFSET = re.compile(r"(:[0-9.]++[-+][0-9]{2})([0-9]{2})?$")
 _PRODUCT = re.compile(r"\s*+(?!/\*)[*/%]")
 
 
@@ -45,12 +47,9 @@ def is_arithmetic(text: str, start: int, end: int, previous: str = "") -> bool:
     return may_be_arithmetic(date) and (not _LIKELY_DATE.fullmatch(date) or bool(_PRODUCT.match(text, end)))
 
 
-def check_offset(text: str, start: int, end: int) -> None:
-    """Refuse a time that is followed by an offset such as +02, which would be added as a number."""
-    if ":" in text[start:end] and (offset := _SHORT_OFFSET.match(text, end)):
-        raise semantic_error(
-            f"{abbreviate(text[start : offset.end()])} is ambiguous: write an offset as +HH:MM, or a sum with spaces"
-        )
+def with_full_offset(time: str) -> str:
+    """Rewrite a time's offset +HH or +HHMM as +HH:MM."""
+    return _SHORT_OFFSET.sub(lambda offset: f"{offset[1]}:{offset[2] or '00'}", time)
 
 
 def ambiguous_date(text: str) -> CallerError:

@@ -7,6 +7,7 @@ from functools import cached_property
 
 import msgspec
 
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.common.value_types import ClientType
 
@@ -65,6 +66,30 @@ class TreeSource(msgspec.Struct, frozen=True, array_like=True):
     restrict: bool = False
 
 
+class Rollup(msgspec.Struct, frozen=True):
+    """The definition of a materialized view, whose columns are the results of `query` in order.
+
+    * `zone` is the time zone in which the query runs, and `windows` identifies the time windows that it groups by.
+    * `owner` is the user whose privileges it runs with, or None for the administrator.
+    * The source is bound by id, and `source_columns` has the column id for each name in the query, so renames have no
+      effect.
+    * `revision` counts the replacements of the query.
+    * Expiry may have deleted source rows before `expired_before`.
+    * `stale_since_ms` is set during the first fill and after a failure, so that the lag survives a change of leader.
+    """
+
+    query: str
+    zone: str
+    windows: tuple[int, ...]
+    owner: str | None
+    source_database: str
+    source_id: int
+    source_columns: tuple[tuple[str, int], ...]
+    revision: int = 0
+    expired_before: int = INT64_MIN
+    stale_since_ms: int | None = None
+
+
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """A table, a view over the tree (`view` is set), or a table of information_schema.
 
@@ -76,6 +101,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     * `keeps_backslashes` is set for tables created from cluster level 6 on. In older ones, line protocol may have
       stored two backslashes as one.
     * `imported_from` is the database of the InfluxDB export that was imported into the table.
+    * `rollup` is set for a materialized view, which is stored like a table.
     """
 
     database: str
@@ -91,6 +117,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     line_source: LineSource | None = None
     keeps_backslashes: bool = False
     imported_from: str = ""
+    rollup: Rollup | None = None
 
     @property
     def full_name(self) -> str:

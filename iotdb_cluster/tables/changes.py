@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
@@ -117,6 +117,26 @@ class DeclareLines(CatalogChange, frozen=True):
     imported_from: str = ""
 
 
+class DefineRollup(CatalogChange, frozen=True):
+    """Create a materialized view, or `replace` the query of an existing one and keep its rows. Since level 6."""
+
+    table: str
+    columns: tuple[TableColumn, ...]
+    rollup: Rollup
+    ttl_ms: int | None
+    comment: str | None
+    if_not_exists: bool
+    replace: bool
+
+
+class RecordRefresh(CatalogChange, frozen=True):
+    """Store the refresh state of a materialized view; see `Rollup`. Since level 6."""
+
+    table_id: int
+    expired_before: int
+    stale_since_ms: int | None
+
+
 AnyChange: TypeAlias = (
     CreateDatabase
     | AlterDatabase
@@ -132,4 +152,6 @@ AnyChange: TypeAlias = (
     | RecordLineSource
     | CreateLineDatabase
     | DeclareLines
+    | DefineRollup
+    | RecordRefresh
 )

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, complement, intersect
 from iotdb_cluster.schema import PathPattern, split_path
-from iotdb_cluster.sql.intervals import ALL_TIME, Intervals, complement, intersect
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_column

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import string
 from enum import IntEnum
 
 from iotdb_cluster.common.errors import CallerError, Status
@@ -25,6 +26,26 @@ class TableStatus(IntEnum):
     DIVISION_BY_ZERO = 751
 
 
+_SQLSTATES: dict[int, str] = {
+    TableStatus.DATABASE_NOT_EXIST: "3D000",
+    TableStatus.TABLE_NOT_EXIST: "42P01",
+    TableStatus.COLUMN_NOT_EXIST: "42703",
+    TableStatus.SEMANTIC_ERROR: "0A000",
+    TableStatus.NUMERIC_OVERFLOW: "22003",
+    TableStatus.DIVISION_BY_ZERO: "22012",
+}
+_BASE_36 = string.digits + string.ascii_uppercase
+_PACKED_SQLSTATE_MIN = int("01000", 36)
+
+
+class SemanticError(CallerError):
+    """A statement is well-formed, but invalid or not supported."""
+
+    def __init__(self, message: str, sqlstate: str) -> None:
+        super().__init__(Status.QUERY_PROCESS_ERROR, message, detailed_code=TableStatus.SEMANTIC_ERROR)
+        self.sqlstate = sqlstate
+
+
 class RejectedLines(CallerError):
     """An error for rejected lines of line protocol. `lines` has the numbers and messages of the first ones."""
 
@@ -42,8 +63,25 @@ def table_error(code: TableStatus, message: str) -> CallerError:
     return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=code)
 
 
-def semantic_error(message: str) -> CallerError:
-    return table_error(TableStatus.SEMANTIC_ERROR, message)
+def semantic_error(message: str, sqlstate: str = "0A000") -> CallerError:
+    """Return the error for an invalid statement. PostgreSQL clients get `sqlstate`, by default "not supported"."""
+    return SemanticError(message, sqlstate)
+
+
+def postgres_error(message: str, sqlstate: str) -> CallerError:
+    """Return an error for PostgreSQL clients only. Its detailed code carries the SQLSTATE between nodes."""
+    return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=int(sqlstate, 36))
+
+
+def sqlstate_of(error: CallerError) -> str:
+    """Return the SQLSTATE of an error in a query's text or values, and '' for any other error."""
+    if isinstance(error, SemanticError):
+        return error.sqlstate
+    if error.code == Status.SQL_PARSE_ERROR:
+        return "42601"
+    if error.detailed_code >= _PACKED_SQLSTATE_MIN:
+        return "".join(_BASE_36[error.detailed_code // 36**place % 36] for place in range(4, -1, -1))
+    return _SQLSTATES.get(error.detailed_code, "")
 
 
 def syntax_error(message: str) -> CallerError:

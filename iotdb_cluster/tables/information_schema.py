@@ -16,6 +16,8 @@ _COLUMNS = {
     "columns": "database table_name column_name | datatype category status comment",
     "databases": "database | ttl(ms) schema_replication_factor:INT32 data_replication_factor:INT32 "
     "time_partition_interval:INT64 schema_region_group_num:INT32 data_region_group_num:INT32",
+    "materialized_views": "database table_name | source owner state lag_seconds:DOUBLE last_error "
+    "frozen_before:TIMESTAMP definition",
     "queries": "query_id | start_time:TIMESTAMP datanode_id:INT32 elapsed_time:FLOAT statement",
     "tables": "database table_name | ttl(ms) status comment table_type",
     "views": "database table_name | view_definition",
@@ -44,6 +46,8 @@ def database_row(database: Database, replication: int, interval: int, groups: in
 
 def table_row(table: Table) -> Row:
     kind = "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
+    if table.rollup is not None:
+        kind = "MATERIALIZED VIEW"
     return table.database, table.name, ttl_text(table.ttl_ms), STATUS, table.comment, kind
 
 
@@ -77,6 +81,9 @@ def ttl_clause(ttl_ms: int | None) -> str:
 
 def definition(table: Table) -> str:
     """Return the statement that creates a table or view."""
+    if table.rollup is not None:
+        head = f"{quoted_name(table.name)}{_comment(table.comment)} {ttl_clause(table.ttl_ms)}"
+        return f"CREATE MATERIALIZED VIEW {head} AS {table.rollup.query}"
     columns = ",".join(
         f"{quoted_name(column.name)} {column.type.name} {column.category.name}"
         + ("" if column.source in (None, column.name) else f" FROM {display_path(column.source or '')}")

@@ -93,7 +93,8 @@ class _AlignedStates:
     """A field's partial aggregates, aligned with the result rows whose ascending keys are `cells`."""
 
     def __init__(self, states: States, cells: Int64Array) -> None:
-        rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
+        is_full = np.array_equal(cells, states.keys)
+        rows = np.arange(len(cells)) if is_full else np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
         matched = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
         self.partials = states.partials if len(matched) == len(rows) else take(states.partials, matched)
         self.rows, self._count = rows[matched], len(cells)

@@ -8,8 +8,10 @@ from typing import ClassVar, NamedTuple, TypeAlias
 import msgspec
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.columns import ColumnSpec
+from iotdb_cluster.tables.errors import semantic_error
 
 
 class TableStatement(msgspec.Struct, frozen=True):
@@ -30,12 +32,44 @@ class SetDialect(TableStatement, frozen=True):
     tables: bool
 
 
+class RelationKind(Enum):
+    """The keywords by which a statement refers to a table or view."""
+
+    TABLE = "TABLE"
+    VIEW = "VIEW"
+    MATERIALIZED_VIEW = "MATERIALIZED VIEW"
+
+
+def check_kind(table: Table, kind: RelationKind | None) -> None:
+    """Raise CallerError unless `kind` is None or fits the table. TABLE also fits a view over the tree."""
+    if kind is RelationKind.MATERIALIZED_VIEW and table.rollup is None:
+        raise semantic_error(f"'{table.full_name}' is not a materialized view")
+    if kind is RelationKind.VIEW and table.view is None and table.rollup is None:
+        raise semantic_error(f"'{table.full_name}' is a table, not a view")
+    if kind is RelationKind.TABLE and table.rollup is not None:
+        raise semantic_error(f"'{table.full_name}' is a materialized view: write MATERIALIZED VIEW instead of TABLE")
+
+
 class Define(TableStatement, frozen=True):
     """A statement that changes the catalog. `columns` are resolved later into its `CreateTable` or `AddColumns`."""
 
     change: AnyChange
     columns: tuple[ColumnSpec, ...] = ()
     partition_interval: int | None = None  # the TIME_PARTITION_INTERVAL property of a database
+    kind: RelationKind | None = None  # what the changed table must be
+
+
+class CreateMaterializedView(TableStatement, frozen=True):
+    table: GrantScope
+    query: str
+    ttl_ms: int | None
+    comment: str | None
+    if_not_exists: bool
+    replace: bool
+
+
+class RefreshMaterializedView(TableStatement, frozen=True):
+    table: GrantScope
 
 
 class TableFlush(TableStatement, frozen=True):
@@ -150,7 +184,7 @@ class ShowCreate(_WithRows, frozen=True):
     """SHOW CREATE for a table or view, or for a database if the scope has no table."""
 
     scope: GrantScope
-    only_view: bool = False
+    kind: RelationKind | None = None
 
 
 class ShowCurrent(_WithRows, frozen=True):

@@ -49,7 +49,7 @@ def families(cluster: Processes) -> list[Any]:
 @pytest.fixture(scope="module")
 def metrics(families: list[Any]) -> dict[str, set[str]]:
     """Return the label names of each metric."""
-    labels_by_metric: dict[str, set[str]] = {}
+    labels_by_metric: dict[str, set[str]] = {family.name: set() for family in families if family.type == "gauge"}
     for sample in (sample for family in families for sample in family.samples):
         labels_by_metric.setdefault(sample.name, set()).update(sample.labels)
     return labels_by_metric

@@ -1,10 +1,14 @@
 """Runs the stock clients, both 0.12 and the newest, against a cluster of real processes.
 
     python -m tests.clients.run [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
+                                [pgjdbc] [pgx] [node-postgres] [superset]
 
 Starts three nodes on free ports, builds this directory's programs outside the repository, and runs each against all
 nodes. Java needs a JDK and Maven, Go its module proxy, and the newest Python client `make env`. Prints one JSON object
 per target, with "skipped" if a tool is missing. Exits with 0 only if no target failed.
+
+The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Superset takes minutes
+to install, and runs only if it is named.
 """
 
 import argparse
@@ -23,12 +27,14 @@ from typing import Any
 
 from tests.clients.documented_programs import Program, programs
 from tests.support.newest_client import newest_python
+from tests.support.postgres_port import postgres_node
 from tests.support.processes import ROOT, Processes
+from tests.support.sample_plant import TABLE_STATEMENTS
 
 HERE = Path(__file__).parent
 
 
-BUILD_S_MAX = 300
+BUILD_S_MAX = 900
 RUN_S_MAX = 300
 LINES_SHOWN = 40
 HOST = "127.0.0.1"
@@ -53,20 +59,53 @@ def build(command: list[str], directory: Path) -> None:
         raise RuntimeError(f"{command[0]} failed: {(process.stdout + process.stderr).strip()[-2_000:]}")
 
 
-def run_java(sources: str, name: str, parts: list[str], cluster: Processes, scratch: Path) -> dict[str, Any]:
+def java_command(sources: str, name: str, scratch: Path) -> list[str]:
     require_tools("java", "javac", "mvn")
     classes = scratch / "java"
     path = scratch / "classpath"
     goals = ["compile", "dependency:build-classpath", f"-Dmdep.outputFile={path}", f"-Dinto={classes}"]
     build(["mvn", "-q", "-B", *goals], HERE / sources)
     classpath = f"{classes / 'classes'}{os.pathsep}{path.read_text().strip()}"
-    return run(["java", ADD_OPENS, "-cp", classpath, name, HOST, ports(cluster), *parts], cluster)
+    return ["java", ADD_OPENS, "-cp", classpath, name]
+
+
+def go_command(sources: str, scratch: Path) -> list[str]:
+    require_tools("go")
+    build(["go", "build", "-o", str(scratch / "clients"), "."], HERE / sources)
+    return [str(scratch / "clients")]
+
+
+def node_command(scratch: Path) -> list[str]:
+    require_tools("node", "npm")
+    shutil.copytree(HERE / "postgres_node", scratch / "node")
+    build(["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund"], scratch / "node")
+    return ["node", str(scratch / "node" / "main.mjs")]
+
+
+def superset_command(scratch: Path) -> list[str]:
+    """Install Superset, unless SUPERSET_PYTHON names an interpreter that has it."""
+    if (python := os.environ.get("SUPERSET_PYTHON")) is None:
+        python = str(scratch / "venv" / "bin" / "python")
+        build([sys.executable, "-m", "venv", "venv"], scratch)
+        build([python, "-m", "pip", "install", "--no-compile", "-r", "requirements/superset.txt"], ROOT)
+    return [python, str(HERE / "superset_chart.py"), str(scratch)]
+
+
+def run_java(sources: str, name: str, parts: list[str], cluster: Processes, scratch: Path) -> dict[str, Any]:
+    return run([*java_command(sources, name, scratch), HOST, ports(cluster), *parts], cluster)
 
 
 def run_go(sources: str, cluster: Processes, scratch: Path) -> dict[str, Any]:
-    require_tools("go")
-    build(["go", "build", "-o", str(scratch / "clients"), "."], HERE / sources)
-    return run([str(scratch / "clients"), HOST, ports(cluster)], cluster)
+    return run([*go_command(sources, scratch), HOST, ports(cluster)], cluster)
+
+
+def run_postgres_client(prepare: Callable[[Path], list[str]], _cluster: Processes, scratch: Path) -> dict[str, Any]:
+    command = prepare(scratch)
+    with postgres_node(scratch / "server") as node:
+        node.execute(*TABLE_STATEMENTS)
+        outcome = run([*command, HOST, str(node.port)], node.cluster)
+        complaints = node.cluster.complaints()
+    return {"ok": False, "said": complaints[:LINES_SHOWN]} if complaints else outcome
 
 
 def run_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
@@ -160,13 +199,19 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "newest-go": partial(run_go, "newest_go"),
     "newest-python": run_newest_python,
     "documents": run_documents,
+    "pgjdbc": partial(run_postgres_client, partial(java_command, "postgres_java", "Postgres")),
+    "pgx": partial(run_postgres_client, partial(go_command, "postgres_go")),
+    "node-postgres": partial(run_postgres_client, node_command),
+    "superset": partial(run_postgres_client, superset_command),
 }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="stock clients against a cluster of real processes")
-    parser.add_argument("targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; default: all")
-    targets = parser.parse_args().targets or list(TARGETS)
+    parser.add_argument(
+        "targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; default: all but superset"
+    )
+    targets = parser.parse_args().targets or [target for target in TARGETS if target != "superset"]
     unknown = [target for target in targets if target not in TARGETS]
     if unknown:
         parser.error(f"no such target: {', '.join(unknown)}")

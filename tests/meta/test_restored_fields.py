@@ -15,7 +15,7 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
 
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
@@ -26,7 +26,9 @@ RESTORED = {
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes imported_from",
+    "line_source keeps_backslashes imported_from rollup",
+    "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
+    "stale_since_ms",
     "TableColumn": "name type category id comment source spelling typed_weeks",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
@@ -46,6 +48,7 @@ QUERY = {"statement": "CREATE", "select": "SELECT", "zone": "UTC", "every": 10, 
 FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, comment="l/s")
 VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
 LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Flow", typed_weeks=(3, 4))
+ROLLUP = Rollup("SELECT ...", "Europe/Rome", (60, 5), "anna", "plant", 1, (("flow", 1),), 2, 300, 400)
 TABLE_CHANGES = (
     changes.CreateDatabase("plant", 7_000),
     changes.CreateTable("plant", "pumps", (FIELD,), comment="all pumps"),
@@ -53,6 +56,7 @@ TABLE_CHANGES = (
     changes.CreateTable("plant", "tree", (VIEW_FIELD,), view=TreeSource("root.plant", restrict=True)),
     changes.CreateLineDatabase("plant", DefaultPolicy("Plant", "raw", 7_000)),
     changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False, "old"),
+    changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
 )
 DATABASES = ("root.plant", "root.fleet")
 
@@ -232,7 +236,7 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
     for group in target.databases(dropping=True, hidden=True):
         apply(target, commands.finish_drop(NO_REQUEST, group.id))
         states.append(target.restoring)
-    assert states == [True, True, True, False]
+    assert states == [True, True, True, True, False]
 
 
 @pytest.mark.parametrize(

@@ -194,7 +194,7 @@ def test_replica_shift_waits_for_the_slot_moves_of_its_group() -> None:
     assert {step.group for step in next_steps(view) if isinstance(step, ShiftGroup)} == {1, 4}
     moving = replace(view, moves=(move,))
     assert next_steps(moving) == []
-    assert waiting_for(moving) == ["move 9: 1 slots from group 1 to group 4"]
+    assert waiting_for(moving) == ["move 9: 1 slot from group 1 to group 4"]
 
 
 def test_slot_move_to_a_leaving_node_is_cancelled() -> None:

@@ -13,6 +13,7 @@ from hypothesis import strategies as some
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals, complement, intersect, unite
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import intervals as filters
 from iotdb_cluster.query.expressions.patterns import compile_regex, like_pattern
@@ -23,7 +24,6 @@ from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Member, Path, TimeOperand, Unary, Untyped
 from iotdb_cluster.sql.ast.queries import Query
-from iotdb_cluster.sql.intervals import Intervals, complement, intersect, unite
 
 UNIVERSE = [*range(-20, 21), INT64_MIN, INT64_MIN + 1, INT64_MAX - 1, INT64_MAX]
 TIMES = np.array(sorted(UNIVERSE), np.int64)

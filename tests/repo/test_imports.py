@@ -82,9 +82,10 @@ CLUSTER_LAYERS: dict[str, set[str]] = {
     "coordinator": {"config", "transport", "replicas", "maintenance"},
     "membership": {"config", "log", "multiraft", "transport", "replicas"},
     "slot_moves": {"config", "log", "multiraft", "transport", "replicas", "maintenance"},
+    "backup": {"multiraft", "transport", "replicas", "maintenance", "coordinator", "membership", "slot_moves"},
     "operations": {
         *("config", "log", "multiraft", "transport", "replicas", "maintenance"),
-        *("coordinator", "membership", "slot_moves"),
+        *("coordinator", "membership", "slot_moves", "backup"),
     },
 }
 # The subpackages of these packages, lowest first. Each may import only those before it.

@@ -2,14 +2,17 @@
 
 import json
 import re
+import shlex
 import shutil
 import tomllib
 from pathlib import Path
+from string import Template
 
 import pytest
 import yaml
 
 from iotdb_cluster.cli.main import COMMANDS
+from iotdb_cluster.cli.nodetool.commands import main as nodetool
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
 
@@ -47,6 +50,7 @@ def reachable_ports(settings: Settings) -> set[int]:
         settings.address.client_port: settings.client_listen_host,
         settings.web_port: settings.web_listen_host,
         settings.mqtt_port: settings.mqtt_listen_host,
+        settings.postgres_port: settings.postgres_listen_host,
         settings.influx_port: settings.influx_listen_host,
     }
     return {port for port, host in listeners.items() if host in ("", "0.0.0.0")}
@@ -65,7 +69,7 @@ def test_docker_image_installs_all_dependencies_from_lock_file() -> None:
 
 def test_the_exposed_ports_of_the_image_are_reachable(tmp_path: Path) -> None:
     settings = container_settings(json.loads(instructions("CMD")[0]), tmp_path)
-    assert reachable_ports(settings) == {55_560, 18_080, 1883, 8086}
+    assert reachable_ports(settings) == {55_560, 18_080, 1883, 8086, 5432}
     assert reachable_ports(settings) <= set(map(int, instructions("EXPOSE")[0].split()))
     assert settings.web_plain_passwords  # a browser on the host does not come from the container's loopback
 
@@ -102,3 +106,14 @@ def test_deployments_restart_failed_nodes_but_not_removed_ones() -> None:
     for service in SERVICES.values():
         assert service["restart"] == "unless-stopped"
         assert parse_arguments([str(word) for word in service["command"][1:]]).idle_if_refused
+
+
+def test_the_backup_service_runs_valid_commands() -> None:
+    unit = (ROOT / "deploy/iotdb-backup.service").read_text()
+    variables = dict(word.split("=") for line in re.findall(r"\nEnvironment=(.*)", unit) for word in shlex.split(line))
+    options = {}
+    for line in re.findall(r"\nExecStart=\S+ nodetool (.*)", unit):
+        name, *arguments = Template(line).substitute(variables).split()
+        options[name] = nodetool.commands[name].make_context(name, arguments).params
+    assert list(options) == ["backup", "prune"]
+    assert options["backup"]["repository"] == options["prune"]["repository"] == "/var/backups/iotdb"

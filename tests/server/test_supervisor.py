@@ -14,6 +14,7 @@ from typing import Any
 
 import influxdb
 import paho.mqtt.publish
+import psycopg
 import pytest
 import requests
 from iotdb.Session import Session
@@ -49,6 +50,7 @@ class Machine:
         self.meta_port, self.data_port, self.port = 9003 + offset, 40010 + offset, 55560 + offset
         self.nodetool_port, self.web_port, self.mqtt_port = 31999 + offset, 18080 + offset, self.port + 1
         self.influx_port = self.port + 2
+        self.postgres_port = self.port + 3
         self.seed = f"{self.host}:{self.meta_port}"
         self.conf = self.home / "conf"
         self.conf.mkdir(parents=True)
@@ -142,6 +144,7 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
 def test_supervisor_shares_ports_restarts_killed_process_and_exits_on_removal(machines: list[Machine]) -> None:
     first, second, _ = machines
     first.configure(seed_nodes=first.seed, default_replica_num=1, enable_mqtt_service="true", enable_influx_port="true")
+    first.configure(enable_postgres_port="true", postgres_host=first.host, postgres_port=first.postgres_port)
     supervisor = first.start("--processes", "3")
     first.wait_for(f"serves clients on port {first.port} with 3 of 3 processes")
     assert first.log().count("serves clients") == 1
@@ -158,6 +161,14 @@ def test_supervisor_shares_ports_restarts_killed_process_and_exits_on_removal(ma
     for value in range(3):  # a new connection each, which the supervisor passes to any process
         with closing(influxdb.InfluxDBClient(first.host, first.influx_port, database="lines")) as lines:
             assert lines.write_points([f"m v={value} {value}"], "ms", protocol="line")
+    with ExitStack() as stack:
+        url = f"postgresql://root:root@{first.host}:{first.postgres_port}/lines"
+        caller, *others = [stack.enter_context(closing(psycopg.connect(url))) for _ in range(3)]
+        assert first.metric("iotdb_postgres_sessions") == {"1": 1, "2": 1, "3": 1}
+        for other in others:
+            assert caller.execute("SELECT pg_terminate_backend(%s)", [other.info.backend_pid]).fetchone() == (True,)
+            with pytest.raises(psycopg.OperationalError):
+                other.execute("SHOW jit")
 
     first.configure(slow_query_threshold=4_000)
     with first.session() as session:

@@ -1,5 +1,7 @@
 """A `TableReader` over rows in Python lists, written with plain loops, and a driver that runs queries on it."""
 
+from __future__ import annotations
+
 import math
 from bisect import bisect
 from collections import Counter
@@ -13,6 +15,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import TextColumn, decode_blobs
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext
@@ -24,6 +27,8 @@ from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, 
 from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
 from iotdb_cluster.tables.select.footprint import built_string_bytes
+from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
+from iotdb_cluster.tables.select.postgres.execution import PostgresExecution, result_columns
 
 NOW_MS = 1_750_000_000_000
 
@@ -179,6 +184,28 @@ class MemoryTables:
         rows = [row for batch in batches for row in zip(*map(cells, batch.columns, kinds), strict=True)]
         return [f"{name}:{kind.name}" for name, kind in execution.columns], rows
 
+    def postgres_query(self, text, parameters=(), *, zone=UTC, precision="ms", pushdown=True):
+        """Run a query of the PostgreSQL dialect. Return the header as "name:type", and the rows."""
+        options = TableQueryOptions(
+            ParseContext(zone, NOW_MS, precision),
+            "db",
+            pushdown,
+            dialect=POSTGRES_DIALECT,
+            session=PostgresSession("db", "root", 1, {}),
+            parameters=tuple(BoundParameter(*pair) for pair in parameters),
+        )
+        with closing(shared_engine().connect()) as connection:
+            execution = PostgresExecution(connection, self, options, read)
+            batches = [finish(execution.start(text, 1_000))]
+            while not execution.ended:
+                batches.append(execution.fetch(1_000))
+        rows = [
+            row
+            for batch in filter(len, batches)
+            for row in zip(*(c.to_pylist() for c in batch.arrow.columns), strict=True)
+        ]
+        return [f"{name}:{kind.name}" for name, kind in result_columns(execution.columns, execution.types)], rows
+
 
 def fragment_results(scan):
     """Run a fragment on two interleaved halves of the rows, without those that its bounds allow to skip."""
@@ -192,7 +219,7 @@ def fragment_results(scan):
         if scan.low <= row["time"] <= scan.high
     ]
     for name, (low, high) in fragment.bounds.items():
-        rows = [row for row in rows if row[name] is not None and low <= row[name] <= high]
+        rows = [row for row in rows if row[name] is not None and not (row[name] < low or row[name] > high)]
     schema = pa.schema(
         {"device": pa.int32()} | {name: ARROW_TYPES[column.type] for name, column in fragment.inputs.items()}
     )

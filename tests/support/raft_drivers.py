@@ -353,4 +353,5 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
     defaults = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())
+    del defaults["write_latencies"], defaults["query_latencies"]
     return NodeContext(**{**defaults, "world": world, "calls": calls, **parts})

@@ -13,11 +13,14 @@ SETTINGS = {"replication": 1, "partition_interval_ms": 604_800_000, "memtable_fl
 Files = dict[str, bytes]
 
 
-def run_job(trial: Trial, name: str) -> dict[str, Any]:
-    job = trial.send_command(1, name, directory="/backup")
-    while not job["ended"]:
+def run_job(trial: Trial, name: str, node: int = 1, **arguments: Any) -> dict[str, Any]:
+    trial.send_command(node, name, **(arguments or {"directory": "/backup"}))
+    return wait_for_job(trial, node)
+
+
+def wait_for_job(trial: Trial, node: int = 1) -> dict[str, Any]:
+    while not (job := trial.send_command(node, "job"))["ended"]:
         trial.simulation.run_until(200)
-        job = trial.send_command(1, "job")
     return job
 
 

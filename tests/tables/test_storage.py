@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.cluster.backup.restore.metadata import MetadataRestore
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.cluster.operations.restore_metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.cluster.slot_moves import FileFetcher
 from iotdb_cluster.common.errors import CallerError
@@ -130,7 +130,7 @@ def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> No
         sql("CREATE TABLE m (site TAG, v INT32)")
         sql("INSERT INTO m VALUES (1, 'a', 1)")
         with (
-            patch("iotdb_cluster.cluster.operations.backup.barrier_at_leader", before_the_copy),
+            patch("iotdb_cluster.cluster.backup.capture.barrier_at_leader", before_the_copy),
             patch.object(FileFetcher, "end", after_the_copy),
         ):
             assert not run_job(source, "backup")["failure"]

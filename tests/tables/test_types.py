@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from iotdb_cluster.tables.errors import TableStatus
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -39,3 +40,10 @@ def test_statement_with_malformed_date_changes_no_rows(sql: SqlSession) -> None:
     assert sql.code("DELETE FROM t WHERE time > 2099-04") == 701
     assert sql.code("INSERT INTO t(time, k, temp) VALUES (2099-04, 'a', 1)") == 701
     assert sql("SELECT time FROM t") == [(5000,), (5000,)]
+
+
+def test_insert_select_rounds_doubles_to_float(sql: SqlSession) -> None:
+    sql("CREATE TABLE means (temp FLOAT)")
+    sql("INSERT INTO means SELECT time, avg(temp) FROM t GROUP BY time")
+    assert sql.code("INSERT INTO means SELECT 1, 1e300") == TableStatus.TYPE_MISMATCH
+    assert sql("SELECT time, temp FROM means") == [(5000, pytest.approx(20.65))]

@@ -20,6 +20,7 @@ from iotdb_cluster.cli.client.connection import (
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
@@ -154,7 +155,7 @@ def export_command(
             "apostrophe. iotdb import removes it; --no-formula-escape turns this off."
         )
     if output is not None:
-        click.echo(f"{output}: {rows:,} rows")
+        click.echo(f"{output}: {count_of(rows, 'rows')}")
 
 
 if __name__ == "__main__":

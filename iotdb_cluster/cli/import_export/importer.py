@@ -29,6 +29,7 @@ from iotdb_cluster.cli.import_export.import_rejects import RejectedRowWriter
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted
 from iotdb_cluster.cli.import_export.import_state import ImportProgress, ResumeFile, state_path
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
+from iotdb_cluster.common.wording import count_of
 
 SAVE_EVERY_S = 1.0
 
@@ -204,10 +205,12 @@ class _InputImport:
         for remark in planned.remarks():
             self._print_lines(remark)
         if rejected is None:
-            self._print_lines(f"{planned.title}: {stored_now:,} points {'read' if dry_run else 'stored'} {speed}")
+            self._print_lines(
+                f"{planned.title}: {count_of(stored_now, 'points')} {'read' if dry_run else 'stored'} {speed}"
+            )
             if progress.refused:
                 self._print_lines(
-                    f"{progress.refused:,} errors; older values remain visible where newer ones are missing"
+                    f"{count_of(progress.refused, 'errors')}; older values remain visible where newer ones are missing"
                 )
             return
         total, records = progress.rows + progress.refused, planned.record_name
@@ -226,9 +229,9 @@ class _InputImport:
         else:
             devices = len({device for device, _ in self._series})
             self._print_lines(
-                f"{progress.rows} of {total} {records} were imported" if progress.refused else "Import completely!",
-                f"{progress.rows:,} {records}: {progress.counts.stored:,} points, {len(self._series):,} series of "
-                f"{devices:,} devices, {speed}",
+                f"{progress.rows} of {total} {records} were imported" if progress.refused else "Import complete",
+                f"{count_of(progress.rows, records)}: {count_of(progress.counts.stored, 'points')}, "
+                f"{len(self._series):,} series of {count_of(devices, 'devices')}, {speed}",
             )
         self._print_lines(str(progress.counts))
 

@@ -30,6 +30,7 @@ from iotdb_cluster.cli.import_export.tree_rows import tree_tablets
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
@@ -119,7 +120,8 @@ class _LineInput(PlannedInput):
         self._remarks: dict[str, None] = {}
 
     def describe(self) -> list[str]:
-        return [f"{self.title}: {self._file.points:,} lines of line protocol, with timestamps in {self._file.unit}"]
+        lines = count_of(self._file.points, "lines")
+        return [f"{self.title}: {lines} of line protocol, with timestamps in {self._file.unit}"]
 
     def remarks(self) -> list[str]:
         truncated = f"{self._truncated:,} timestamps were truncated to {self._clock.precision}"

@@ -33,6 +33,7 @@ from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_n
 from iotdb_cluster.cli.tsfile.reader import TsFileBlock, TsFileReader
 from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import dialect_of_release
 from iotdb_cluster.sql.names import display_path
 
@@ -73,7 +74,7 @@ class _FileBatch(ImportBatch):
 
     def _refuse_rejected(self, rejection: RejectedValues, points: int) -> None:
         name = destination_name(self.tablets[rejection.tablet], rejection.column)
-        self.report(f"{points:,} points of {name}: {rejection.reason}")
+        self.report(f"{count_of(points, 'points')} of {name}: {rejection.reason}")
 
 
 class TsFileInput(PlannedInput):
@@ -163,7 +164,7 @@ class TsFileInput(PlannedInput):
         return sum(self._sizes)
 
     def describe(self) -> list[str]:
-        return [f"Skipping {self._skipped:,} files of IoTDB's internal databases"] if self._skipped else []
+        return [f"Skipping {count_of(self._skipped, 'files')} of IoTDB's internal databases"] if self._skipped else []
 
     def remarks(self) -> list[str]:
         lines = [

@@ -43,6 +43,9 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
     @click.option(
         "--precision", type=click.Choice(list(PER_SECOND)), help="Unit of a new cluster's timestamps (default: ms)."
     )
+    @click.option(
+        "--postgres", is_flag=True, help="Enable the read-only PostgreSQL port (5432), also for later starts."
+    )
     @click.option("--add", is_flag=True, help="Add a node, and wait until it has joined and received its data.")
     def start(
         nodes: int | None,
@@ -51,6 +54,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
         data: Path,
         port_offset: int | None,
         precision: str | None,
+        postgres: bool,
         add: bool,
     ) -> None:
         if nodes is not None and named is not None:
@@ -58,11 +62,13 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
         options = nodes if named is None else named, replication, port_offset, precision
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # unwinding stops the nodes that were started
         try:
+            cluster = LoopbackCluster(data)
+            cluster.enables_postgres = postgres
             if add:
-                _add(LoopbackCluster(data), options)
+                _add(cluster, options)
             else:
                 _start(
-                    LoopbackCluster(data),
+                    cluster,
                     default_nodes,
                     options,
                     "" if str(data) == directory else f" --data {quote(str(data))}",
@@ -109,9 +115,13 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
     if started:
         click.echo(f"{len(started)} of {len(present)} nodes started in {time.monotonic() - started_at:.1f} s")
     else:
-        click.echo(f"all {len(present)} nodes are running")
+        click.echo(f"all {len(present)} nodes are running" if len(present) > 1 else "the node is running")
     click.echo(f"clients connect to 127.0.0.1, port {ports}, user root, password root")
     click.echo(f"console: http://127.0.0.1:{first.web_port}")
+    if first.postgres_port is not None:
+        click.echo(f"PostgreSQL clients: postgresql://root@127.0.0.1:{first.postgres_port}/DATABASE")
+    if cluster.enables_postgres and any(member.postgres_port is None for member in present):
+        click.echo("warning: --postgres has no effect on running nodes: stop them, and repeat this command", err=True)
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
     click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
     steps = [

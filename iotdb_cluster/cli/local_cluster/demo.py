@@ -84,7 +84,9 @@ def _run(cluster: LoopbackCluster, data: Path) -> None:
             f"lost the connection to the demo node: {error}; see {node.directory}/logs", UNREACHABLE
         ) from None
     click.echo(f"\nConsole:    http://127.0.0.1:{node.web_port}  (user root, password root)")
-    click.echo(f"SQL shell:  {name_of('sql')}" + (f" --port {node.client_port}" if cluster.offset else ""))
+    shell = name_of("sql") + (f" --port {node.client_port}" if cluster.offset else "")
+    click.echo(f"SQL shell:  {shell}")
+    click.echo(f"Table SQL:  {shell} --database {demo_data.TABLE_DATABASE}")
     click.echo(f"Stop:       {stop}")
 
 
@@ -141,10 +143,14 @@ def _load_and_query(node: LoopbackNode) -> None:
                 connection.execute(statement)
         for statement in demo_data.insert_statements(time.time_ns() // 1_000_000):
             connection.execute(statement)
+        with closing(login.connect(CURRENT_DIALECT, tables=True)) as tables:
+            for statement in demo_data.table_statements(time.time_ns() // 1_000_000):
+                tables.execute(statement)
         series = len(demo_data.DEVICES) * len(demo_data.SERIES)
         points = series * demo_data.ROWS_PER_DEVICE
         shell.print_lines(
-            f"Loaded {points:,} points into {series} series under {demo_data.DATABASE} (the last 24 hours)"
+            f"Loaded {points:,} points into {series} series under {demo_data.DATABASE} (the last 24 hours)",
+            f"Loaded the readings of {demo_data.METERS} meters into the table {demo_data.TABLE}",
         )
         shell.print_lines("", PROMPT + QUERY)
         if not shell.run(QUERY):

@@ -1,4 +1,4 @@
-"""The sample data of `iotdb demo`: a day of readings from three machines, generated from the timestamps."""
+"""The sample data of `iotdb demo`: a day of readings from three machines in the tree and 24 meters in a table."""
 
 from __future__ import annotations
 
@@ -12,6 +12,13 @@ HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
 STEP_MS = 30_000
 ROWS_PER_DEVICE = DAY_MS // STEP_MS
+
+TABLE_DATABASE = "demo"
+TABLE = f"{TABLE_DATABASE}.meters"
+SITES = ("harbor", "mill", "office")
+METERS = 24
+METER_STEP_MS = 300_000
+SILENT_MS = 3 * HOUR_MS  # the last meter stopped this long ago, so that there is a silent device to find
 
 
 def create_statements() -> Iterator[tuple[str, str]]:
@@ -34,12 +41,45 @@ def insert_statements(now_ms: int) -> Iterator[str]:
         yield f"INSERT INTO {device}(time, {', '.join(SERIES)}) VALUES {rows}"
 
 
+def table_statements(now_ms: int) -> Iterator[str]:
+    """Yield the statements that create the table if necessary, and insert the 24 hours up to `now_ms`."""
+    yield f"CREATE DATABASE IF NOT EXISTS {TABLE_DATABASE}"
+    yield (
+        f"CREATE TABLE IF NOT EXISTS {TABLE} (site TAG, meter TAG, "
+        "power DOUBLE COMMENT 'kW', voltage DOUBLE COMMENT 'V', energy DOUBLE COMMENT 'kWh since midnight UTC')"
+    )
+    first = now_ms - now_ms % METER_STEP_MS - DAY_MS + METER_STEP_MS
+    for number in range(METERS):
+        last = now_ms - SILENT_MS if number == METERS - 1 else now_ms
+        rows = ", ".join(_meter_row(number, time) for time in range(first, last + 1, METER_STEP_MS))
+        yield f"INSERT INTO {TABLE}(time, site, meter, power, voltage, energy) VALUES {rows}"
+
+
+def _meter_row(number: int, time: int) -> str:
+    """Return one VALUES row for a meter. Each site has its own daily cycle, and the energy is the power's integral."""
+    site, unit = divmod(number, METERS // len(SITES))
+    mean_kw, hours, phase = (46 - 14 * site) * (0.86 + 0.04 * unit), time % DAY_MS / HOUR_MS, 0.8 * site
+    waves = ((0.3, math.pi / 12), (0.12, math.pi / 4))  # relative amplitude, radians per hour
+    load = 1 - sum(size * math.cos(speed * hours - phase) for size, speed in waves)
+    load_hours = hours - sum(
+        size / speed * (math.sin(speed * hours - phase) + math.sin(phase)) for size, speed in waves
+    )
+    noise = _noise(number, time)
+    values = f"{mean_kw * (load + 0.08 * noise):.2f}, {236 - 6 * load - 2 * noise:.1f}, {mean_kw * load_hours:.2f}"
+    return f"({time}, '{SITES[site]}', 'm{number + 1}', {values})"
+
+
+def _noise(number: int, time: int) -> float:
+    """Return a number between -0.5 and 0.5 that looks random, but depends only on the device and the time."""
+    return math.sin(time // STEP_MS % 10_007 * (12.9898 + number)) * 43_758.5453 % 1 - 0.5
+
+
 def _row(number: int, time: int) -> str:
     """Return one VALUES row for a machine, which follows a daily cycle and pauses half an hour every four hours."""
     hours = time % DAY_MS / HOUR_MS + 1.25 * number
     running = hours % 4 >= 0.5
     warmth = 1 - math.exp(-3 * (hours % 4 - 0.5)) if running else math.exp(-8 * (hours % 4))
-    noise = math.sin(time // STEP_MS % 10_007 * (12.9898 + number)) * 43_758.5453 % 1 - 0.5
+    noise = _noise(number, time)
     temperature = 35 + 4 * number + 5 * math.sin(hours * math.pi / 12) + 25 * warmth + noise
     pressure = 6 + 0.5 * number + 0.4 * math.sin(hours * 6 * math.pi) + 0.2 * noise if running else 1.0
     return f"({time}, {temperature:.2f}, {pressure:.2f}, {str(running).lower()})"

@@ -24,10 +24,11 @@ from typing import IO, Any
 import click
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
-from iotdb_cluster.cluster.config.property_files import PropertyFile, shared_keys
+from iotdb_cluster.cluster.config.property_files import PropertyFile, parse_properties, shared_keys
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandFailed
@@ -84,6 +85,14 @@ class LoopbackNode:
         return 18080 + self.number - 1 + self.offset
 
     @property
+    def postgres_port(self) -> str | None:
+        """The PostgreSQL port from the node's property files or else from its offset, or None if it is disabled."""
+        keys = _configured_keys(self)
+        if keys.get("enable_postgres_port", "").lower() != "true":
+            return None
+        return keys.get("postgres_port") or str(5432 + self.number - 1 + self.offset)
+
+    @property
     def needed_ports(self) -> list[int]:
         return [self.meta_port, self.meta_port + 1, self.data_port, self.data_port + 1, self.client_port]
 
@@ -118,6 +127,7 @@ class LoopbackCluster:
         self.replication = 0
         self.offset = 0
         self.precision = "ms"  # `timestamp_precision` for a new cluster
+        self.enables_postgres = False  # whether to enable the PostgreSQL port of the nodes that are launched
         self._children: dict[int, subprocess.Popen[bytes]] = {}
         self._console_offsets: dict[int, int] = {}  # the size of each console log at launch
         try:
@@ -241,6 +251,7 @@ class LoopbackCluster:
         for other in self.current_members:
             if other.pid is None and other.seed not in seeds:  # it was removed while it was down
                 (other.directory / REMOVED_FILE).write_text("removed while it was down\n")
+        self.enables_postgres |= running[0].postgres_port is not None and "postgres_port" not in self.keys
         self.nodes += 1
         member = self.members[-1]
         try:
@@ -282,14 +293,14 @@ class LoopbackCluster:
                     UNREACHABLE,
                 )
             time.sleep(0.05)
-        last_reported = -1
+        last_reported = ""
         while True:
             status = self._membership_status([member, *others])
             if status["change"] is None:
                 return
-            if status["slots_left"] != last_reported:
-                last_reported = status["slots_left"]
-                click.echo(f"node {member.number} has joined; {last_reported} slots left to move", err=True)
+            if (progress := format_work_left(status)) != last_reported:
+                last_reported = progress
+                click.echo(f"node {member.number} has joined; {progress}", err=True)
             if time.monotonic() > data_deadline:
                 raise StartError(
                     f"node {member.number} has not received its data after {timeout_s:.0f} s: "
@@ -404,6 +415,7 @@ class LoopbackCluster:
             click.echo(
                 f"warning: {file} does not set rpc_address=127.0.0.1: clients can connect from any address", err=True
             )
+        self._configure_postgres(member)
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
         with (member.directory / "logs" / "console.log").open("ab") as console, _defer_signals():
             self._console_offsets[member.number] = console.tell()
@@ -413,6 +425,20 @@ class LoopbackCluster:
                 {**os.environ, **({"PYTHONPATH": str(CHECKOUT)} if CHECKOUT else {})},
                 console,
             )
+
+    def _configure_postgres(self, member: LoopbackNode) -> None:
+        """Enable a node's PostgreSQL port on request. An enabled port without a number gets one from the offset."""
+        if self.enables_postgres and member.postgres_port is None:
+            _set_key(member, "enable_postgres_port", "true")
+        if (port := member.postgres_port) is None:
+            return
+        if not port.isdecimal() or not 0 < int(port) < 1 << 16:
+            raise StartError(f"{port} is not a valid PostgreSQL port: set postgres_port in {member.conf}")
+        if not _configured_keys(member).get("postgres_port"):
+            _set_key(member, "postgres_port", port)
+        if port_taken(int(port)):
+            advice = f"change postgres_port in {member.conf}"
+            click.echo(f"warning: port {port} is in use: node {member.number} runs without it; {advice}", err=True)
 
     def _cluster_wide_keys(self, new: LoopbackNode) -> dict[str, str]:
         """Return an existing node's cluster-wide settings, which the user may have edited since the first start."""
@@ -496,6 +522,16 @@ def _property_files(member: LoopbackNode) -> list[PropertyFile]:
         return read_property_files(member.conf)
     except BadConfiguration as error:
         raise StartError(str(error)) from None
+
+
+def _configured_keys(member: LoopbackNode) -> dict[str, str]:
+    return {name: value for file in _property_files(member) for _, name, value in parse_properties(file.text)}
+
+
+def _set_key(member: LoopbackNode, name: str, value: str) -> None:
+    """Append a key to the property file that is read last, so that it overrides any earlier value."""
+    file = _property_files(member)[-1]
+    Path(file.path).write_text(f"{file.text.rstrip()}\n{name}={value}\n", encoding="utf-8")
 
 
 def _shared_keys(member: LoopbackNode) -> dict[str, str]:

@@ -21,6 +21,7 @@ from iotdb_cluster.cli.migrate.table_batches import TableBatch
 from iotdb_cluster.cli.migrate.table_devices import DeviceSync
 from iotdb_cluster.cli.migrate.table_schema import MigratedTable, copy_table_schema
 from iotdb_cluster.cli.migrate.ttls import copy_ttls, source_ttls
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import Dialect
 
 SAVE_EVERY_S = 1.0
@@ -115,11 +116,11 @@ class MigrationRun:
         databases = list_source(source, PathSelection(options.paths), state)
         ttls = source_ttls(source, databases, options.sync.precision, state)
         devices, series = state.count("SELECT DISTINCT device FROM series"), state.count("SELECT 1 FROM series")
-        print_line(f"{len(databases):,} databases, {devices:,} devices, {series:,} series")
+        print_line(f"{count_of(len(databases), 'databases')}, {count_of(devices, 'devices')}, {series:,} series")
         tables = copy_table_schema(self._tables, PathSelection(options.paths), state, options.dry_run)
         state.put("tables", tables)
         if tables:
-            print_line(f"{len(tables):,} tables")
+            print_line(f"{count_of(len(tables), 'tables')}")
         if options.paths and not databases and not tables:
             state.error("--path matches nothing on the source")
         _report_unsupported_features(source, state)

@@ -120,7 +120,9 @@ def _list_tables(
 ) -> Iterator[MigratedTable]:
     for row in _selected_tables(source, database, selection):
         name = first_cell(row)
-        if _is_view(row):
+        if row.get("tabletype") == "MATERIALIZED VIEW":  # its oldest rows may not be computable any more
+            state.note(f"materialized view {database}.{name}: its rows are copied to an ordinary table")
+        elif _is_view(row):
             state.note(f"view {database}.{name}: create it again on the target")
             continue
         table = _describe(source, database, name, parse_ttl(row["ttl(ms)"]))

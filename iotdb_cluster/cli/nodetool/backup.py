@@ -1,9 +1,11 @@
-"""The nodetool commands `backup`, `restore` and `content`, which run long jobs on the connected node."""
+"""The nodetool commands for backups, their repositories and restores. The work runs on the connected node."""
 
 from __future__ import annotations
 
 import sys
 import time
+from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 import click
@@ -13,6 +15,8 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.exit_codes import REFUSED
 
 POLL_S = 0.2
+POLL_TIMEOUT_S = 60.0
+LISTING_TIMEOUT_S = 600.0
 CONTENT_TIMEOUT_S = 3_600.0  # the digest reads all data
 _RESTORED = {
     "users": "users",
@@ -23,30 +27,133 @@ _RESTORED = {
 }
 
 
-@click.command()
-@click.argument("directory")
-@click.pass_obj
-def backup(client: NodetoolClient, directory: str) -> None:
-    """Back up the cluster to a new directory on the connected node"""
-    result = _run_job(client, "backup", directory)
-    groups = "1 group" if result.get("groups") == 1 else f"{result.get('groups')} groups"
-    text = f"backup of {groups}, {result.get('bytes', 0) / MIB:.1f} MiB, in {directory}"
-    client.show(result, [text])
+def _not_empty(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
+    """Reject an empty value, such as an unset shell variable, which would otherwise select everything."""
+    if value == "":
+        raise click.BadParameter("must not be empty")
+    return value
+
+
+_option = partial(click.option, callback=_not_empty)
+_repository_option = partial(
+    _option, "--repository", metavar="LOCATION", help="An absolute path on the connected node, or s3://bucket/prefix."
+)
+_keep_option = partial(click.option, type=click.IntRange(min=1), metavar="N")
+
+
+def _require_one_location(options: dict[str, Any]) -> None:
+    if (options["directory"] is None) == (options["repository"] is None):
+        raise click.UsageError("give either DIRECTORY or --repository")
+
+
+def _size(size: int) -> str:
+    return f"{size / MIB:.1f} MiB"
 
 
 @click.command()
-@click.argument("directory")
+@click.argument("directory", required=False)
+@_repository_option()
 @click.pass_obj
-def restore(client: NodetoolClient, directory: str) -> None:
-    """Restore a backup from a directory on the connected node into this new cluster"""
-    result = _run_job(client, "restore", directory)
+def backup(client: NodetoolClient, /, **options: Any) -> None:
+    """Add a snapshot to a repository, or back up to a new directory on the connected node"""
+    _require_one_location(options)
+    result = _run_job(client, "backup", options)
+    groups = "1 group" if result["groups"] == 1 else f"{result['groups']} groups"
+    lines = [f"backup of {groups}, {_size(result['bytes'])}, in {options['directory'] or options['repository']}"]
+    if "snapshot" in result:
+        lines.append(f"snapshot {result['snapshot']} added {_size(result['added_bytes'])}")
+    client.show(result, lines)
+
+
+@click.command()
+@_repository_option(required=True)
+@click.pass_obj
+def backups(client: NodetoolClient, repository: str) -> None:
+    """List the snapshots of a backup repository, oldest first"""
+    response = client("backups", repository=repository, timeout_s=LISTING_TIMEOUT_S)
+    row = "{:<27}{:<21}{:<10}{:>15}{:>15}".format
+    lines = [row("Snapshot", "Taken (UTC)", "Cluster", "Size", "Added")]
+    for item in response.get("snapshots", ()):
+        taken = f"{datetime.fromtimestamp(item['taken_ms'] // 1000, UTC):%Y-%m-%d %H:%M:%S}"
+        lines.append(row(item["id"], taken, item["cluster_id"], _size(item["bytes"]), _size(item["added_bytes"])))
+    client.show(response, lines + [f"{name}  corrupt" for name in response.get("corrupt_snapshots", ())])
+
+
+@click.command()
+@_repository_option(required=True)
+@_option("--snapshot", metavar="ID", help="Verify only this snapshot.")
+@click.pass_obj
+def verify(client: NodetoolClient, /, **options: Any) -> None:
+    """Read the snapshots of a backup repository and report missing or corrupt objects"""
+    result = _run_job(client, "verify", options)
     lines = [
-        f"restored {result.get('storage_groups')} databases, {result.get('series')} series, "
+        *result["problems"],
+        *(f"snapshot {name} cannot be restored in full" for name in result["corrupt_snapshots"]),
+    ]
+    outcome = "all intact" if result["ok"] else f"{result['problem_count']} missing or corrupt"
+    lines.append(
+        f"verified {result['snapshots']} snapshots, {result['objects']} objects, {_size(result['bytes'])}: {outcome}"
+    )
+    client.show(result, lines)
+    if not result["ok"]:
+        sys.exit(REFUSED)
+
+
+@click.command()
+@_repository_option(required=True)
+@_keep_option("--keep-last", help="Keep the N newest snapshots.")
+@_keep_option("--keep-daily", help="Keep the newest snapshot of each of the last N days that have one.")
+@_keep_option("--keep-weekly", help="The same for weeks.")
+@_keep_option("--keep-monthly", help="The same for months.")
+@_keep_option("--keep-yearly", help="The same for years.")
+@click.option("--snapshot", "snapshots", metavar="ID", multiple=True, help="Remove this snapshot; can be repeated.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be removed.")
+@click.pass_obj
+def prune(client: NodetoolClient, /, **options: Any) -> None:
+    """Remove old snapshots and unused objects from a backup repository"""
+    result = _run_job(client, "prune", options)
+    verb = "would remove" if options["dry_run"] else "removed"
+    lines = [f"{verb} snapshot {name}" for name in result["removed"]]
+    lines.append(
+        f"{verb} {result['objects']} objects, {_size(result['freed_bytes'])}; snapshots kept: {len(result['kept'])}"
+    )
+    client.show(result, lines)
+
+
+@click.command()
+@click.argument("directory", required=False)
+@_repository_option()
+@_option("--snapshot", metavar="ID", help="Restore this snapshot instead of the newest.")
+@_option("--database", metavar="NAME", help="Restore only this database, into a cluster that may be in use.")
+@_option("--table", metavar="NAME", help="Restore only this table of the database.")
+@_option("--as", "new_database", metavar="NEW_DATABASE", help="Restore into this database instead.")
+@click.option("--without-ttl", is_flag=True, help="Leave out the TTLs of the database or table.")
+@click.option("--abort", is_flag=True, help="Discard an incomplete restore of the database or table.")
+@click.pass_obj
+def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
+    """Restore a backup into this new cluster, or one database or table into any cluster"""
+    if not options["database"] and (abort or options["table"] or options["new_database"] or options["without_ttl"]):
+        raise click.UsageError("--table, --as, --without-ttl and --abort need --database")
+    if abort:
+        response = client("abort-restore", database=options["database"], table=options["table"] or "")
+        client.show(response, [f"aborted the restore of {name}" for name in response.get("aborted", ())])
+        return
+    _require_one_location(options)
+    if options["snapshot"] and not options["repository"]:
+        raise click.UsageError("--snapshot needs --repository")
+    result = _run_job(client, "restore", options)
+    subject = ", ".join(result.get("restored", ())) or f"{result.get('storage_groups')} databases"
+    lines = [
+        f"restored {subject}, {result.get('series')} series, "
         f"{result.get('points')} points; content matches the backup: {'yes' if result.get('equal') else 'NO'}"
     ]
     if "users" in result:  # older nodes do not report these
         counts = (f"{result[key]} {name}" for key, name in _RESTORED.items())
         lines.insert(0, f"restored {', '.join(counts)}")
+    if "snapshot" in result:
+        lines.insert(0, f"snapshot {result['snapshot']}")
+    if result.get("resumed_points"):
+        lines.append(f"an earlier attempt had already written {result['resumed_points']} of these points")
     if skipped := result.get("left_out"):
         more = result.get("left_out_count", len(skipped)) - len(skipped)
         names = ", ".join(skipped) + (f" and {more} more" if more else "")
@@ -63,14 +170,14 @@ def content(client: NodetoolClient) -> None:
     client.show(response, [f"{digest}  {path}" for path, digest in sorted(response.get("storage_groups", {}).items())])
 
 
-COMMANDS = (backup, restore, content)
+COMMANDS = (backup, backups, verify, prune, restore, content)
 
 
-def _run_job(client: NodetoolClient, command: str, directory: str) -> dict[str, Any]:
+def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> dict[str, Any]:
     """Start a job on the node, show its progress and return its result. Exit with code 3 if it fails."""
     from iotdb_cluster.cli.nodetool.job_progress import progress_display  # slow to load
 
-    state = client(command, directory=directory)
+    state = client(command, **{name: value for name, value in options.items() if value})
     if state.get("forming"):
         client.show(state, [])
         sys.exit(REFUSED)
@@ -80,7 +187,7 @@ def _run_job(client: NodetoolClient, command: str, directory: str) -> dict[str, 
             if state["total"]:  # a job has no total before its first phase
                 display.show(state)
             time.sleep(POLL_S)
-            state = client("job")
+            state = client("job", timeout_s=POLL_TIMEOUT_S)
             if state["job"] != job_id:
                 click.echo(
                     f"error: another {state['name']} has started since, so the result of this one is unknown", err=True

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
+from iotdb_cluster.cli.client.change_progress import format_time_left, format_work_left
 from iotdb_cluster.common.limits import MIB
 
 CHANGE_TIMEOUT_S = 60.0
@@ -28,7 +29,7 @@ def migration(client: NodetoolClient, wait: bool) -> None:
     response = client("migration")
     last_reported: list[str] = []
     while wait and response.get("change"):
-        progress = [f"{response['slots_left']} slots left", *response["waiting"][:3]]
+        progress = [format_work_left(response), *response["waiting"][:3]]
         if progress != last_reported:
             last_reported = progress
             click.echo("; ".join(progress), err=True)
@@ -45,6 +46,7 @@ def _change_lines(response: dict[str, Any]) -> list[str]:
     paused = ", paused" if change["paused"] else ""
     lines.append(f"Change {change['id']}: {change['kind']} of node {change['node']}{paused}; replicas: "
                  f"{response['replication']}")  # fmt: skip
+    lines.append(f"Progress: {format_work_left(response)}")
     lines.append(f"{'Slot num':<20}  {'Data Group':>30}")
     lines += [f"{move['count']:<20}->{move['giver']:>14} to {move['receiver']:<12}" for move in response["moves"]]
     for move in response["moves"]:
@@ -74,7 +76,7 @@ def _format_progress(move: dict[str, Any]) -> str:
     if move["bytes_per_s"]:
         parts.append(f"{move['bytes_per_s'] / MIB:.1f} MiB/s")
     if move["left_s"] is not None:
-        parts.append(f"{move['left_s']:.0f} s left")
+        parts.append(f"{format_time_left(move['left_s'])} left")
     if move["waits_for"]:
         parts.append(f"waiting: {move['waits_for']}")
     return ", ".join(parts)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
 from iotdb_cluster.cluster.transport import NodePeers, PeerMethod, RequestT, messages
 from iotdb_cluster.cluster.transport.peers import security_of
@@ -219,7 +220,7 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str,
 
 
 def _progress_line(status: dict[str, Any]) -> str:
-    parts = [f"{status['slots_left']} slots left"]
+    parts = [format_work_left(status)]
     if status["steps"]:
         parts.append(f"next: {status['steps'][0]}")
     parts += status["waiting"][:3]

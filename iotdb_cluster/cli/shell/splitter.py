@@ -29,7 +29,10 @@ _OPEN_WORDS = r"HAVING|CASE|WHEN|THEN|ELSE|BETWEEN|JOIN|(?:UNION|INTERSECT|EXCEP
 _OPEN_SELECT = rf"(?:SELECT|EXPLAIN|WITH)\b.*(?:[/%]|(?<![\w.])(?:{_OPEN_WORDS}))|WITH\b(?!.*\)\s*SELECT\b).*"
 _OPEN_EXPLAIN = r"EXPLAIN(?:\s+ANALYZE)?(?:\s+VERBOSE)?"
 _OPEN_CQ = r"CREATE\s+(?:CQ|CONTINUOUS\s+QUERY)\b(?!.*\sEND\s*\Z).*"
-_INCOMPLETE = re.compile(rf"\s*(?:{_OPEN_SELECT}|{_OPEN_EXPLAIN}|{_OPEN_CQ})\s*", re.IGNORECASE | re.DOTALL)
+_OPEN_VIEW = rf"CREATE\s+(?:OR\s+REPLACE\s+)?MATERIALIZED\s+VIEW\b(?:(?!.*\bSELECT\b).*|.*\s(?:{_OPEN_WORDS}))"
+_INCOMPLETE = re.compile(
+    rf"\s*(?:{_OPEN_SELECT}|{_OPEN_EXPLAIN}|{_OPEN_CQ}|{_OPEN_VIEW})\s*", re.IGNORECASE | re.DOTALL
+)
 # Quotes and brackets in an unquoted file name are ordinary characters.
 _IMPORT = r"""\s*(?i:import)[ \t]+[^'"\s;](?:(?!\s--(?:\s|\Z))[^;\n])*"""
 _PLAIN_IMPORT = re.compile(_IMPORT)

@@ -278,7 +278,7 @@ _CLUSTER: list[ConfigKey] = [
         "false",
         "web_plain_passwords",
         "bool",
-        "if true, web_port accepts passwords from other machines without TLS, in clear text",
+        "if true, web_port and postgres_port accept passwords from other machines without TLS, in clear text",
     ),
     _c(
         "max_raft_log_persist_data_size_per_file",
@@ -323,7 +323,7 @@ _CLUSTER: list[ConfigKey] = [
         "100000",
         "uncommitted_entries_max",
         "positive",
-        "limit of uncommitted entries of a group; beyond it writes wait, then fail with 413",
+        "limit of uncommitted entries of a group; beyond it writes wait, then fail with 606 (0.12: 413)",
     ),
     _c(
         "unapplied_raft_log_num_for_reject_threshold",
@@ -341,26 +341,26 @@ _CLUSTER: list[ConfigKey] = [
     ),
     _c(
         "snapshot_bandwidth_mb",
-        "64",
+        "1024",
         "snapshot_bytes_per_s",
         "megabytes",
-        "rate limit for the snapshots that a node sends, in MiB/s",
+        "rate limit for the snapshots that a node sends, in MiB/s; below it, the rate adapts to client latency",
     ),
     _c(
         "migration_bandwidth_mb",
         "1024",
         "migration_bytes_per_s",
         "megabytes",
-        "rate limit for the data that a node sends, and receives, in moves and repairs, in MiB/s; at most 8 while it"
-        " serves clients",
+        "rate limit for the data that a node sends, and receives, in moves and repairs, in MiB/s; below it, the rate"
+        " adapts to client latency",
     ),
     _c(
         "disk_free_min_bytes",
         "1073741824",
         "disk_free_min_bytes",
         "count",
-        "disk reserve: with less free space inserts fail with 413, and a leader transfers leadership to a member "
-        "that has more",
+        "disk reserve: with less free space inserts fail with 606 (0.12: 413), and a leader transfers leadership "
+        "to a member that has more",
     ),
     _c("start_timeout_ms", "300000", "start_timeout_ms", "positive", "how long the first start waits for a quorum"),
     _refused(CLUSTER_FILE, "open_server_rpc_port", "true", "no port bypasses the cluster"),
@@ -433,7 +433,8 @@ _ENGINE: list[ConfigKey] = [
     _e("memtable_size_threshold", "67108864", "memtable_flush_bytes", "positive", "size in bytes at which the "
        "memtables of a group are flushed"),
     _e("memtable_memory_mb", "", "memtable_bytes_max", "megabytes", "limit for all memtables of the node, including "
-       "flushed ones that cursors still read; beyond it writes wait, then fail with 413; default: a quarter of the "
+       "flushed ones that cursors still read; beyond it writes wait, then fail with 606 (0.12: 413); "
+       "default: a quarter of the "
        "memory available to the process"),
     _e("unseq_memtable_flush_interval_in_ms", "3600000", "memtable_flush_age_ms", "positive", "memtables are flushed "
        "after this time"),
@@ -477,6 +478,13 @@ _ENGINE: list[ConfigKey] = [
        "finer than timestamp_precision is rejected instead of truncated"),
     _e("influx_legacy_backslashes", "true", "influx_legacy_backslashes", "bool", "if true, line protocol for tables "
        "created before release 0.4 reads two backslashes in a name or tag as one, so that their devices continue"),
+    _e("enable_postgres_port", "false", "postgres_enabled", "bool", "PostgreSQL clients can read tables: "
+       "docs/postgres.md"),
+    _e("postgres_host", "127.0.0.1", "postgres_listen_host", "listen", "listen address of postgres_port; 0.0.0.0 "
+       "means all"),
+    _e("postgres_port", "5432", "postgres_port", "port", "port for PostgreSQL clients"),
+    _e("postgres_max_connections", "1000", "postgres_connections_max", "positive", "maximum number of PostgreSQL "
+       "sessions of a node"),
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),
     _e("mqtt_host", "127.0.0.1", "mqtt_listen_host", "listen", "listen address of mqtt_port; 0.0.0.0 means all"),
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),

@@ -141,6 +141,10 @@ class Settings:
     influx_port: int = 8086
     influx_exact_timestamps: bool = False
     influx_legacy_backslashes: bool = True
+    postgres_enabled: bool = False
+    postgres_listen_host: str = "127.0.0.1"
+    postgres_port: int = 5432
+    postgres_connections_max: int = limits.POSTGRES_CONNECTIONS_MAX
     mqtt_enabled: bool = False
     mqtt_listen_host: str = "127.0.0.1"
     mqtt_port: int = 1883

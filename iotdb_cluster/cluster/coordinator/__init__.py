@@ -6,12 +6,14 @@ from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 
 __all__ = [
     "AuditLog",
     "BlockWriter",
     "Coordinator",
+    "DatabaseLoader",
     "SchemaChanges",
     "ShardDirectory",
 ]

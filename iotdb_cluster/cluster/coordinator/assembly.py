@@ -11,13 +11,15 @@ from iotdb_cluster.cluster.coordinator.access.logins import Logins
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.admin.activity import ClusterActivity
 from iotdb_cluster.cluster.coordinator.admin.administration import Administration
+from iotdb_cluster.cluster.coordinator.admin.backends import PostgresBackends
 from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterMaintenance
 from iotdb_cluster.cluster.coordinator.admin.reloading import ConfigReloader
 from iotdb_cluster.cluster.coordinator.client_handler import CoordinatorHandler
 from iotdb_cluster.cluster.coordinator.client_port import ClientPort
-from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryScheduler
+from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryRunner
 from iotdb_cluster.cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor
+from iotdb_cluster.cluster.coordinator.read.scheduler import JobScheduler
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
@@ -71,17 +73,16 @@ class Coordinator:
         self.changes = changes = SchemaChanges(node, catalog)
 
         executors = (ClusterMaintenance(node), privileges, AccountStatements(node), administration)
-        continuous = ContinuousQueryScheduler(
-            node,
-            queries,
-            lambda: maintenance.gossip.median_clock_ms(node.registered),
-            lambda: self.port.service.next_query_id(),
+        scheduler = JobScheduler(node)
+        continuous = ContinuousQueryRunner(
+            node, scheduler, queries, lambda: maintenance.gossip.median_clock_ms(node.registered), self._next_query_id
         )
         self.audit = audit = AuditLog(node.settings)
         statements = TreeStatements(node, writes, changes, queries, *executors, continuous, audit)
         self.tables = tables = TableStatements(
-            services, queries, changes, writes, statements, privileges, audit, lambda: self.port.service.next_query_id()
+            services, queries, changes, writes, statements, privileges, audit, scheduler, self._next_query_id
         )
+        self.backends = PostgresBackends(node)
         self.logins = Logins(node, audit)
         calls = CoordinatorHandler(
             node,
@@ -96,4 +97,7 @@ class Coordinator:
             self.logins,
         )
         self.port = ClientPort(node, calls, audit)
-        self.loops = [continuous.run, tables.dropped_columns.run]
+        self.loops = [scheduler.run, tables.dropped_columns.run]
+
+    def _next_query_id(self) -> int:
+        return self.port.service.next_query_id()

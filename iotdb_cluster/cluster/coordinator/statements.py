@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.admin.administration import Administration
 from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterMaintenance
-from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryScheduler
+from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryRunner
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, statement_spec
@@ -85,7 +85,7 @@ class TreeStatements:
         privileges: PrivilegeChecker,
         accounts: AccountStatements,
         administration: Administration,
-        continuous: ContinuousQueryScheduler,
+        continuous: ContinuousQueryRunner,
         audit: AuditLog,
     ) -> None:
         self._node = node

@@ -59,6 +59,8 @@ IDLE_MS: Final = 50  # idle time after which an empty batch is written, to prove
 FULL_PAUSE_MS: Final = 250  # between two attempts to write a batch to a full disk
 SPARE_PAUSE_MS: Final = 1_000  # between two attempts to create a spare segment on a full disk
 FREE_SEGMENTS_MAX: Final = 4  # released segments beyond these are deleted
+NEARLY_EMPTY_SHARE: Final = 1 / 16  # the current segment counts as a spare until this share of it is used
+SWITCH_BYTES_MIN: Final = 16 * LOG_BLOCK_BYTES  # more than an early switch writes, so that it does not cause another
 
 
 class LogFault(SystemFault):
@@ -135,7 +137,9 @@ class DurableLog:
         self._reads = SegmentReader(self._segments, workers)
         self._pinning: tuple[ReplicaLog, ...] = ()  # the replica last seen to need the oldest segment; checked first
         self._in_use: deque[Segment] = deque()  # oldest first; batches go to the last one
-        self._free: deque[Segment] = deque()
+        self._free: list[Segment] = []
+        self._shrink_requested = False
+        self._deletion_failed = False  # deleting another segment could then leave a gap in the numbers
         self._log_id = 0
         self._sequence = 0  # of the last batch that was synced
         self._end = FIRST_BATCH_OFFSET  # offset of the next batch in the last segment in use
@@ -274,6 +278,26 @@ class DurableLog:
         """Return the total size of the segments that cannot be recycled yet."""
         return sum(segment.size for segment in self._in_use)
 
+    @property
+    def has_grown(self) -> bool:
+        """Whether the log has more files than the current segment and its spares."""
+        return len(self._segments) > 1 + self._options.spare_segments
+
+    def pins_old_segment(self, replica: int) -> bool:
+        """Return whether a replica has entries in a segment before the current one."""
+        position = self._replicas[replica].oldest_position if replica in self._replicas else None
+        return position is not None and position >> 32 != self._in_use[-1].number
+
+    def shrink(self) -> None:
+        """Request the next step towards the smallest log. Call this repeatedly while the node is idle.
+
+        Free segments are deleted, and the writer leaves the current segment early if that lets another one go. The
+        caller must then compact the replicas for which `pins_old_segment` is true.
+        """
+        if self._has_surplus(self._spares_needed()) or self._should_switch_early():
+            self._shrink_requested = True
+            self._wake_up()
+
     def pins(self) -> list[LogPin]:
         """Return the log space that each replica with entries retains, largest first."""
         segment_starts: dict[int, int] = {}
@@ -350,6 +374,9 @@ class DurableLog:
                 if batch is None:
                     if self._closing and self._closed_by_empty:
                         break
+                    if self._shrink_requested and not self._closing:
+                        await self._shrink()
+                        continue
                     if not self._closing and not await self._wait_for_work():
                         continue
                     batch = _Batch([], [], 0)
@@ -525,8 +552,39 @@ class DurableLog:
 
     # --- segments -----------------------------------------------------------------------------------------------------
     def _switch_segment(self) -> None:
-        self._in_use.append(self._free.popleft())
+        """Continue in the free segment with the lowest number, because only the highest one can be deleted."""
+        segment = min(self._free, key=lambda segment: segment.number)
+        self._free.remove(segment)
+        self._in_use.append(segment)
         self._end = FIRST_BATCH_OFFSET
+
+    def _is_nearly_empty(self) -> bool:
+        return self._end - FIRST_BATCH_OFFSET <= NEARLY_EMPTY_SHARE * self._options.segment_bytes
+
+    def _spares_needed(self) -> int:
+        """Return how many free segments it takes to have `spare_segments` of preallocated space (R)."""
+        return max(0, self._options.spare_segments - self._is_nearly_empty())
+
+    def _has_surplus(self, free_max: int) -> bool:
+        """Return whether more than `free_max` segments are free, including the one with the highest number."""
+        if len(self._free) <= free_max or self._deletion_failed:
+            return False
+        return self._segments[max(self._segments)] in self._free
+
+    def _should_switch_early(self) -> bool:
+        """Return whether only the number or the contents of the current segment keep the log from shrinking."""
+        smallest = max(1, self._options.spare_segments)
+        if len(self._in_use) > 1 or len(self._segments) <= smallest or self._deletion_failed:
+            return False
+        is_used = not self._is_nearly_empty() and self._end > SWITCH_BYTES_MIN
+        return is_used or self._in_use[0].number > smallest
+
+    async def _shrink(self) -> None:
+        self._shrink_requested = False
+        if self._should_switch_early():
+            self._switch_segment()
+            await self._write_batch(_Batch([], [], 0))
+        self._adjust_spares(self._spares_needed())
 
     def _next_number(self) -> int:
         number = 1
@@ -543,7 +601,7 @@ class DurableLog:
 
     def _fill_spares(self) -> None:
         """Create the spare segments at startup, and one more to write to if none is in use."""
-        target = self._options.spare_segments + (not self._in_use)
+        target = self._spares_needed() + (not self._in_use)
         while len(self._free) < target:
             try:
                 self._add_segment(self._create_segment(self._next_number()))
@@ -553,18 +611,17 @@ class DurableLog:
                 self._report_disk_full(exception)
                 return
 
-    def _adjust_spares(self) -> None:
+    def _adjust_spares(self, free_max: int = FREE_SEGMENTS_MAX) -> None:
         """Create or delete one spare segment in the background, if there are too few or too many."""
         if self._spares is not None and not self._spares.done():
             return
         self._spares = None
-        newest = max(self._segments)
-        surplus = len(self._free) > max(FREE_SEGMENTS_MAX, self._options.spare_segments)
-        if surplus and not self._segments[newest].first_sequence and self._segments[newest] in self._free:
-            segment = self._segments.pop(newest)
+        needed = self._spares_needed()
+        if self._has_surplus(max(free_max, needed)):
+            segment = self._segments.pop(max(self._segments))
             self._free.remove(segment)
             self._spares = asyncio.ensure_future(self._delete_segment(segment))
-        elif len(self._free) >= self._options.spare_segments:
+        elif len(self._free) >= needed:
             self.lacks_spares = False
         elif self._spare_timer is None:
             self._spares = asyncio.ensure_future(self._make_spare())
@@ -597,7 +654,8 @@ class DurableLog:
         try:
             await self._run_on_worker(Pool.UPKEEP, delete)
         except OSError as exception:
-            logger.warning("%s could not be deleted: %s", segment.path, exception)
+            self._deletion_failed = True
+            logger.warning("cannot delete %s, so the log will not shrink until a restart: %s", segment.path, exception)
 
     async def _retry_while_full(self, pool: Pool, work: Callable[..., Any], *args: Any) -> Any:
         """Run `work`, retrying while the disk is full. Some file systems need free space even to overwrite."""

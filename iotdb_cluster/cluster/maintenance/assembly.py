@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.maintenance.compaction import Compaction
 from iotdb_cluster.cluster.maintenance.expiry import Expiry
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
+    Bandwidth,
     DiskSpace,
     ForcedRecovery,
     Gossip,
@@ -42,10 +43,12 @@ class Maintenance:
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         links = Links(node)
+        bandwidth = self.bandwidth = Bandwidth(node)
         gossip = self.gossip = Gossip(
-            node, links, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.apply_low_water
+            node, links, bandwidth, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.apply_low_water
         )
-        self.sender, receiver = SnapshotSender(node, checkpointer.pin_checkpoint), SnapshotReceiver(node)
+        self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint)
+        receiver = SnapshotReceiver(node, bandwidth)
         node.exit_stack.push_async_callback(self.sender.close)
         admission = AdmissionControl(node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes)
         self.compaction = Compaction(node, checkpointer, admission.lacks_space)

@@ -4,6 +4,7 @@ A group's checkpoint at index p is published once all memtables are flushed up t
 up to p, except those that a member still needs (the low-water mark, which the leader announces). If a group makes the
 log exceed `log_bytes_max`, unreachable members no longer hold back the mark, and get a snapshot when they return.
 Beyond twice the limit, reachable members do not hold it back either, so a slow member cannot make the log grow forever.
+While little is written, entries that no member needs are dropped from all old segments, and the log's files shrink.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ KEPT_ENTRIES = 100  # entries below the checkpoint that stay in the log for memb
 PINNED_PAUSE_MS = 5_000  # minimum interval between checkpoints that only free disk space
 IDLE_FLUSH_MS = 60_000  # a group without writes for this long is flushed to free its memory
 IDLE_FLUSH_BYTES_MIN = 8 * MIB  # an idle group with smaller memtables is not flushed, to avoid small files
+QUIET_MS = 3_000  # the log is quiet if it takes longer than this ...
+QUIET_SEGMENT_SHARE = 1 / 16  # ... to fill this share of a segment
 COMPACT_STEP = 100  # the log is compacted by at least this many entries
 DISK_FULL_PAUSE_MS = 2_000  # delay before retrying a flush that failed because the disk was full
 DISK_FULL_MESSAGE = "the disk is full: unflushed data remains in memory and in the log"
@@ -84,6 +87,8 @@ class Checkpointer:
         self._cursors = cursors
         self._statuses: dict[int, _GroupStatus] = {}
         self._log_usage: dict[int, float] = {}  # by replica: retained log as a multiple of the limit
+        self._log_bytes_written = 0  # the log's counter at `_log_grew_ms`
+        self._log_grew_ms = node.world.clock.monotonic_ms()
         self._flushing = 0  # number of running flush jobs
         self.flushes = Durations()
         self.flushed_bytes = 0  # total memory freed by flushes
@@ -156,6 +161,7 @@ class Checkpointer:
         for machine in self._node.machines.values():
             machine.data.store.shared_shards_min = self._node.settings.shared_shards_min
         self._log_usage = self._measure_log_usage()
+        self._track_log_growth()
         await self._maintain_meta()
         await self._remove_replaced()
         now = self._node.world.clock.monotonic_ms()
@@ -164,6 +170,8 @@ class Checkpointer:
         for group in list(self._node.driver.groups.values()):
             if group.id:
                 self._compact_log(group)
+        if self._log_is_quiet() and self._memtables_are_idle(now):
+            self._node.log.shrink()
         if self.flushed_bytes - self._released_bytes >= MEMORY_RELEASE_BYTES:
             self._released_bytes = self.flushed_bytes
             await self._node.world.workers.run(self._node.world.release_memory)
@@ -184,6 +192,30 @@ class Checkpointer:
             entry_count = group.log.last_index() - group.log.first_index() + 1
             usage[group.replica] = max(usage.get(group.replica, 0.0), entry_count / settings.log_entries_max)
         return usage
+
+    def _track_log_growth(self) -> None:
+        written = self._node.log.bytes_written
+        if written - self._log_bytes_written > QUIET_SEGMENT_SHARE * self._node.settings.log_segment_bytes:
+            self._log_bytes_written, self._log_grew_ms = written, self._node.world.clock.monotonic_ms()
+
+    def _log_is_quiet(self) -> bool:
+        """Return whether little is being written. A busy log keeps its segments, since creating them is expensive."""
+        return self._node.world.clock.monotonic_ms() - self._log_grew_ms > QUIET_MS
+
+    def _memtables_are_idle(self, now: float) -> bool:
+        """Return whether each group's memtables are empty, or have not changed for a long time."""
+        statuses = map(self._status, self._node.machines)
+        return all(not status.bytes or now - status.changed_ms > IDLE_FLUSH_MS for status in statuses)
+
+    def _blocks_shrinking(self, group_id: int) -> bool:
+        """Return whether a group holds an old segment of a quiet log with entries that all its members have."""
+        group = self._node.driver.groups.get(group_id)
+        return (
+            group is not None
+            and self._log_is_quiet()
+            and self._node.log.pins_old_segment(group.replica)
+            and self._status(group_id).low_water >= group.log.first_index()
+        )
 
     def _status(self, group_id: int) -> _GroupStatus:
         status = self._statuses.get(group_id)
@@ -211,16 +243,17 @@ class Checkpointer:
                 status.bytes, status.changed_ms = size, now
             if now < status.not_before_ms:
                 continue
+            blocks_shrinking = self._blocks_shrinking(group_id)
             is_idle = (
                 now - status.changed_ms > IDLE_FLUSH_MS
-                and size > IDLE_FLUSH_BYTES_MIN
+                and (size > IDLE_FLUSH_BYTES_MIN or (blocks_shrinking and self._node.log.has_grown))
                 and self._unpublished_entries(group_id)
             )
             aged = now - status.checkpointed_ms > self._node.settings.memtable_flush_age_ms
             old = aged and (size or self._unpublished_entries(group_id))
             data = self._node.machines[group_id].data
             # The checkpoint frees log segments, or the schema files of a dropped database.
-            frees_space = log_full or data.last_drop > data.published
+            frees_space = log_full or (blocks_shrinking and not size) or data.last_drop > data.published
             stale = (
                 frees_space and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished_entries(group_id)
             )
@@ -244,9 +277,12 @@ class Checkpointer:
     async def _maintain_meta(self) -> None:
         """Checkpoint the meta group and compact its log; members that need dropped entries get a snapshot."""
         group = self._node.driver.groups.get(0)
+        if group is not None and group.leads:
+            self._status(0).low_water = self._low_water(group)[0]
         over_limit = self._usage_of(0) > 1
+        frees_space = over_limit or self._blocks_shrinking(0)
         due = self._meta.checkpoint_due
-        if due or (over_limit and self._meta.members_known and self._meta.index > self._meta.checkpointed):
+        if due or (frees_space and self._meta.members_known and self._meta.index > self._meta.checkpointed):
             self._meta.checkpoint_requested = False
             snapshot = self._meta.snapshot()
             try:
@@ -257,9 +293,11 @@ class Checkpointer:
                 logger.warning("cannot checkpoint the meta group at index %d: %s", snapshot.index, error)
                 return
             self._meta.checkpointed = max(self._meta.checkpointed, snapshot.index)  # a newer snapshot may have arrived
-        elif not over_limit:
+        elif not frees_space:
             return
         keep = self._meta.checkpointed if over_limit else self._meta.compactable_index
+        if frees_space:
+            keep = max(keep, min(self._meta.checkpointed, self._status(0).low_water))
         if group is not None and keep >= group.log.first_index():
             self._node.log.submit([CompactRecord(group.replica, keep, group.log.term(keep))], lambda: None)
 
@@ -483,14 +521,16 @@ class Checkpointer:
             status.low_water, status.reachable_low_water = self._low_water(group)
         group.log.evict_through(min(status.low_water, group.applied))
         usage = self._log_usage.get(group.replica, 0.0)
-        over_limit = usage > 1
+        step = 1
         if usage > LOG_USAGE_MAX:
             index = published
-        elif over_limit:
+        elif usage > 1:
             index = min(published, status.reachable_low_water)
+        elif self._blocks_shrinking(group.id):
+            index = min(published, status.low_water)
         else:
-            index = min(published, status.low_water) - KEPT_ENTRIES
-        if index < status.compacted + (1 if over_limit else COMPACT_STEP) or index < group.log.first_index():
+            index, step = min(published, status.low_water) - KEPT_ENTRIES, COMPACT_STEP
+        if index < status.compacted + step or index < group.log.first_index():
             return
         status.compacted = index
         self._node.log.submit([CompactRecord(group.replica, index, group.log.term(index))], lambda: None)
@@ -511,7 +551,7 @@ class Checkpointer:
 
     def low_water_for(self, node: int) -> LowWaterMarks:
         """Return the low-water marks of the groups that this node leads and `node` is a member of."""
-        led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
+        led = [group for group in self._node.driver.groups.values() if group.leads]
         return {str(group.id): self._low_water(group) for group in led if node in group.nodes.values()}
 
     def apply_low_water(self, marks: LowWaterMarks) -> None:

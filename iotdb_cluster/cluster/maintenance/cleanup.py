@@ -110,7 +110,9 @@ class MetadataCleanup:
     async def _search_if_due(self, key: _Database, progress: _SearchState, deletions: list[LastDeletions]) -> None:
         node, meta = self._node, self._node.meta.state
         database, now_ms = meta.database(key[1]), node.world.clock.monotonic_ms()
-        if database is None or database.dropping or meta.restoring or meta.moves or self._is_recovering:
+        if database is None or database.dropping or database.staged:
+            return
+        if meta.restoring or meta.moves or self._is_recovering:
             return
         positions = [(group.term, group.indexes.get(database.id)) for group in deletions]
         inputs = positions, database.ttl_ms, node.settings.expired_device_removal

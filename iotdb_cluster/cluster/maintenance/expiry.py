@@ -124,7 +124,9 @@ class Expiry:
         """Return the entries that would free space under the current TTLs, each with its database."""
         state, clock_ms = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
         databases = [
-            candidate for candidate in state.databases(hidden=True) if state.ttl_rules or candidate.ttl_ms is not None
+            candidate
+            for candidate in state.databases(hidden=True)
+            if (state.ttl_rules or candidate.ttl_ms is not None) and not candidate.staged
         ]
         if clock_ms is None or state.restoring or not databases:
             return []

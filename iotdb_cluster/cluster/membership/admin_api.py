@@ -17,6 +17,7 @@ from msgspec import to_builtins
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.cluster.membership.controller import MembershipController, describe_step
 from iotdb_cluster.cluster.membership.join import warn_of_loss
+from iotdb_cluster.cluster.membership.remaining_work import RemainingWork, slots_left
 from iotdb_cluster.cluster.membership.removal_targets import members_named
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
@@ -59,11 +60,13 @@ class MembershipApi:
         peers: NodePeers,
         controller: MembershipController,
         moves: Callable[[], Awaitable[list[messages.MoveProgress]]],
+        remaining: RemainingWork,
     ) -> None:
         self._node = node
         self._peers = peers
         self._controller = controller
         self._moves = moves
+        self._remaining = remaining
         self._warned_unreachable = False  # the warning that no member responds is logged once
         self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
             "migration": self._progress_command,
@@ -346,8 +349,7 @@ class MembershipApi:
     async def _local_progress(self, leader: int) -> dict[str, Any]:
         state = self._node.meta.state
         change, view = state.change, cluster_view(state)
-        plan = await self._node.world.workers.run(complete_plan, view) if change is not None else []
-        planned_slots = sum(len(step.slots) for step in plan if isinstance(step, MoveSlots))
+        plan = await self._remaining.plan(view)
         counts = state.table.counts()
         return {
             "leader": leader,
@@ -356,7 +358,8 @@ class MembershipApi:
             "change": None
             if change is None
             else {"id": change.id, "kind": str(change.kind), "node": change.node, "paused": change.paused},
-            "slots_left": planned_slots + sum(len(move.slots) for move in state.moves),
+            "slots_left": slots_left(view, plan),
+            **self._remaining.estimate(view),
             "slots": {str(group.id): counts.get(group.id, 0) for group in state.groups},
             "steps": [describe_step(step) for step in plan],
             "waiting": [*self._controller.wait_reasons(), *await self._group_wait_reasons()]

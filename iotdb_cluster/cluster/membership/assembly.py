@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
 from iotdb_cluster.cluster.membership.reconfiguration import Reconfiguration
 from iotdb_cluster.cluster.membership.registration import Registration
+from iotdb_cluster.cluster.membership.remaining_work import RemainingWork
 from iotdb_cluster.cluster.membership.shard_recovery import ShardRecovery
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
@@ -41,7 +42,8 @@ class Membership:
         self.reconfiguration = Reconfiguration(node)
         self.reconcilers = Reconcilers(node, Registration(node, identity, guard))
         self.controller = MembershipController(node, peers)
-        api = MembershipApi(node, peers, self.controller, moves)
+        remaining = RemainingWork(node, self.controller.slot_usage, moves)
+        api = MembershipApi(node, peers, self.controller, moves, remaining)
         recovery = ForcedMetaRecovery(node, replicas, machine)
         self.commands: dict[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
             **api.commands,
@@ -50,3 +52,4 @@ class Membership:
         announcer = AddressDiscovery(node, identity, peers, known_nodes)
         parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, announcer, ShardRecovery(node))
         self.loops = [part.run for part in parts]
+        self.loops.append(remaining.run)

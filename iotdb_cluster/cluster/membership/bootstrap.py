@@ -23,6 +23,7 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 500  # interval between attempts to reach the seeds
+LOCAL_SEEDS_HINT = "; start each with its own ports and -home DIR, or use `iotdb start` for a cluster on one machine"
 REPORT_MS = 3_000  # interval between log lines that name the missing seeds
 
 
@@ -109,6 +110,7 @@ async def agree_with_seeds(
         )
     others = {seed.name: seed for seed in settings.seeds if seed.name != settings.address.name}
     quorum = len(node_ids) // 2 + 1
+    is_local = all(seed.host == settings.address.host for seed in settings.seeds)
     deadline_ms = world.clock.monotonic_ms() + settings.start_timeout_ms
     reported_ms = world.clock.monotonic_ms()
     while True:
@@ -132,7 +134,7 @@ async def agree_with_seeds(
         report(awaited)
         if now_ms - reported_ms >= REPORT_MS:
             reported_ms = now_ms
-            logger.info("waiting for %s", awaited)
+            logger.info("waiting for %s%s", awaited, LOCAL_SEEDS_HINT if is_local else "")
         await asyncio.sleep(ROUND_MS / 1000)
 
 

@@ -39,6 +39,7 @@ from iotdb_cluster.partition.plan import (
     next_steps,
     waiting_for,
 )
+from iotdb_cluster.partition.view import ClusterView
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.turns import next_turn
 
@@ -51,18 +52,16 @@ DECOMMISSION_MS = 2_000
 
 
 def next_slot_batch(slots: Sequence[int], usage: Mapping[int, tuple[int, int]]) -> tuple[int, ...]:
-    """Return the slots to move next: empty ones first, then a limited batch by their (shards, bytes) in `usage`."""
-    empty = tuple(slot for slot in slots if slot not in usage)
-    if empty:
-        return empty[:MOVE_EMPTY_SLOTS_MAX]
+    """Return the slots to move next: many empty ones, and a few others by their (shards, bytes) in `usage`."""
+    empty = [slot for slot in slots if slot not in usage]
     batch: list[int] = []
     shards = size = 0
-    for slot in slots:
+    for slot in filter(usage.__contains__, slots):
         shards, size = shards + usage[slot][0], size + usage[slot][1]
         if batch and (shards > MOVE_SHARDS_MAX or size > MOVE_BYTES_MAX):
             break
         batch.append(slot)
-    return tuple(batch)
+    return tuple(sorted(empty[:MOVE_EMPTY_SLOTS_MAX] + batch))
 
 
 def describe_step(step: Step) -> str:
@@ -98,6 +97,7 @@ class MembershipController:
         self._peers = peers
         self._changed = asyncio.Event()
         self._failures: dict[str, str] = {}  # by step: why the last attempt failed
+        self._planned: tuple[ClusterView, list[Step]] | None = None
         node.calls.serve(SLOTS_HELD, self._serve_slot_usage)
 
     def wake(self) -> None:
@@ -129,7 +129,9 @@ class MembershipController:
 
     async def _round(self) -> None:
         view = cluster_view(self._node.meta.state)
-        steps = await self._node.world.workers.run(next_steps, view)
+        if self._planned is None or self._planned[0] != view:
+            self._planned = view, await self._node.world.workers.run(next_steps, view)
+        steps = self._planned[1]
         sources = {move.source for move in view.moves}
         due: list[Step] = []
         for step in steps:

@@ -45,6 +45,7 @@ from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeTransitio
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 200
+QUICK_ROUND_MS, QUICK_ROUNDS = 40, 15  # the rounds after a change of members, which usually has further steps
 CALL_TIMEOUT_MS = 2_000
 STEP_TIMEOUT_MS = 5_000
 LAG_ENTRIES_MAX = 256  # a learner may be promoted while it lacks this many entries, which it receives quickly
@@ -95,6 +96,7 @@ class Reconfiguration:
         self._waiting: dict[int, str] = {}
         self._leaving: dict[int, float] = {}  # by leaving node: when it finished handing over its data
         self._meta_voters = ((-1, list[int]()), frozenset[int]())  # (cache key, target voters)
+        self._quick_rounds = 0
         node.calls.serve(AWAIT_CONFIGURATION, self._serve_configured)
 
     def wait_reason(self, group: int) -> str:
@@ -104,7 +106,8 @@ class Reconfiguration:
     async def run(self) -> None:
         """Periodically advance the reconfiguration of the groups that this node leads, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_MS / 1000)
+            await asyncio.sleep((QUICK_ROUND_MS if self._quick_rounds else ROUND_MS) / 1000)
+            self._quick_rounds = max(0, self._quick_rounds - 1)
             if self._node.meta.state.bootstrapped:
                 await self._round()
 
@@ -282,6 +285,7 @@ class Reconfiguration:
                 "group %d: changing members: %s", group.id, ", ".join(descriptions) or "leaving the joint phase"
             )
             self._node.driver.propose_change(group, change)
+            self._quick_rounds = QUICK_ROUNDS
         return ""
 
     async def _open_queries(self, node: int) -> int:

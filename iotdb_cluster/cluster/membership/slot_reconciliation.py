@@ -35,24 +35,26 @@ def pending_slot_decisions(
                 departed.append((slot, epoch))
         if departed:
             drops.append(DropSlots(runs_of(departed), changed))
-    assigned = []
-    for slot in table.slots_of(data.number):
-        epoch = table.owner(slot)[1]
-        if arriving.get(slot) != epoch and data.slot_epoch(slot) < epoch:
-            assigned.append((slot, epoch))
-    fences = _lost_fences(state, index, data)
+    # Every step of any move runs this on the event loop of each leader, so only the differences are examined.
+    logged, decided_epochs = data.slots(), table.epochs_of(data.number)
+    if logged == decided_epochs:
+        return [*drops, *arrivals]
+    assigned = [
+        (slot, epoch) for slot, epoch in decided_epochs.items() if logged.get(slot, 0) < epoch != arriving.get(slot)
+    ]
+    fences = _lost_fences(state, index, data, logged.keys() - decided_epochs.keys())
     return [*fences, *drops, *arrivals, *([OwnSlots(runs_of(assigned), changed)] if assigned else [])]
 
 
-def _lost_fences(state: MetaState, index: int, data: DataGroup) -> list[Fence]:
-    """Recreate the fence entries that a forced recovery lost, for slots that have moved to another group.
+def _lost_fences(state: MetaState, index: int, data: DataGroup, moved: set[int]) -> list[Fence]:
+    """Recreate the fence entries that a forced recovery lost, for the slots that have `moved` to another group.
 
     The fence carries an unused move id. Once it is applied, the slots are dropped like any others.
     """
     departed, table = [], state.table
-    for slot, epoch in data.slots().items():
-        owner, newest = table.owner(slot)
-        if owner != data.number and newest > epoch and not data.is_fenced(slot):
+    for slot in moved:
+        newest = table.owner(slot)[1]
+        if not data.is_fenced(slot) and newest > data.slot_epoch(slot):
             departed.append((slot, newest))
     move_id = index
     while move_id in data.outgoing_moves() or state.move(move_id) is not None:

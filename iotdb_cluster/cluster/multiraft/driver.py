@@ -90,7 +90,6 @@ class RaftDriver:
         self._tick_at = 0.0
         self.delays = Durations()  # how late ticks come
         self._stopped = False
-        self._reads = 0
         self.groups: dict[int, RaftGroup] = {}
         self._budget = ApplyBudget()
         self.timers = Timers(world.random.getrandbits(63) | 1, self.groups, self.step, self._mark_dirty)
@@ -217,13 +216,6 @@ class RaftDriver:
         else:
             self.fast_path.receive_commits(node, message)
 
-    def operations(self) -> int:
-        """Return a counter of the entries applied and reads served on this node, as a measure of client load.
-
-        The meta group is excluded, because its traffic comes from slot moves and from monitoring them.
-        """
-        return self._reads + sum(group.applied for group in self.groups.values() if group.id)
-
     def propose(self, group: RaftGroup, payloads: Sequence[bytes]) -> list[asyncio.Future[ApplyOutcome]]:
         """Append payloads to the group's log; each future gets its entry's outcome once that is applied here.
 
@@ -277,7 +269,6 @@ class RaftDriver:
         """Return a future for the group's read index, which is requested from the leader at the end of the turn."""
         if group.closed:
             raise group.not_leader()
-        self._reads += group.id != 0
         confirmed: asyncio.Future[int] = self._loop.create_future()
         group.reads_unsent.append(confirmed)
         self._polled[group.id] = group
@@ -290,16 +281,9 @@ class RaftDriver:
             await self.wait_applied(group, index)
 
     def try_local_read(self, group: RaftGroup) -> bool:
-        """Return whether a read needs no barrier: the replica is the only voter or has a lease, and is fully applied.
-
-        If so, the read is counted as served.
-        """
+        """Return whether a read needs no barrier: the replica is fully applied, and votes alone or has a lease."""
         raw = group.raw
-        is_local = (
-            not group.closed and group.applied >= raw.commit and (raw.is_sole_voter or self.reads.has_lease(group))
-        )
-        self._reads += is_local and group.id != 0
-        return is_local
+        return not group.closed and group.applied >= raw.commit and (raw.is_sole_voter or self.reads.has_lease(group))
 
     async def wait_applied(self, group: RaftGroup, index: int) -> int:
         """Wait until this replica has applied an index."""

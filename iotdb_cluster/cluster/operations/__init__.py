@@ -1,1 +1,1 @@
-"""Commands for operators: status, metrics, diagnostics, backup and restore."""
+"""Commands for operators: status, metrics and diagnostics."""

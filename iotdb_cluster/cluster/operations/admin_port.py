@@ -21,6 +21,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.operations.admin")
 
 REQUEST_BYTES_MAX = 64 * 1024
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=(1 << 63) - 1)]
 
 
 class _Request(TypedDict, total=False):
@@ -30,17 +31,29 @@ class _Request(TypedDict, total=False):
     accept_loss: bool | None
     all: bool | None
     by: str
+    database: str
     directory: str
     dry_run: bool | None
     end: _Number
     from_now: bool
     group: _Number | None
+    keep_daily: _Count
+    keep_last: _Count
+    keep_monthly: _Count
+    keep_weekly: _Count
+    keep_yearly: _Count
     metadata: bool | None
+    new_database: str
     path: str
     replication: _Number
+    repository: str
+    snapshot: str
+    snapshots: list[str]
     start: _Number
+    table: str
     target: _Number | str
     to_now: bool
+    without_ttl: bool
 
 
 _REQUESTS = msgspec.json.Decoder(_Request, strict=False)

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
+from iotdb_cluster.cluster.backup import BackupCommands
 from iotdb_cluster.cluster.coordinator import Coordinator
-from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
+from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
 from iotdb_cluster.cluster.operations.admin_port import AdminPort
-from iotdb_cluster.cluster.operations.backup import Backup
-from iotdb_cluster.cluster.operations.backup_commands import BackupCommands
 from iotdb_cluster.cluster.operations.checkup import Checkup
 from iotdb_cluster.cluster.operations.load import LoadReporter
 from iotdb_cluster.cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.cluster.operations.overview import Overview
-from iotdb_cluster.cluster.operations.restore import Restore
-from iotdb_cluster.cluster.operations.restore_metadata import INCOMPLETE
 from iotdb_cluster.cluster.operations.security_warnings import SecurityWarnings
 from iotdb_cluster.cluster.operations.status import StatusCommands
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -42,16 +38,11 @@ class Operations:
         usage: Callable[[], Mapping[str, float]],
         machine: Callable[[], Mapping[str, float]],
     ) -> None:
-        take_checkpoint, contents = partial(maintenance.checkpointer.pin_checkpoint, fresh=True), ContentDigests(node)
-        backup = Backup(node, take_checkpoint, slot_moves.copies, slot_moves.fetcher)
-        backup_commands = BackupCommands(
-            node, backup, Restore(node, coordinator.changes, coordinator.writer, contents), contents
-        )
-        node.exit_stack.push_async_callback(backup_commands.close)
+        backup_commands = BackupCommands(node, maintenance, slot_moves, coordinator.audit)
         self.exposure = SecurityWarnings(node)
 
         async def warnings() -> list[str]:
-            return [*await self.exposure.warnings(), *([INCOMPLETE] if node.meta.state.restoring else [])]
+            return [*await self.exposure.warnings(), *backup_commands.warnings()]
 
         commands = StatusCommands(
             node,

@@ -8,6 +8,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.operations.growth import bytes_per_day
+from iotdb_cluster.cluster.operations.load_totals import rejection_totals, storage_totals
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, Status
@@ -52,7 +53,19 @@ class LoadReporter:
                 state = "off"
             row = {"id": member.id, "node": member.address.text, "state": state, "figures": figures, "took": latencies}
             rows.append(row)
-        return {"nodes": rows}
+        return {"nodes": rows, **await self._totals([load for load in responses if not isinstance(load, CallerError)])}
+
+    async def _totals(self, reports: Sequence[messages.NodeLoad]) -> dict[str, Any]:
+        """Return the parts of the report that describe the whole cluster."""
+        state = self._node.meta.state
+        databases, tables = state.databases(hidden=True), list(state.tables.all_tables())
+
+        def add_up() -> dict[str, Any]:
+            return {"storage": storage_totals(reports, databases, tables), "rejected_writes": rejection_totals(reports)}
+
+        backup = state.backups.last  # its location is only for administrators
+        last_backup = None if backup is None else {"taken_ms": backup.taken_ms, "bytes": backup.bytes}
+        return {**await self._node.world.workers.run(add_up, pool=Pool.SHORT), "last_backup": last_backup}
 
     async def _hottest(self, request: dict[str, Any]) -> dict[str, Any]:
         """Return the points per second of the busiest devices. The first call starts counting and lists none."""
@@ -72,23 +85,36 @@ class LoadReporter:
             "writes": self._coordinator.writer.latencies.counts,
             "queries": self._coordinator.queries.latencies.counts,
         }
-        return messages.NodeLoad(await self.figures(), latencies)
+        file_bytes, memory_bytes, growth = await self._measure_stores()
+        figures = self._figures(file_bytes.total(), growth)
+        rejected = self._coordinator.port.service.rejected_writes.kinds()
+        return messages.NodeLoad(figures, latencies, dict(file_bytes), dict(memory_bytes), rejected)
 
     async def _serve_hottest(self, _: None, __: Deadline) -> messages.HottestDevices:
         return messages.HottestDevices(*self._coordinator.writer.hot_devices.hottest())
 
-    async def figures(self) -> dict[str, float]:
-        """Return this node's load figures by name. Those ending in `_total` count from the node's start."""
-        node, service = self._node, self._coordinator.port.service
+    async def _measure_stores(self) -> tuple[Counter[int], Counter[int], float]:
+        """Return the bytes in files and in memtables by database id, and the growth of the files in bytes per day."""
+        node = self._node
         stores = [machine.data.store for machine in node.machines.values()]
         now, day = (from_ms(ms, node.settings.timestamp_precision) for ms in (node.world.clock.wall_ms(), DAY_MS))
         interval, ttls = node.partition_interval, self._ttls()
 
-        def measure() -> tuple[int, float]:
+        def measure() -> tuple[Counter[int], Counter[int], float]:
             files = [file for store in stores for file in store.all_files()]
-            return sum(info.bytes for _, info in files), bytes_per_day(files, now, interval, day, ttls)
+            file_bytes, memory_bytes = Counter[int](), Counter[int]()
+            for shard, info in files:
+                file_bytes[shard.database_id] += info.bytes
+            for store in stores:
+                for shard, size in store.memtable_sizes():
+                    memory_bytes[shard.database_id] += size
+            return file_bytes, memory_bytes, bytes_per_day(files, now, interval, day, ttls)
 
-        disk_bytes, growth = await node.world.workers.run(measure, pool=Pool.SHORT)
+        return await node.world.workers.run(measure, pool=Pool.SHORT)
+
+    def _figures(self, disk_bytes: int, growth: float) -> dict[str, float]:
+        """Return this node's load figures by name. Those ending in `_total` count from the node's start."""
+        node, service = self._node, self._coordinator.port.service
         writer, queries, calls = self._coordinator.writer, self._coordinator.queries, service.call_stats
         return {
             **self._usage(),

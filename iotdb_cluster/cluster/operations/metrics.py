@@ -68,6 +68,7 @@ class MetricsCollector:
             self._log_metrics,
             self._storage_metrics,
             self._metadata_metrics,
+            self._rollup_metrics,
             self._cache_metrics,
             self._peer_metrics,
         )
@@ -101,6 +102,9 @@ class MetricsCollector:
         if median_ms is not None:
             text = "Offset of this node's clock from the median of all nodes (positive: ahead)"
             yield _scalar("clock_offset_seconds", text, (node.world.clock.wall_ms() - median_ms) / 1000)
+        backup = state.backups.last
+        age_s = float("inf") if backup is None else max(0, node.world.clock.wall_ms() - backup.taken_ms) / 1000
+        yield _scalar("backup_age_seconds", "Age of the cluster's last successful backup; +Inf if there is none", age_s)
         text = "Event loop lag; above 10 ms, something is blocking the loop"
         yield _scalar("event_loop_delay_seconds", text, node.driver.delays)
         yield _scalar("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
@@ -126,6 +130,17 @@ class MetricsCollector:
         )
         yield _scalar("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
 
+    def _rollup_metrics(self) -> Iterator[Metric]:
+        jobs, labels = self._coordinator.tables.rollup_jobs, ("view",)
+        views = [((progress.view.full_name,), progress) for progress in jobs.progress.values()]
+        lags = [(name, jobs.status(progress).lag_ms / 1000) for name, progress in views]
+        yield Metric("rollup_lag_seconds", "Age of the oldest change that a materialized view may lack", lags, labels)
+        failing = [(name, float(progress.failure is not None)) for name, progress in views]
+        yield Metric("rollup_failing", "1 if the last refresh of a materialized view failed, else 0", failing, labels)
+        for step in ("computed", "written"):
+            rows = [(name, float(progress.counters[step])) for name, progress in views]
+            yield Metric(f"rollup_{step}_rows_total", f"Rows of a materialized view {step} by refreshes", rows, labels)
+
     def _client_metrics(self) -> Iterator[Metric]:
         service = self._coordinator.port.service
         called = {name: tally for name, tally in service.call_stats.by_method.items() if tally.count}
@@ -144,6 +159,7 @@ class MetricsCollector:
             self._node.requests.open,
         )
         yield _scalar("connections", "Open client connections", service.connections)
+        yield _scalar("postgres_sessions", "Open sessions of the PostgreSQL port", len(self._coordinator.backends))
         received, sent = service.traffic()
         yield _scalar("client_received_bytes_total", "Bytes received from clients", received)
         yield _scalar("client_sent_bytes_total", "Bytes sent to clients", sent)

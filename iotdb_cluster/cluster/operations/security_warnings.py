@@ -58,6 +58,8 @@ def _accepts_remote_logins(settings: Settings) -> bool:
     hosts = [settings.client_listen_host, settings.web_listen_host]
     if settings.influx_enabled:
         hosts.append(settings.influx_listen_host)
+    if settings.postgres_enabled:
+        hosts.append(settings.postgres_listen_host)
     if settings.mqtt_enabled:
         hosts.append(settings.mqtt_listen_host)
     return not all(map(is_loopback, hosts))

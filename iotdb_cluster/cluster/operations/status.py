@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import to_builtins
 
+from iotdb_cluster.cluster.backup import redact_location
 from iotdb_cluster.cluster.coordinator import AuditLog
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import FORCE_META
@@ -26,7 +27,19 @@ DIGEST_MS = 600_000  # a digest reads all data of a group
 DIGEST_ROUNDS = 20  # attempts to find all replicas of a group at one index
 PARTITIONS_SHOWN_MAX = 10_000
 AUDITED_COMMANDS = frozenset(
-    ("backup", "force-group", "force-meta", "pause", "rebalance", "remove-node", "restore", "resume", "set-replication")
+    (
+        "abort-restore",
+        "backup",
+        "force-group",
+        "force-meta",
+        "pause",
+        "prune",
+        "rebalance",
+        "remove-node",
+        "restore",
+        "resume",
+        "set-replication",
+    )
 )
 _OFF = messages.ReplicaReport(-1, "off", 0, 0, 0, 0)  # shown for a node that does not respond
 
@@ -92,7 +105,7 @@ class StatusCommands:
             return {"forming": True}
         if command not in AUDITED_COMMANDS or request.get("dry_run"):
             return await handler(request)
-        details = {name: value for name, value in request.items() if name != "command"}
+        details = {name: redact_location(str(value)) for name, value in request.items() if name != "command"}
         return await self._audit.run_operation("nodetool", "this machine", str(command), details, handler(request))
 
     def _member_state(self) -> str:

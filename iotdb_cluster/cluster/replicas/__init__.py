@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas.admission import AdmissionControl, DiskSpace
+from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.barriers import (
     barrier_at_leader,
     is_current,
@@ -27,6 +28,7 @@ from iotdb_cluster.cluster.replicas.step_down import StepDown
 __all__ = [
     "SETTLE_MS",
     "AdmissionControl",
+    "Bandwidth",
     "DataMachine",
     "DiskSpace",
     "ForcedRecovery",

@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.slowdown import ClientLatencies
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
@@ -61,6 +62,8 @@ class NodeContext:
     exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     line_counters: LineCounters = field(default_factory=LineCounters)
+    write_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # one sample per insert call
+    query_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # until a query's first rows
 
     @property
     def id(self) -> int:
@@ -97,6 +100,8 @@ class NodeContext:
     def ttl_of(self, database: HasTtl) -> Callable[[str], int | None]:
         """Return a function that maps each device of a database to its TTL in ms, or to None."""
         state = self.meta.state
+        if state.ttl_rules and state.is_staged(database.path):
+            return lambda _: None
         rules, path, database_ttl = state.ttl_rules, database.path, state.effective_ttl(database.ttl_ms)
         return (lambda device: rules.of(device, path, database_ttl)) if rules else (lambda _: database_ttl)
 

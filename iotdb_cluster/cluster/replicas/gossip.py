@@ -1,4 +1,4 @@
-"""Gossip: once a second each node sends the others its clock, free disk space, and low-water marks of groups it leads.
+"""Gossip: once a second each node sends the others its clock, free disk space, client load and low-water marks.
 
 It goes over the meta connection, so that bulk traffic does not delay it.
 """
@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.multiraft import Channel
+from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
+from iotdb_cluster.cluster.transport.messages import GOSSIP, ClientLoad, GossipUpdate
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.runtime.tasks import Tasks
@@ -25,6 +26,7 @@ logger = logging.getLogger(__name__)
 GOSSIP_MS = 1_000
 STALE_MS = 10_000  # a node's reported clock is ignored after this long
 APPLIED_STALE_MS = 3_000  # its list of up-to-date groups is ignored after this long: it may have restarted
+LOAD_STALE_MS = 2_500  # its client load is ignored after this long
 
 LowWaterMarks: TypeAlias = Mapping[str, tuple[int, int]]  # by group id: marks of (all, reachable) members
 
@@ -37,6 +39,7 @@ class GossipReport:
     free_bytes: int
     applied: frozenset[int]
     received_ms: float  # arrival time, on this node's monotonic clock
+    load: ClientLoad | None = None
 
 
 class Gossip:
@@ -49,12 +52,14 @@ class Gossip:
         self,
         node: NodeContext,
         links: Links,
+        bandwidth: Bandwidth,
         free_bytes: Callable[[], int],
         low_water_for: Callable[[int], LowWaterMarks],
         apply_low_water: Callable[[LowWaterMarks], None],
     ) -> None:
         self._node = node
         self._links = links
+        self._bandwidth = bandwidth
         self._free_bytes = free_bytes
         self._low_water_for = low_water_for
         self._apply_low_water = apply_low_water
@@ -110,20 +115,25 @@ class Gossip:
         """Send a report to every other node each second, until cancelled."""
         try:
             while True:
+                load = self._bandwidth.adapt(self._recent_loads())
                 for node in self._node.leaders.members(META_GROUP):
                     if node != self._node.id and node not in self._in_flight:
                         self._in_flight.add(node)
-                        self._tasks.start(self._send(node))
+                        self._tasks.start(self._send(node, load))
                 await asyncio.sleep(GOSSIP_MS / 1000)
         finally:
             await self._tasks.close()
 
+    def _recent_loads(self) -> list[ClientLoad]:
+        oldest_ms = self._node.world.clock.monotonic_ms() - LOAD_STALE_MS
+        return [report.load for report in self._reports.values() if report.load and report.received_ms >= oldest_ms]
+
     def _current_groups(self) -> list[int]:
         return [group.id for group in self._node.driver.groups.values() if not group.behind]
 
-    async def _send(self, node: int) -> None:
+    async def _send(self, node: int, load: ClientLoad) -> None:
         wall_ms, marks = self._node.world.clock.wall_ms(), self._low_water_for(node)
-        update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._current_groups())
+        update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._current_groups(), load)
         try:
             await self._node.send(node, GOSSIP, update, GOSSIP_MS, Channel.META)
             self._links.record_outbound(node, Channel.META)
@@ -134,6 +144,8 @@ class Gossip:
 
     async def _receive(self, update: GossipUpdate, _: Deadline) -> None:
         now = self._node.world.clock.monotonic_ms()
-        self._reports[update.node] = GossipReport(update.wall_ms, update.free_bytes, frozenset(update.applied), now)
+        self._reports[update.node] = GossipReport(
+            update.wall_ms, update.free_bytes, frozenset(update.applied), now, update.load
+        )
         self._links.record_inbound(update.node, Channel.META)
         self._apply_low_water(update.water)

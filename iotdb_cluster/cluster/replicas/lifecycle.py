@@ -331,6 +331,8 @@ class Replicas:
         if applied > view.last_index() and self._settings.accept_loss:
             await self._skip_to_checkpoint(view, replica, data)
         raw = RawNode(self.config(replica, view, applied))
+        if view.last_index() == 1 and record.initial_members == (replica,):
+            raw.campaign()  # the only member of a new group has no leader to wait for
         nodes = {member.id: member.node for member in record.replicas}
         group = RaftGroup(record.id, record.generation, replica, raw, view, machine, nodes, applied=applied)
         group.accepts_snapshot = lambda _, snapshot: machine.has_staged(snapshot.index, snapshot.term)

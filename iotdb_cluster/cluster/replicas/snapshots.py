@@ -19,12 +19,18 @@ from typing import Any, TypeVar
 import crc32c
 
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
+from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage
-from iotdb_cluster.cluster.transport import Deadline, Pacer, PeerMethod, RequestT, ResponseT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.common.limits import SNAPSHOT_PIECE_BYTES, SNAPSHOT_PIECES_IN_FLIGHT, SNAPSHOTS_SENT_MAX
+from iotdb_cluster.common.limits import (
+    SNAPSHOT_BYTES_PER_S_MIN,
+    SNAPSHOT_PIECE_BYTES,
+    SNAPSHOT_PIECES_IN_FLIGHT,
+    SNAPSHOTS_SENT_MAX,
+)
 from iotdb_cluster.data.copies import CopiedFile, GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Message, RaftSnapshot
@@ -67,12 +73,15 @@ class SnapshotSender:
     """
 
     def __init__(
-        self, node: NodeContext, pin_checkpoint: Callable[[int, bool, int], Awaitable[tuple[RaftSnapshot, GroupCopy]]]
+        self,
+        node: NodeContext,
+        bandwidth: Bandwidth,
+        pin_checkpoint: Callable[[int, bool, int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
     ) -> None:
         self._node = node
         self._pin_checkpoint = pin_checkpoint
         self._timeout_s = node.settings.catch_up_timeout_ms / 1000
-        self._pacer = Pacer(node.world.clock)
+        self._bandwidth = bandwidth
         self._progress: dict[tuple[int, int], SnapshotProgress] = {}  # by group and node
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}  # by group and member
         self._pin_tasks: set[asyncio.Future[tuple[RaftSnapshot, GroupCopy]]] = set()
@@ -175,23 +184,25 @@ class SnapshotSender:
         try:
             for file_index, (file, received_bytes) in enumerate(zip(copy.files, response.have, strict=True)):
                 progress.done += received_bytes
-                for offset in range(received_bytes, file.size, SNAPSHOT_PIECE_BYTES):
+                offset = received_bytes
+                while offset < file.size:
                     if len(in_flight) >= SNAPSHOT_PIECES_IN_FLIGHT:
                         await in_flight.popleft()
-                    size = min(SNAPSHOT_PIECE_BYTES, file.size - offset)
-                    await self._pacer.wait(size, node.settings.snapshot_bytes_per_s)
-                    data = await node.world.workers.run(_read_piece, node.world, file, offset)
+                    size = min(SNAPSHOT_PIECE_BYTES, self._bandwidth.piece_bytes, file.size - offset)
+                    await self._bandwidth.sending.wait(size, self._bytes_per_s(transfer))
+                    data, crc = await node.world.workers.run(_read_piece, node.world, file, offset, size)
                     progress.done += len(data)
                     progress.sent += len(data)
                     piece = messages.SnapshotPiece(
                         **transfer.common_fields(),
                         file=file_index,
                         offset=offset,
-                        crc=crc32c.crc32c(data),
+                        crc=crc,
                         buffers=[data],
                     )
                     sending = self._call(transfer, messages.SNAPSHOT_PIECE, piece, PIECE_TIMEOUT_MS)
                     in_flight.append(asyncio.get_running_loop().create_task(sending))
+                    offset += size
             while in_flight:
                 await in_flight.popleft()
         finally:
@@ -199,6 +210,14 @@ class SnapshotSender:
         # Use the snapshot message's connection to make sure that it is open. Otherwise the message would be lost.
         finish = messages.SnapshotCall(**transfer.common_fields())
         await self._call(transfer, messages.SNAPSHOT_FINISH, finish, VERIFY_TIMEOUT_MS, Channel.DATA)
+
+    def _bytes_per_s(self, transfer: _Transfer) -> float:
+        """Return a snapshot's current rate limit. One that restores redundancy yields less to clients."""
+        rate = self._bandwidth.bytes_per_s
+        is_learner = transfer.message.to in transfer.group.raw.conf_state.learners
+        if not is_learner or any(member.dead for member in self._node.meta.state.nodes):
+            rate = max(rate, SNAPSHOT_BYTES_PER_S_MIN)
+        return min(rate, self._node.settings.snapshot_bytes_per_s)
 
     async def _call(
         self,
@@ -240,12 +259,12 @@ def _is_still_leader(group: RaftGroup, message: Message) -> bool:
     return group.leads and group.raw.term == message.term
 
 
-def _read_piece(world: World, file: CopiedFile, offset: int) -> bytes:
-    """Read one piece of a snapshot file, on a worker. Raises CorruptData if the file has been truncated."""
-    data = file.read(world.files, offset, SNAPSHOT_PIECE_BYTES)
-    if len(data) != min(SNAPSHOT_PIECE_BYTES, file.size - offset):
+def _read_piece(world: World, file: CopiedFile, offset: int, size: int) -> tuple[bytes, int]:
+    """Return one piece of a snapshot file and its CRC32C. Runs on a worker; raises CorruptData if it is truncated."""
+    data = file.read(world.files, offset, size)
+    if len(data) != size:
         raise CorruptData(f"{file.source or file.path}: {len(data)} bytes at {offset}, its size is {file.size}")
-    return data
+    return data, crc32c.crc32c(data)
 
 
 # --- receiving --------------------------------------------------------------------------------------------------------
@@ -266,8 +285,9 @@ class _IncomingSnapshot:
 class SnapshotReceiver:
     """Receives snapshots for this node's replicas, unless they would use the reserved disk space."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
         self._node = node
+        self._bandwidth = bandwidth
         self._incoming: dict[int, _IncomingSnapshot] = {}
         node.calls.serve(messages.SNAPSHOT_OFFER, self._handle_offer)
         node.calls.serve(messages.SNAPSHOT_PIECE, self._handle_piece)
@@ -344,7 +364,7 @@ class SnapshotReceiver:
             def write() -> None:
                 if crc32c.crc32c(data) != request.crc:
                     raise CorruptData(f"a block of {len(data)} bytes does not match its checksum")
-                incoming.stage.write(request.file, request.offset, data)
+                incoming.stage.write(request.file, request.offset, data, self._bandwidth.unsynced_bytes_max)
 
             await self._run_on_worker(incoming, write)
 

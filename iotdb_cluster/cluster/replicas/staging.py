@@ -16,7 +16,7 @@ from typing import NamedTuple
 import crc32c
 
 from iotdb_cluster.common.errors import CorruptData, check
-from iotdb_cluster.common.limits import SNAPSHOT_PIECE_BYTES
+from iotdb_cluster.common.limits import COPY_UNSYNCED_BYTES, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.data.checkpoints import newest_index
 from iotdb_cluster.runtime.world import File, FileSystem, make_durable_directories
 
@@ -129,7 +129,8 @@ class SnapshotStage:
         shards = f"{self.directory}/units"
         for shard in self._files.list(shards):
             paths.extend(f"units/{shard}/{name}" for name in self._files.list(f"{shards}/{shard}"))
-        self._complete &= {file for file in self._complete if file.path in set(paths)}
+        existing = set(paths)
+        self._complete = {file for file in self._complete if file.path in existing}
         return paths
 
     def _remove_other_shards(self, expected: Sequence[SnapshotFile]) -> None:
@@ -155,8 +156,13 @@ class SnapshotStage:
         finally:
             file.close()
 
-    def write(self, file_index: int, offset: int, data: bytes | memoryview) -> None:
-        """Write the next piece of a file. Raises CorruptData if it is out of order or the checksum is wrong."""
+    def write(
+        self, file_index: int, offset: int, data: bytes | memoryview, unsynced_max: int = COPY_UNSYNCED_BYTES
+    ) -> None:
+        """Write the next piece of a file, and sync after every `unsynced_max` bytes.
+
+        Raises CorruptData if the piece is out of order or the checksum is wrong.
+        """
         file = self._expected[file_index]
         if file in self._complete or offset + len(data) > file.size:
             raise CorruptData(f"{file.path}: the block at offset {offset} was not requested")
@@ -172,6 +178,8 @@ class SnapshotStage:
         self._crc = crc32c.crc32c(data, self._crc)
         if self._offset == file.size:
             self._finish_file(file, self._part)
+        elif self._offset // unsynced_max > offset // unsynced_max:
+            self._part.sync()
 
     def _finish_file(self, file: SnapshotFile, part: File) -> None:
         if self._crc != file.crc32c:

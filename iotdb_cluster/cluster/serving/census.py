@@ -1,4 +1,4 @@
-"""Reports, on the leader of a data group, which of its shards and devices have points."""
+"""Reports, on the leader of a data group, which of its shards and devices have points, and what has changed."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from operator import methodcaller
 from typing import TypeVar
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica
 from iotdb_cluster.cluster.serving.points import corruption_error
-from iotdb_cluster.cluster.transport import Deadline, encode_body
+from iotdb_cluster.cluster.transport import READ_TRACKER, Deadline, ReadTracker, TrackerResponse, encode_body
 from iotdb_cluster.cluster.transport.messages import (
     DELETIONS,
     EMPTY_SHARDS,
@@ -47,7 +48,7 @@ PAGE_DEVICES_MAX, PAGE_CHARS = 100_000, 8 << 20  # limits of a response; each fu
 
 
 class CensusServing:
-    """Serves the calls that find a group's empty shards, its devices with points, and its latest deletions."""
+    """Serves the calls that find a group's empty shards, its devices with points, and its latest changes."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -55,6 +56,16 @@ class CensusServing:
         node.calls.serve(EMPTY_SHARDS, self._empty_shards)
         node.calls.serve(LIVE_HASHES, self._live_hashes)
         node.calls.serve(LIVE_DEVICES, self._live_devices)
+        node.calls.serve(READ_TRACKER, self._read_tracker)
+
+    async def _read_tracker(self, request: ReadTracker, deadline: Deadline) -> TrackerResponse:
+        await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        data = self._node.machines[request.group].data
+        tracker, is_receiving = (
+            data.tracker(request.view),
+            any(item.ready is not None for item in data.imports().values()),
+        )
+        return TrackerResponse(None if tracker is None else structs.replace(tracker), is_receiving)
 
     async def _deletions(self, request: GroupRequest, _: Deadline) -> LastDeletions:
         group = leader_replica(self._node.driver, request.group)

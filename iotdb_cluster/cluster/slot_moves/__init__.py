@@ -4,18 +4,12 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.slot_moves.assembly import SlotMoveServices
 from iotdb_cluster.cluster.slot_moves.file_copy import (
-    ChecksumMismatch,
     CopyServer,
     FileFetcher,
-    ListedFile,
-    listed_files,
 )
 
 __all__ = [
-    "ChecksumMismatch",
     "CopyServer",
     "FileFetcher",
-    "ListedFile",
     "SlotMoveServices",
-    "listed_files",
 ]

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
-from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.slot_moves.moves import SlotMoves
 from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
@@ -18,13 +17,9 @@ class SlotMoveServices:
     Backups also use `copies` and `fetcher`.
     """
 
-    def __init__(self, node: NodeContext, checkpointer: Checkpointer) -> None:
-        def operations() -> int:
-            """Return the number of client operations served, excluding the log entries of slot moves."""
-            return node.driver.operations() - sum(machine.data.moving_entries for machine in node.machines.values())
-
-        self.copies = CopyServer(node, Bandwidth(node, operations))
-        self.fetcher = FileFetcher(node, Bandwidth(node, operations))
+    def __init__(self, node: NodeContext, checkpointer: Checkpointer, bandwidth: Bandwidth) -> None:
+        self.copies = CopyServer(node, bandwidth)
+        self.fetcher = FileFetcher(node, bandwidth)
         self.moves = SlotMoves(node)
         source = MoveSource(node, self.copies, checkpointer)
         target = MoveTarget(node, self.fetcher)

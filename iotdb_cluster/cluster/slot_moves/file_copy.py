@@ -18,16 +18,13 @@ import crc32c
 from msgspec.structs import replace
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import COPY_END, COPY_PIECE, EndOfCopy, FileListing, FileRangeRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import (
     COPY_PIECES_IN_FLIGHT,
     COPY_SYNCS_IN_FLIGHT,
-    COPY_UNSYNCED_BYTES,
-    COPY_UNSYNCED_BYTES_BUSY,
     SNAPSHOT_PIECE_BYTES,
 )
 from iotdb_cluster.common.packing import pack, unpack
@@ -139,7 +136,6 @@ class CopyServer:
         """Release abandoned copies, whose pinned files would otherwise fill the disk, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_MS / 1000)
-            self._bandwidth.sample()
             now = self._world.clock.monotonic_ms()
             for copy_id, open_copy in list(self._copies.items()):
                 if now - open_copy.used_ms > open_copy.idle_ms_max:
@@ -159,7 +155,7 @@ class CopyServer:
         file = self._find(request.copy).file(request)
         length = min(request.length, SNAPSHOT_PIECE_BYTES)
         if not request.urgent:
-            await self._bandwidth.pace(length)
+            await self._bandwidth.sending.wait(length, self._bandwidth.bytes_per_s)
         self._find(request.copy)  # the copy may have been released in the meantime
         return await self._world.workers.run(self._read, file, request.offset, length)
 
@@ -241,10 +237,6 @@ class FileFetcher:
         self._node = node
         self._bandwidth = bandwidth
 
-    def sample(self) -> None:
-        """Sample the client load for the bandwidth limit. Call this several times a second, even when idle."""
-        self._bandwidth.sample()
-
     async def fetch(
         self,
         node: int,
@@ -266,10 +258,10 @@ class FileFetcher:
         targets = [_IncomingFile(self._node.world, file, path) for file, path in files]
         try:
             for piece in self._pieces(targets, urgent):
-                if len(in_flight) >= (1 if self._bandwidth.busy else COPY_PIECES_IN_FLIGHT):
+                if len(in_flight) >= COPY_PIECES_IN_FLIGHT // (2 if self._bandwidth.busy else 1):
                     await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
                 if not urgent:
-                    await self._bandwidth.pace(piece.length)
+                    await self._bandwidth.receiving.wait(piece.length, self._bandwidth.bytes_per_s)
                 in_flight.append((piece, loop.create_task(self._request_piece(node, copy, piece, urgent))))
             while in_flight:
                 await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
@@ -312,8 +304,7 @@ class FileFetcher:
         data, name = buffers[0], piece.target.listed.name
         if len(data) != piece.length:
             raise CorruptData(f"node {node}: {name} has {len(data)} bytes at {piece.offset}, not {piece.length}")
-        unsynced = COPY_UNSYNCED_BYTES_BUSY if self._bandwidth.busy else COPY_UNSYNCED_BYTES
-        await self._node.world.workers.run(piece.target.write, piece.offset, data, unsynced)
+        await self._node.world.workers.run(piece.target.write, piece.offset, data, self._bandwidth.unsynced_bytes_max)
         if on_progress is not None:
             on_progress(piece.length)
         if piece.offset + piece.length == piece.target.listed.size:

@@ -28,10 +28,11 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger("iotdb_cluster.cluster.migration.moves")
 
 ROUND_MS = 100
-STEP_MS = 5_000  # timeout of one proposal
+STEP_MS = 5_000  # timeout of one proposal, or of a request that waits for the disk
 FENCE_CALL_MS = 20_000  # the source may have to finish a flush first
 RETRY_MS = 100
 FENCE_PAUSE_MS = 2_000  # minimum interval between a cancelled fence and the next one
+FENCE_SPACING_MS = 100  # moves that share the bandwidth end together, and a burst of handoffs would delay clients
 FETCH_MS = 5_000  # timeout of one poll of a voter's progress
 GRACE_MS = 1_000  # minimum wait for voters that are slower than the majority
 FINAL_GRACE_MS = 100  # the same while the slots are fenced; slow voters fetch missing files from the others afterwards
@@ -93,6 +94,7 @@ class SlotMoves:
         self._moves: dict[int, tuple[Move, RaftGroup]] = {}  # the moves that have a task
         self._progress: dict[int, MoveProgress] = {}
         self._cancelled_ms: dict[tuple[int, int], float] = {}  # by source and target: when a move was last cancelled
+        self._last_fence_ms = -1e18
         self._rounds = 0  # copy rounds started by this process
         node.calls.serve(messages.MOVES, self._handle_moves)
 
@@ -168,7 +170,7 @@ class SlotMoves:
         if not self._is_ready(move):
             if not await self._copy(move, group, progress):
                 return
-            await self._pause_after_fence(move)
+            await self._wait_before_fence(move)
             if not await self._hand_over(move, group, progress):
                 return
         progress.phase = "decision"
@@ -196,7 +198,7 @@ class SlotMoves:
 
         async def has_files(node: int) -> bool:
             try:
-                staged = await self._node.send(node, messages.MOVE_STAGED, request, REQUEST_TIMEOUT_MS)
+                staged = await self._node.send(node, messages.MOVE_STAGED, request, STEP_MS)
             except CallerError as error:
                 logger.info("move %d: cannot check the staged files of node %d: %s", move.id, node, error.message)
                 return False
@@ -264,11 +266,13 @@ class SlotMoves:
         await self._decide(move, "giver")
         return False
 
-    async def _pause_after_fence(self, move: Move) -> None:
-        """Delay fencing slots again after a cancelled move, so that the clients that it blocked can make progress."""
-        since_ms = self._node.world.clock.monotonic_ms() - self._cancelled_ms.get((move.source, move.target), -1e18)
-        if since_ms < FENCE_PAUSE_MS:
-            await asyncio.sleep((FENCE_PAUSE_MS - since_ms) / 1000)
+    async def _wait_before_fence(self, move: Move) -> None:
+        """Space out the fences of concurrent moves, and let clients that a cancelled move has blocked make progress."""
+        now = self._node.world.clock.monotonic_ms()
+        self._last_fence_ms = max(now, self._last_fence_ms + FENCE_SPACING_MS)
+        due_ms = max(self._last_fence_ms, self._cancelled_ms.get((move.source, move.target), -1e18) + FENCE_PAUSE_MS)
+        if due_ms > now:
+            await asyncio.sleep((due_ms - now) / 1000)
 
     async def _decide(self, move: Move, to: str) -> None:
         await self._node.meta.propose(

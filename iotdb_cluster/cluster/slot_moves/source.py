@@ -1,4 +1,4 @@
-"""The source's side of a slot move: copies of shards, the fence, the schema export, and the timeout of a fence."""
+"""The source's side of a slot move: copies of shards, the fence and the schema export."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from collections.abc import Mapping, Sequence
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
+from iotdb_cluster.cluster.slot_moves.fence_timeouts import FenceTimeouts
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer
 from iotdb_cluster.cluster.slot_moves.polling import next_round
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
-from iotdb_cluster.common.limits import FENCE_MS_INHERITED, FENCE_MS_MAX, THROTTLE_MS_FIRST, THROTTLE_MS_MAX
+from iotdb_cluster.common.limits import THROTTLE_MS_FIRST, THROTTLE_MS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import Fence, ImportPart, slots_in
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.meta import Move, commands
+from iotdb_cluster.meta import Move
 from iotdb_cluster.storage import PinnedShard, ShardId
 
 logger = logging.getLogger("iotdb_cluster.cluster.migration.source")
@@ -26,7 +27,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.migration.source")
 PAUSE_UPDATE_MS = 1_000  # interval between updates of the shards that are excluded from compaction
 ROUND_MS = 50
 FLUSH_MS = 500  # minimum interval between flushes for a move, since each voter of the target requests one
-END_MS = 5_000
+PROPOSE_MS = 5_000
 THROTTLE_IDLE_MS_MAX = 120_000  # a move without a further round for this long no longer delays writes
 
 
@@ -39,12 +40,10 @@ class MoveSource:
         self._checkpointer = checkpointer
         self._flushed_ms: dict[int, float] = {}  # by move
         self._exports: dict[int, list[ImportPart]] = {}
-        self._fenced_ms: dict[int, float] = {}  # by move: since when this node has led a group with slots fenced for it
-        self._cancelling: set[int] = set()
+        self._fences = FenceTimeouts(node)
         self._paused_moves: set[int] = set()  # the moves whose shards are excluded from compaction
         self._paused_ms = 0.0  # when that set was last updated
         self._throttled: dict[int, tuple[float, float]] = {}  # by move: (delay of its slots' writes, when it was set)
-        self._terms: dict[int, int] = {}  # by group that this node leads: its term in the previous round
         node.calls.serve(messages.MOVE_OPEN, self._handle_open)
         node.calls.serve(messages.MOVE_FENCE, self._handle_fence)
         node.calls.serve(messages.MOVE_EXPORT, self._handle_export)
@@ -59,27 +58,15 @@ class MoveSource:
 
     def _run_once(self) -> None:
         moves = {move.id: move for move in self._node.meta.state.moves} if self._node.meta.state.bootstrapped else {}
-        for by_move in (self._flushed_ms, self._exports, self._fenced_ms, self._throttled):
+        for by_move in (self._flushed_ms, self._exports, self._throttled):
             for ended in [move for move in by_move if move not in moves]:
                 del by_move[ended]
         now = self._node.world.clock.monotonic_ms()
         if self._paused_moves != set(moves) or now - self._paused_ms > PAUSE_UPDATE_MS:
             self._paused_moves, self._paused_ms = set(moves), now
             self._stop_compaction([(move.source, {slot for slot, _ in move.slots}) for move in moves.values()])
-        for move in moves.values():
-            group = self._node.driver.groups.get(move.source)
-            if group is None or not group.leads or not self._node.machines[group.id].data.fenced(move.id):
-                self._fenced_ms.pop(move.id, None)
-                continue
-            inherited = self._terms.get(group.id) != group.raw.term  # clients have already waited for the election
-            self._fenced_ms.setdefault(move.id, now - (FENCE_MS_MAX - FENCE_MS_INHERITED if inherited else 0))
-            if now - self._fenced_ms[move.id] > FENCE_MS_MAX and move.id not in self._cancelling:
-                self._cancelling.add(move.id)
-                self._node.tasks.start(self._cancel(move.id))
+        self._fences.check(moves.values())
         self._delay_writes(moves, now)
-        self._terms = {
-            group.id: group.raw.term for group in self._node.driver.groups.values() if group.id and group.leads
-        }
 
     def _stop_compaction(self, moves: Sequence[tuple[int, set[int]]]) -> None:
         """Exclude moving shards from compaction, because each rewritten file would have to be copied again.
@@ -101,18 +88,6 @@ class MoveSource:
                     delays_ms.update((slot, delay_ms) for slot, _ in moves[move].slots)
             if delays_ms or machine.write_delays_ms:
                 machine.write_delays_ms = delays_ms
-
-    async def _cancel(self, move: int) -> None:
-        """End a fence that lasts too long, so that the slots can be read and written here again."""
-        logger.warning("move %d: cancelling, its slots were fenced for more than %d ms", move, FENCE_MS_MAX)
-        try:
-            await self._node.meta.propose(
-                lambda request: commands.end_move(request, move, "giver"), self._node.deadline(END_MS)
-            )
-        except CallerError as error:  # the next round tries again
-            logger.info("move %d is not cancelled yet: %s", move, error.message)
-        finally:
-            self._cancelling.discard(move)
 
     # --- served to the target -----------------------------------------------------------------------------------------
 
@@ -159,7 +134,7 @@ class MoveSource:
 
         async def fence() -> None:
             deadline.check(f"fencing move {move}")
-            await self._node.proposals.propose_when_ready(lambda: group.id, entry, deadline.within(END_MS))
+            await self._node.proposals.propose_when_ready(lambda: group.id, entry, deadline.within(PROPOSE_MS))
 
         shards = self._node.machines[group.id].data.shards_in(slots_in(slots))
         if not await self._checkpointer.fence_shards(group.id, shards, fence):

@@ -215,7 +215,6 @@ class MoveTarget:
         while True:
             importing = any(machine.data.imports() for machine in self._node.machines.values())
             await next_round(self._node, ROUND_MS, busy=importing)
-            self._fetcher.sample()
             for machine in list(self._node.machines.values()):
                 await self._read_ahead(machine)
             now = self._node.world.clock.monotonic_ms()

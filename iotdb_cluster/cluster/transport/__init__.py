@@ -19,6 +19,17 @@ from iotdb_cluster.cluster.transport.proposals import (
     step_after,
 )
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
+from iotdb_cluster.cluster.transport.rollup_messages import (
+    AWAIT_REFRESH,
+    READ_TRACKER,
+    ROLLUP_STATUS,
+    AwaitRefresh,
+    ReadTracker,
+    RefreshFailure,
+    RefreshOutcome,
+    RollupStatus,
+    TrackerResponse,
+)
 from iotdb_cluster.cluster.transport.schema_messages import (
     NAMED_SCHEMA,
     READ_SCHEMA,
@@ -29,9 +40,13 @@ from iotdb_cluster.cluster.transport.schema_messages import (
 from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
+    "AWAIT_REFRESH",
     "GROUP_PREFIX",
     "NAMED_SCHEMA",
     "READ_SCHEMA",
+    "READ_TRACKER",
+    "ROLLUP_STATUS",
+    "AwaitRefresh",
     "BlocksByShard",
     "Calls",
     "Deadline",
@@ -43,11 +58,16 @@ __all__ = [
     "Proposals",
     "ProposedEntry",
     "ReadSchema",
+    "ReadTracker",
+    "RefreshFailure",
+    "RefreshOutcome",
     "RequestIds",
     "RequestT",
     "ResponseT",
     "RetryStep",
+    "RollupStatus",
     "SchemaResponse",
+    "TrackerResponse",
     "Waits",
     "encode_body",
     "failure_of",

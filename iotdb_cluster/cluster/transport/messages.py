@@ -17,6 +17,7 @@ from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, Wit
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import Features, NodeAddress
 from iotdb_cluster.partition.domains import Domain
+from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 SlotRun: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
 
@@ -284,6 +285,44 @@ class BackedUpGroup(FileListing, frozen=True, kw_only=True):
     term: int
 
 
+class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
+    """A request to pin a group's files. It releases the group's earlier copy for the same `coordinator`."""
+
+    group: int
+    coordinator: int = 0
+
+
+class StoreObject(PeerMessage, frozen=True):
+    """A request to store a range of a file that is pinned on node `source` in a backup repository.
+
+    `crc32c` covers the file before the range. `candidates` are existing objects that may have the same content.
+    """
+
+    location: str
+    lock: str
+    generation: int
+    source: int
+    piece: FileRangeRequest
+    crc32c: int
+    candidates: Sequence[str]
+
+
+class StoredObject(PeerMessage, frozen=True):
+    """The object that holds a range of a file. `crc32c` covers the file up to the end of the range."""
+
+    name: str
+    crc32c: int
+    added_bytes: int
+
+
+class ChecksumRequest(PeerMessage, frozen=True):
+    """A request for checksums of a database: of its shards in an inclusive range of partitions, else of its schema."""
+
+    group: int
+    database_id: int
+    partitions: tuple[int, int] | None
+
+
 COPY_PIECE = PeerMethod("copy piece", FileRangeRequest, memoryview)  # a packed null, followed by the bytes
 COPY_END = PeerMethod("copy end", EndOfCopy, NoneType)
 MIRROR_OPEN = PeerMethod("mirror open", ShardCopyRequest, FileListing)  # one buffer: the shard's manifest
@@ -294,7 +333,17 @@ MOVE_EXPORT = PeerMethod("move export", ExportRequest, ExportedPart)
 MOVE_FETCH = PeerMethod("move fetch", FetchMove, FetchProgress)
 MOVE_STAGED: PeerMethod[StagedMove, Any] = PeerMethod("move whole", StagedMove, object)  # the checksum, or null
 MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
-BACKUP_OPEN = PeerMethod("backup open", GroupRequest, BackedUpGroup)
+BACKUP_OPEN = PeerMethod("backup open", OpenBackup, BackedUpGroup)
+BACKUP_STORE = PeerMethod(
+    "backup store", StoreObject, StoredObject, needs=lambda features: features.backup_repositories
+)
+RESTORE_CHECKSUMS = PeerMethod(  # (shard key, checksum) pairs; a schema has key 0
+    "restore checksums",
+    ChecksumRequest,
+    list[tuple[int, int]],
+    read=True,
+    needs=lambda features: features.backup_repositories,
+)
 
 
 # --- snapshots, pushed by the leader of a group -----------------------------------------------------------------------
@@ -341,7 +390,18 @@ SNAPSHOT_FINISH = PeerMethod("snapshot finish", SnapshotCall, NoneType)
 # --- status of nodes --------------------------------------------------------------------------------------------------
 
 
-class GossipUpdate(PeerMessage, frozen=True):
+class ClientLoad(PeerMessage, frozen=True):
+    """A node's client requests in the last second, as (count, latency as a multiple of the usual one).
+
+    `disturbs` is set if the node's transfers may have slowed down the clients of any node.
+    """
+
+    writes: tuple[int, float] = (0, 1.0)
+    queries: tuple[int, float] = (0, 1.0)
+    disturbs: bool = False
+
+
+class GossipUpdate(PeerMessage, frozen=True, omit_defaults=True):
     """The status that a node periodically sends to its peers.
 
     `applied` lists the groups in which the sender has almost nothing left to apply. `water` has the low-water marks of
@@ -353,6 +413,7 @@ class GossipUpdate(PeerMessage, frozen=True):
     node: int
     water: Mapping[str, tuple[int, int]]
     applied: Sequence[int] = ()
+    load: ClientLoad | None = None
 
 
 class ReplicaReport(PeerMessage, frozen=True, rename={"corrupt": "damaged"}):
@@ -389,14 +450,18 @@ class ActivityReport(PeerMessage, frozen=True):
     flush: tuple[int, int, int]
 
 
-class NodeLoad(PeerMessage, frozen=True):
+class NodeLoad(PeerMessage, frozen=True, omit_defaults=True):
     """A node's load metrics by name. Those that end in `_total` are counters since the node's start.
 
-    `took` has the latency histograms of writes and queries (see `Durations`).
+    `took` has the latency histograms of writes and queries (see `Durations`). `file_bytes` and `memory_bytes` have the
+    size of the node's data files and memtables by database id.
     """
 
     figures: Mapping[str, float]
     took: Mapping[str, Sequence[int]] = msgspec.field(default_factory=dict)
+    file_bytes: Mapping[int, int] = msgspec.field(default_factory=dict)
+    memory_bytes: Mapping[int, int] = msgspec.field(default_factory=dict)
+    rejected_writes: Sequence[RejectedKind] = msgspec.field(default_factory=list)
 
 
 class HottestDevices(PeerMessage, frozen=True):
@@ -424,6 +489,18 @@ class CheckupReport(PeerMessage, frozen=True):
     line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
 
 
+class SignalBackend(PeerMessage, frozen=True):
+    """A request to cancel the statement of a PostgreSQL session, or to end the session.
+
+    It comes from `user` or, if that is None, from a client that must have the session's `secret`.
+    """
+
+    pid: int
+    secret: int
+    user: str | None = None
+    terminates: bool = False
+
+
 class KillQueryRequest(PeerMessage, frozen=True):
     """A request to kill the query with this id, or all queries if `id` is None."""
 
@@ -439,6 +516,7 @@ LOAD = PeerMethod("load", NoneType, NodeLoad)
 HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms
 CHECKUP = PeerMethod("checkup", NoneType, CheckupReport)
+SIGNAL_BACKEND = PeerMethod("signal backend", SignalBackend, bool)
 KILL_QUERY = PeerMethod("kill query", KillQueryRequest, int)
 # the applied index, and the digest at that index
 DIGEST = PeerMethod("digest", AppliedIndexRequest, tuple[int, str], read=True)

@@ -89,9 +89,23 @@ def _segment_ends(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int
     return ends
 
 
+def _window_indexes(times: Int64Array, low: int, ends: Int64Array) -> Int64Array:
+    """Return the index of the first window that ends at or after each time. All times are in [low, ends[-1]]."""
+    if 2 < len(ends) < len(times) and ends.item(-1) - low < 1 << 62:
+        widths = np.diff(ends)
+        width = widths.item(0)
+        # Dividing is several times faster than searching. The first and the last window may be cut off.
+        if ends.item(0) - low < width >= widths.item(-1) and (widths[:-1] == width).all():
+            indexes: Int64Array = times - ends.item(0)
+            indexes += width - 1
+            indexes //= width
+            return indexes
+    return ends.searchsorted(times)
+
+
 def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> WindowSegments:
     """Compute `segments_of` by looking up the window of every row, which is faster for short segments."""
-    windows = np.searchsorted(ends, rows.times)
+    windows = _window_indexes(rows.times, starts.item(0), ends)
     if (starts[1:] - 1 != ends[:-1]).any():
         inside = rows.times >= starts[windows]
         rows, windows = rows_where(rows, inside), windows[inside]

@@ -18,6 +18,7 @@ from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import requests
 from iotdb_cluster.query.devices.series_reads import read_points, read_states
@@ -28,7 +29,6 @@ from iotdb_cluster.schema import SeriesSpec, split_path
 from iotdb_cluster.schema.javatext import java_map_json, java_map_order
 from iotdb_cluster.sql.ast import show as st
 from iotdb_cluster.sql.ast.statements import Statement
-from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import display_node, display_path
 
 SERIES_PER_REQUEST = 1_000  # series per request that counts their points or reads their latest ones

@@ -10,6 +10,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import (
     CompiledValue,
@@ -31,7 +32,6 @@ from iotdb_cluster.query.operators.basic import (
     rows_for_width,
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
-from iotdb_cluster.sql.intervals import ALL_TIME, Intervals, intersect
 
 SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one, and the rows between them dropped
 ROW_WORK_BYTES = 100  # working memory of a function for one row

@@ -8,13 +8,13 @@ from typing import TypeAlias
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.pushdown import AggregationInput
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
-from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.storage.statistics.states import Partials, empty
 
 STATES_MAX = 100_000  # states (series times windows) of one request

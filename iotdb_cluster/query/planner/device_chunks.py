@@ -15,6 +15,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
+from iotdb_cluster.common.time_ranges import ALL_TIME, intersect
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.panes import Panes
@@ -50,7 +51,7 @@ from iotdb_cluster.query.requests import CloseScan, Needs, Pull, Request, Scan, 
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import ALL_TIME, intersect, time_intervals_of
+from iotdb_cluster.sql.intervals import time_intervals_of
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.storage.statistics.states import Partials, run_starts
 

@@ -10,6 +10,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.limits import INT64_MAX, MATCHED_SERIES_CACHED_MAX
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.expressions.values import invalid_query
 from iotdb_cluster.query.operators.basic import Chained, Operator
@@ -26,7 +27,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Path, TimeOperand
 from iotdb_cluster.sql.ast.queries import OrderKey, Query
-from iotdb_cluster.sql.intervals import Intervals, time_intervals_of
+from iotdb_cluster.sql.intervals import time_intervals_of
 from iotdb_cluster.sql.names import display_path
 
 

@@ -19,6 +19,7 @@ from iotdb_cluster.common.columns import (
     decode_blobs,
 )
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
@@ -36,7 +37,6 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.schema.javatext import java_text
-from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.sql.names import display_node
 from iotdb_cluster.storage.statistics.states import run_starts
 

@@ -14,6 +14,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.time_ranges import ALL_TIME
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.functions.registry import AGGREGATES
@@ -30,7 +31,7 @@ from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import ALL_TIME, time_intervals_of
+from iotdb_cluster.sql.intervals import time_intervals_of
 from iotdb_cluster.storage.statistics.states import Partials, dense, state_kind, take
 
 NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes

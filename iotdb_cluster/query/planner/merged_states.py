@@ -9,6 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, states_bytes
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.sets import Fleet
@@ -16,7 +17,6 @@ from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, Needs, Steps
-from iotdb_cluster.sql.intervals import Intervals
 from iotdb_cluster.storage.statistics.states import States, merge_states
 
 

@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.time_ranges import ALL_TIME, intersect
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WholeWindow, Windows, has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
@@ -40,7 +41,7 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
-from iotdb_cluster.sql.intervals import ALL_TIME, intersect, time_intervals_of
+from iotdb_cluster.sql.intervals import time_intervals_of
 
 
 @dataclass(frozen=True, slots=True)

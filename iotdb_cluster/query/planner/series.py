@@ -11,6 +11,7 @@ from msgspec import structs
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MATCHED_SERIES_CACHED_MAX
+from iotdb_cluster.common.time_ranges import intersect
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WholeWindow, windows_of
 from iotdb_cluster.query.budget import Reservation
@@ -75,7 +76,6 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
-from iotdb_cluster.sql.intervals import intersect
 from iotdb_cluster.sql.names import display_node, display_path
 
 _END_TIME_PATH = Path(END_TIME)

@@ -12,6 +12,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, states_bytes
 from iotdb_cluster.query.budget import scale_to_budget
@@ -24,7 +25,6 @@ from iotdb_cluster.query.planner.device_plans import SetPlan
 from iotdb_cluster.query.planner.last_rows import CHUNK_SERIES_MAX, CHUNK_TEXT_BYTES
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Needs, Steps
-from iotdb_cluster.sql.intervals import Intervals
 
 GROWTH = 8  # factor by which the time range grows from one read to the next
 TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown

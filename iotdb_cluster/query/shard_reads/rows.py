@@ -8,6 +8,7 @@ from functools import partial
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
@@ -23,7 +24,6 @@ from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_withi
 from iotdb_cluster.query.shard_reads.value_bounds import value_bounds
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import reads_time
-from iotdb_cluster.sql.intervals import Intervals, intersect
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_devices, scan_shards
 from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.statistics.sums import round_column

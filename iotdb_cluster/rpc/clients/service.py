@@ -57,6 +57,7 @@ from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Sessi
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.rpc.port_limits import LimitLog, SessionLimit, TransferBuffers
+from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
@@ -325,6 +326,7 @@ class ClientService:
         self.session_limit = SessionLimit(log, "max_concurrent_client_num", REPLACEABLE_IDLE_S)
         self.buffers = TransferBuffers(log, buffer_bytes, max(RECEIVE_BYTES_MAX, buffer_bytes))
         self.call_stats = CallStats((*HOT_CALLS, *METHODS))
+        self.rejected_writes = RejectedWrites(world.clock.wall_ms)
         self.published = PublishedMessages()
         self._past_traffic = (0, 0)  # bytes received and sent on closed connections
         self._on_fault = on_fault
@@ -484,6 +486,9 @@ class ClientService:
                 return status_reply(wire, message, response)
         except CallerError as error:
             self.record_failure(connection.first_session(), message.name, error)
+            self.rejected_writes.add_statement(
+                getattr(request, "statement", None) or "", connection.first_session(), error
+            )
             return _failure_reply(wire, message, method, request, status_of(error, connection.dialect(request)))
         except Exception as error:
             self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
@@ -536,6 +541,10 @@ class ClientService:
     def record_failure(self, session: Session | None, method: str, error: CallerError) -> None:
         """Count a failed call, and pass it to `on_failure` if the client has a session."""
         self.call_stats.of(method).record_failure(error.code)
+        if method.startswith("insert"):
+            self.rejected_writes.add("Session API", session, error)
+        elif method == "executeBatchStatement":
+            self.rejected_writes.add("SQL", session, error)
         if session is not None:
             self._on_failure(session, method, error)
 

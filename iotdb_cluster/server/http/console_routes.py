@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
@@ -10,6 +11,7 @@ from typing import Any, Protocol, TypeAlias
 import msgspec
 from aiohttp import web
 
+from iotdb_cluster.cluster.coordinator.tables.function_names import table_function_names
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.rpc.handler import Session
@@ -56,11 +58,15 @@ def add_console(
                 raise CallerError(Status.PARTITION_NOT_READY, part.get("error", "the cluster is still bootstrapping"))
         return {"findings": [asdict(finding) for finding in findings(reports["checkup"], reports["groups"])]}
 
-    for name, run in (("overview", overview), ("checkup", checkup)):
+    for name, run in (("overview", overview), ("checkup", checkup), ("table-functions", _table_functions)):
         report = RestCall(lambda _: None, run, msgspec.json.encode, is_query=True)
         router.add_post(CONSOLE + name, make_handler(CONSOLE + name, report))
     for name, call in CONSOLE_CALLS.items():
         router.add_post(CONSOLE + name, make_handler(CONSOLE + name, call))
+
+
+async def _table_functions(_: CallService, __: Session, ___: None) -> list[str]:
+    return await asyncio.to_thread(table_function_names)
 
 
 def _static_handler(page: StaticFile) -> Handler:

@@ -16,6 +16,7 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.rejected_writes import WriteInterface
 from iotdb_cluster.server.http.rest import CallService, HttpError
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 
@@ -43,6 +44,7 @@ _V3_UNITS_NS = {
     **dict.fromkeys(("second", "s"), 10**9),
 }
 _V3_WRITE = "/api/v3/write_lp"
+_WRITE_PATHS = ("/write", "/api/v2/write", _V3_WRITE)
 # The clients of InfluxDB 3 recognize these two messages.
 _V3_PARTIAL, _V3_REFUSED = "partial write of line protocol occurred", "parsing failed for write_lp endpoint"
 _V2_CODES = {
@@ -66,6 +68,8 @@ class Site(Protocol):
     async def session(self, request: web.Request, authorization: str | None) -> Session: ...
 
     def admit_write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> Awaitable[T]: ...
+
+    def count_rejection(self, interface: WriteInterface, request: web.Request, error: CallerError) -> None: ...
 
     async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T: ...
 
@@ -91,6 +95,8 @@ def _handler(site: Site, respond: Callable[[Site, web.Request], Awaitable[web.Re
         try:
             response = await respond(site, request)
         except CallerError as error:
+            if request.path in _WRITE_PATHS:
+                site.count_rejection("Line protocol", request, error)
             response = _error_response(error, is_v2=request.path.startswith("/api/v2/"))
         response.headers.update(_HEADERS)
         return response
@@ -208,6 +214,7 @@ async def _write_v3(site: Site, request: web.Request) -> web.Response:
     try:
         await site.admit_write(request, store)
     except RejectedLines as error:
+        site.count_rejection("Line protocol", request, error)
         # Telegraf repeats a batch after 403, which is wrong if a part of it is stored.
         status = 400 if isinstance(error, PartialWrite) else _status(error, is_v2=False)
         lines = [{"line_number": number, "error_message": message} for number, message in error.lines]
@@ -237,7 +244,7 @@ async def _flux(_: Site, __: web.Request) -> web.Response:
 
 
 async def _unknown(_: Site, request: web.Request) -> web.Response:
-    if request.path in ("/write", "/api/v2/write", _V3_WRITE):
+    if request.path in _WRITE_PATHS:
         raise HttpError(405, Status.ILLEGAL_PARAMETER, f"{request.path} requires POST")
     raise HttpError(
         404,

@@ -27,6 +27,7 @@ from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
+from iotdb_cluster.rpc.rejected_writes import WriteInterface
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
@@ -214,11 +215,20 @@ class _Site:
 
     async def _insert(self, path: str, call: RestCall, request: web.Request) -> web.Response:
         clients = self.clients()
-        session = await self.session(request, request.headers.get("Authorization"))
-        _require_json(request)
-        return _json_response(
-            await self._admission.write(request, partial(self._execute, path, call, clients, session))
-        )
+        try:
+            session = await self.session(request, request.headers.get("Authorization"))
+            _require_json(request)
+            return _json_response(
+                await self._admission.write(request, partial(self._execute, path, call, clients, session))
+            )
+        except CallerError as error:
+            self.count_rejection("REST", request, error)
+            raise
+
+    def count_rejection(self, interface: WriteInterface, request: web.Request, error: CallerError) -> None:
+        """Record a failed write request, if the node is serving."""
+        if (clients := self._node.clients) is not None:
+            clients.rejected_writes.add(interface, request.remote, error)
 
     def _handler(self, path: str, call: RestCall | QueryCall) -> Handler:
         if isinstance(call, QueryCall):

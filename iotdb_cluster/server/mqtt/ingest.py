@@ -161,6 +161,8 @@ class Ingest:
         outcome, clients = outcome_of(error), self._node.clients
         if clients is not None:
             clients.published.outcomes[outcome] += 1
+            if error is not None:
+                clients.rejected_writes.add("MQTT", session, error)
             if error is not None and outcome is WriteOutcome.REJECTED:
                 clients.published.rejections[_REASONS.get(error.code, "schema")] += 1
         if error is None:

@@ -84,6 +84,9 @@ def shared_ports(machine: Settings) -> dict[str, tuple[str, int]]:
         "web_port": (machine.web_listen_host, machine.web_port),
         **({"mqtt_port": (machine.mqtt_listen_host, machine.mqtt_port)} if machine.mqtt_enabled else {}),
         **({"influx_port": (machine.influx_listen_host, machine.influx_port)} if machine.influx_enabled else {}),
+        **(
+            {"postgres_port": (machine.postgres_listen_host, machine.postgres_port)} if machine.postgres_enabled else {}
+        ),
     }
 
 

@@ -14,6 +14,8 @@ from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedT
 
 DEVICES = ("a", "b", "c", "d", "e")
 CENTURY_MS = 100 * 365 * 86_400_000  # no row expires under this TTL, but devices without rows do
+REFRESH_SHARE = 0.25  # of the reads of a materialized view
+DROPPED_S = 2  # until all groups have applied a drop
 
 
 def _require(condition: bool, problem: str, *evidence: object) -> None:
@@ -237,4 +239,62 @@ class ChurnWorkload(TableWorkload):
             _require((time, f"p{time - 1}", 1.0) in rows or not write.succeeded, "an acknowledged row is lost", write)
 
 
-MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload)
+class RollupWorkload(TableWorkload):
+    """Checks that a materialized view, and a view of it, match their source under late rows, deletes and updates.
+
+    The row of the device `fixed` never changes, so it must stay visible while its window is recomputed.
+    """
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._width = partition * 2 // 3  # some windows span two partitions
+        self.setup = (
+            f"CREATE TABLE plant.raw (k TAG, kind ATTRIBUTE, v DOUBLE, w DOUBLE) WITH (TTL={CENTURY_MS})",
+            "INSERT INTO plant.raw (time, k, v) VALUES (0, 'fixed', 0)",
+            f"CREATE MATERIALIZED VIEW plant.fine AS SELECT date_bin({self._width}, time) AS time, k, kind, "
+            "count(*) AS n, sum(v) AS v, max(w) AS w FROM plant.raw GROUP BY 1, 2, 3",
+            f"CREATE MATERIALIZED VIEW plant.coarse AS SELECT date_bin({3 * self._width}, time) AS time, "
+            "sum(n) AS n FROM plant.fine GROUP BY 1",
+            "REFRESH MATERIALIZED VIEW plant.coarse",
+        )
+
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
+        times = [cell * self._width // 2 for cell in range(-2, 8)]
+        kind = rng.choice(("insert", "insert", "insert", "delete", "delete", "devices", "update", "read", "read"))
+        selected = f"k IN ({', '.join(map(repr, rng.sample(DEVICES, rng.choice((1, 2, 3)))))})"
+        if kind == "insert":
+            rows = [f"({rng.choice(times)}, '{device}', {next(self._numbers)})" for device in DEVICES * 2]
+            await session.execute(f"INSERT INTO plant.raw (time, k, {rng.choice('vw')}) VALUES {', '.join(rows)}")
+        elif kind == "delete":
+            low, high = sorted(rng.choices(times, k=2))
+            await session.execute(f"DELETE FROM plant.raw WHERE {selected} AND time BETWEEN {low} AND {high}")
+        elif kind == "devices":
+            await session.execute(f"DELETE DEVICES FROM plant.raw WHERE {selected}")
+        elif kind == "update":
+            await session.execute(f"UPDATE plant.raw SET kind = 'kind{rng.randrange(3)}' WHERE {selected}")
+        else:
+            if rng.random() < REFRESH_SHARE:
+                await session.execute("REFRESH MATERIALIZED VIEW plant.fine")
+            visible = await session.select("SELECT time, n FROM plant.fine WHERE k = 'fixed'")
+            _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
+
+    async def check(self, session: SimulatedTableSession) -> None:
+        refresh = await session.execute("REFRESH MATERIALIZED VIEW plant.coarse")
+        _require(refresh.succeeded, "a refresh fails after the faults", refresh)
+        groups: dict[tuple[object, ...], list[tuple[float | None, float | None]]] = {}
+        totals = Counter[int]()
+        for time, device, kind, v, w in await session.select("SELECT * FROM plant.raw"):
+            groups.setdefault((time - time % self._width, device, kind), []).append((v, w))
+            totals[time - time % (3 * self._width)] += 1
+        fine = []
+        for key, rows in groups.items():
+            vs, ws = ([cell for cell in cells if cell is not None] for cells in zip(*rows, strict=True))
+            fine.append((*key, len(rows), sum(vs) if vs else None, max(ws, default=None)))
+        for view, expected in (("coarse", list(totals.items())), ("fine", fine)):
+            stored = await session.select(f"SELECT * FROM plant.{view}")
+            _require(Counter(stored) == Counter(expected), f"the view {view} differs from its query", stored, expected)
+            await session.execute(f"DROP MATERIALIZED VIEW plant.{view}")  # the final checks need an idle cluster
+        await asyncio.sleep(DROPPED_S)
+
+
+MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload, RollupWorkload)

@@ -71,6 +71,7 @@ class Partials:
         return len(self.count)
 
 
+RARE_REPEAT_STATES = 64  # with at most one repeated key in this many states, only those are merged
 _arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 
 
@@ -200,9 +201,26 @@ def merge_states(states: States) -> States:
         return states
     if np.count_nonzero(keys[1:] < keys[:-1]):
         states = states.take(keys.argsort(kind="stable"))
-    begin, part = run_starts(states.keys), states.partials
+    begin = run_starts(states.keys)
     if len(begin) == len(keys):
         return states
+    if (len(keys) - len(begin)) * RARE_REPEAT_STATES > len(keys) or states.partials.type is DataType.TEXT:
+        return _merge_runs(states, begin)
+    # Usually only the windows at the ends of a scan's slices have several states.
+    lengths, merged = np.diff(begin, append=len(keys)), states.take(begin)
+    (repeated,) = (lengths > 1).nonzero()
+    bounds = offsets_of(lengths[repeated])
+    members = (begin[repeated] - bounds[:-1]).repeat(lengths[repeated]) + np.arange(bounds.item(-1))
+    combined = _merge_runs(states.take(members), bounds[:-1])
+    for target, values in zip(_arrays(merged.partials), _arrays(combined.partials), strict=True):
+        if target is not None:
+            target[repeated] = values
+    return merged
+
+
+def _merge_runs(states: States, begin: Int64Array) -> States:
+    """Merge each run of states with equal keys. `begin` has the first index of each run."""
+    part = states.partials
     out = Partials(
         part.type,
         np.add.reduceat(part.count, begin),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TypeAlias
+from typing import NoReturn, TypeAlias
 
 from lark.lexer import Token
 
@@ -19,10 +19,10 @@ from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
-from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.parsing.lexer import QUOTED_NAME, SPACE
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.parsing.lexer import QUERY_START, QUOTED_NAME, SPACE
 from iotdb_cluster.tables.parsing.names import fold_name, resolve_table
-from iotdb_cluster.tables.statements import Define
+from iotdb_cluster.tables.statements import CreateMaterializedView, Define, RefreshMaterializedView, RelationKind
 
 Properties: TypeAlias = dict[str, str]
 Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
@@ -71,6 +71,11 @@ def _partition_interval(properties: Properties) -> int | None:
 
 
 def _tree_source(text: str, restrict: bool) -> TreeSource:
+    if QUERY_START.match(text):
+        raise semantic_error(
+            "CREATE VIEW ... AS SELECT is not supported: a view presents a path of the tree (AS root.plant.**). "
+            "For aggregates by time window, use CREATE MATERIALIZED VIEW"
+        )
     match = _VIEW_SOURCE.fullmatch(text)
     if match is None:
         raise semantic_error(
@@ -160,6 +165,33 @@ class DefinitionRules:
         view, ttl_ms = _tree_source(source, restrict), _table_ttl(properties)
         return Define(changes.CreateTable(*table, (), ttl_ms, comment, view, if_not_exists, replace), columns)
 
+    def create_table_as(self, *_: object) -> NoReturn:
+        raise semantic_error(
+            "CREATE TABLE ... AS SELECT is not supported: create the table with its tags and fields, and fill it with "
+            "INSERT INTO ... SELECT. For aggregates that stay current, use CREATE MATERIALIZED VIEW"
+        )
+
+    def create_view_as(self, *clauses: object) -> NoReturn:
+        _tree_source(str(clauses[-1]), restrict=False)
+        raise syntax_error("a view needs a column list after its name, such as (site TAG, flow FIELD)")
+
+    def create_rollup(
+        self,
+        replace: bool,
+        if_not_exists: bool,
+        table: GrantScope,
+        comment: str | None,
+        properties: Properties,
+        query: Token,
+    ) -> CreateMaterializedView:
+        if not QUERY_START.match(query):
+            raise syntax_error(f"expected SELECT after AS, not: {abbreviate(query.strip()) or 'the end'}")
+        text = query.strip().rstrip(";").rstrip()
+        return CreateMaterializedView(table, text, _table_ttl(properties), comment, if_not_exists, replace)
+
+    def refresh_rollup(self, table: GrantScope) -> RefreshMaterializedView:
+        return RefreshMaterializedView(table)
+
     def add_column(self, if_not_exists: bool, column: ColumnSpec) -> Alteration:
         return partial(changes.AddColumns, columns=(), if_column_not_exists=if_not_exists), (column,)
 
@@ -177,16 +209,28 @@ class DefinitionRules:
     def set_properties(self, properties: Properties) -> Alteration:
         return partial(changes.SetTableTtl, ttl_ms=_table_ttl(properties)), ()
 
-    def alter_table(self, is_view: bool, if_exists: bool, table: GrantScope, alteration: Alteration) -> Define:
+    def alter_table(
+        self, kind: RelationKind | None, if_exists: bool, table: GrantScope, alteration: Alteration
+    ) -> Define:
         change, columns = alteration
-        return Define(change(table.database, table=table.table, if_exists=if_exists, only_view=is_view), columns)
+        return Define(
+            change(table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW),
+            columns,
+            kind=kind,
+        )
 
-    def drop_table(self, is_view: bool, if_exists: bool, table: GrantScope) -> Define:
-        return Define(changes.DropTable(table.database, table=table.table, if_exists=if_exists, only_view=is_view))
+    def drop_table(self, kind: RelationKind | None, if_exists: bool, table: GrantScope) -> Define:
+        change = changes.DropTable(
+            table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW
+        )
+        return Define(change, kind=kind or RelationKind.TABLE)
 
-    def comment_on_table(self, is_view: bool, table: GrantScope, comment: str | None) -> Define:
+    def comment_on_table(self, kind: RelationKind | None, table: GrantScope, comment: str | None) -> Define:
         database, name = table
-        return Define(changes.SetComment(database, table=name, only_view=is_view, column=None, comment=comment))
+        return Define(
+            changes.SetComment(database, table=name, only_view=kind is RelationKind.VIEW, column=None, comment=comment),
+            kind=kind,
+        )
 
     def dotted(self, *names: Token) -> tuple[GrantScope, str]:
         return resolve_table(*names[:-1]), fold_name(names[-1])

@@ -12,6 +12,7 @@ from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.source import ParseSource, abbreviate, syntax_error
+from iotdb_cluster.tables.ambiguous_dates import UTC_OFFSET
 
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAMMAR)))
@@ -19,7 +20,8 @@ TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAM
 SPACE = r"(?>\s++|--[^\n]*+|/\*(?s:.*?)\*/)*+"
 DATE = (
     r"[0-9]{4}[-/.][0-9]{1,2}[-/.][0-9]{1,2}"
-    r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:[Zz]|[+-][0-9]{2}:[0-9]{2})?)?"
+    r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"
+    rf"(?:[Zz]|{UTC_OFFSET})?)?"
 )
 NUMBER = r"(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?"
 STRING = r"'(?>[^']++|'')*+'"
@@ -34,7 +36,7 @@ _SYMBOLS = {"(": "_LPAR", ")": "_RPAR", ",": "_COMMA", ".": "_DOT", ";": "_SEMIC
 _SYMBOLS |= {"=": "EQ", "+": "PLUS", "-": "MINUS"}
 _NOT_KEYWORDS = frozenset({*_SYMBOLS.values(), "_ONLY_CONDITION"})
 _AFTER_EXPRESSIONS = frozenset({",", ";", ")", "WHERE", "LIMIT", "OFFSET"})
-QUERY_START = re.compile(rf"(?>{SPACE}\()*+{SPACE}(?:select|with|table)\b", re.IGNORECASE)
+QUERY_START = re.compile(rf"(?>{SPACE}\()*+{SPACE}(?:select|with(?!{SPACE}\()|table)\b", re.IGNORECASE)
 
 
 def expression_end(text: str, start: int) -> int:

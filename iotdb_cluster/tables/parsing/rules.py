@@ -11,7 +11,7 @@ from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, abbreviate
 from iotdb_cluster.sql.times import duration_of, integer_of
 from iotdb_cluster.tables import statements as st
-from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, check_offset, is_arithmetic
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
@@ -43,8 +43,10 @@ class CommonRules:
 
     if_not_exists = details = or_replace = restrict = with_option = option_for = if_exists
 
-    def is_view(self, keyword: Token) -> bool:
-        return keyword.upper() == "VIEW"
+    def kind(self, *keywords: Token) -> st.RelationKind | None:
+        """Return the kind of view that a statement names, or None for TABLE, which most statements use for any kind."""
+        kind = st.RelationKind(" ".join(keywords).upper())
+        return None if kind is st.RelationKind.TABLE else kind
 
     def table(self, *names: Token) -> GrantScope:
         return resolve_table(*names)
@@ -76,11 +78,15 @@ class SessionRules:
     def show_tables(self, details: bool, database: Token | None = None) -> st.ShowTables:
         return st.ShowTables(current_database() if database is None else fold_name(database), details)
 
+    def show_rollups(self, database: Token | None = None) -> st.TableSelect:
+        where = "" if database is None else " WHERE database = '{}'".format(fold_name(database).replace("'", "''"))
+        return st.TableSelect(f"SELECT * FROM {INFORMATION_SCHEMA}.materialized_views{where}")
+
     def describe(self, table: GrantScope, details: bool) -> st.Describe:
         return st.Describe(table, details)
 
-    def show_create(self, is_view: bool, table: GrantScope) -> st.ShowCreate:
-        return st.ShowCreate(table, is_view)
+    def show_create(self, kind: st.RelationKind | None, table: GrantScope) -> st.ShowCreate:
+        return st.ShowCreate(table, kind)
 
     def show_create_database(self, name: Token) -> st.ShowCreate:
         return st.ShowCreate(GrantScope(fold_name(name)))
@@ -142,7 +148,6 @@ def _check_time(first: Token) -> None:
     """Refuse the time that starts with this token if it can be read both as a date and as arithmetic."""
     text, start = SOURCE.get().text, first.start_pos or 0
     if first.type == "DATE":
-        check_offset(text, start, start + len(first))
         if is_arithmetic(text, start, start + len(first)):
             raise ambiguous_date(first)
     elif date := MISWRITTEN_DATE.match(text, start):

@@ -6,6 +6,7 @@ import re
 
 from iotdb_cluster.sql.source import syntax_error
 from iotdb_cluster.sql.times import ParseContext, time_of
+from iotdb_cluster.tables.ambiguous_dates import with_full_offset
 from iotdb_cluster.tables.parsing.lexer import DATE, NOW, NUMBER, SPACE, STRING, TOKEN, expression_end
 from iotdb_cluster.tables.statements import Cell, CellKind
 
@@ -23,7 +24,7 @@ _FRACTION_DIGITS = 9
 
 def date_time(text: str, context: ParseContext) -> int:
     """Return the timestamp of a date literal, in which seconds are optional. Raises CallerError."""
-    if (clock := _CLOCK.fullmatch(text)) is not None:
+    if (clock := _CLOCK.fullmatch(with_full_offset(text))) is not None:
         day, hour, minute, second, fraction, zone = clock.groups("")
         nanoseconds = fraction[:_FRACTION_DIGITS].ljust(_FRACTION_DIGITS, "0")
         text = f"{day}{hour:0>2}:{minute}:{second or '00'}.{nanoseconds}{zone.upper().replace('Z', '+00:00')}"

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
+from typing import Any
 
-from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import Type, common_type, type_name
+from iotdb_cluster.tables.select.types import POSTGRES_STRINGS, Type, common_type, type_name
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, evaluate_once, widen
 
 
@@ -30,14 +31,18 @@ class Parameter:
 
     name: str
     accepts: tuple[Type, ...] = ()
-    converted: ClientType | None = None
+    converted: Type = None
     shared: bool = False
     optional: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class SqlCall:
-    """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window."""
+    """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window.
+
+    `order` is the ORDER BY inside the call, and `descending` the direction of WITHIN GROUP. `window` returns the column
+    that holds a window function over the group. The columns in `device` identify the device of the arguments.
+    """
 
     values: Sequence[SqlValue]
     calendar: Calendar
@@ -45,6 +50,10 @@ class SqlCall:
     filter: str = ""
     ignore_nulls: bool = False
     over: str = ""
+    order: str = ""
+    descending: bool = False
+    window: Callable[[GroupWindow], str] = GroupWindow.sql
+    device: tuple[str, ...] = ()
 
     @property
     def sql(self) -> list[str]:
@@ -75,11 +84,14 @@ class TableSqlFunction:
     compiler translates. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
     last parameter repeats. A `fallible` function can fail for some values. If `build` writes an argument of a scalar
     function twice, the entry must set `repeats`. An aggregate that returns a value of one row has `pick` instead.
+
+    An aggregate with `compose` is an expression over other aggregates. It is passed the type rules, the arguments, and
+    a callback that applies an aggregate to values with the modifiers of the call.
     """
 
     name: str
     parameters: tuple[Parameter, ...]
-    returns: ClientType | None
+    returns: Type
     build: str | Callable[[SqlCall], str] | None
     description: str
     example: str
@@ -88,22 +100,23 @@ class TableSqlFunction:
     fallible: bool = False
     repeats: bool = False
     pick: Callable[[SqlCall], RowPick] | None = None
+    compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
+    refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
 
     @property
     def signature(self) -> str:
-        required = ", ".join(parameter.name for parameter in self.parameters if not parameter.optional)
-        optional = "".join(f" [, {parameter.name}]" for parameter in self.parameters if parameter.optional)
-        return f"{self.name}({required}{optional}{', ...' * self.variadic})"
+        names = "".join(f" [, {each.name}]" if each.optional else f", {each.name}" for each in self.parameters)
+        return f"{self.name}({names.removeprefix(', ')}{', ...' * self.variadic})"
 
     def check_arguments(self, values: Sequence[SqlValue]) -> list[SqlValue]:
         """Validate arguments and convert them to their parameters' types. Raises CallerError."""
         required = sum(not parameter.optional for parameter in self.parameters)
         if len(values) < required or (len(values) > len(self.parameters) and not self.variadic):
-            raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}")
+            raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}", "42883")
         pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
         for parameter, value in pairs:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
-                accepted = ", ".join(map(type_name, parameter.accepts))
+                accepted = ", ".join(type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS)
                 raise semantic_error(
                     f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
                 )
@@ -127,6 +140,11 @@ class TableSqlFunction:
         if not isinstance(build, str):
             return build(call)
         return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
+
+
+def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], str] | None = None) -> TableSqlFunction:
+    """Define an aggregate for use by `compose`, with unchecked arguments. Pushdown recognizes it by its name."""
+    return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)
 
 
 def _target(parameter: Parameter, value: SqlValue, shared: Type) -> Type:

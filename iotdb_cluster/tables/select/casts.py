@@ -47,9 +47,9 @@ _DATE_TEXT = "[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}"
 _TIME_TEXT = (
     "([0-9]{4}(?:-[0-9]{1,2}-|/[0-9]{1,2}/|[.][0-9]{1,2}[.])[0-9]{1,2})"
     r"(?:[Tt\s]+((?:[01][0-9]|2[0-3]):[0-5][0-9](?::[0-5][0-9](?:[.]([0-9]{1,9}))?)?)"
-    "([Zz]|([-+])([0-9]{1,2}):([0-5]?[0-9]))?)?"
+    "([Zz]|([-+])([0-9]{1,2}:[0-5]?[0-9]|[0-9]{2}(?:[0-5][0-9])?))?)?"
 )
-_TIME_PARTS = ["day", "clock", "fraction", "zone", "sign", "hours", "minutes"]
+_TIME_PARTS = ["day", "clock", "fraction", "zone", "sign", "offset"]
 
 
 def type_named(name: str) -> ClientType:
@@ -163,7 +163,8 @@ def _from_text(target: ClientType, calendar: Calendar, ambiguous: str) -> str:
 def _time_from_text(calendar: Calendar) -> str:
     """Return SQL for the timestamp of the string `v`, which matches `_TIME_TEXT`."""
     local = "TRY_CAST(rtrim(translate(g['day'], '/.', '--') || ' ' || left(g['clock'], 8)) AS TIMESTAMP)"
-    hours, minutes = (f"CAST(g['sign'] || '0' || g['{part}'] AS BIGINT)" for part in ("hours", "minutes"))
+    digits = "rtrim(left(g['offset'], 2), ':')", "ltrim(substr(g['offset'], 3), ':')"
+    hours, minutes = (f"CAST(g['sign'] || '0' || {part} AS BIGINT)" for part in digits)
     offset = f"({hours} * 60 + {minutes})"
     zoned = calendar.from_micros(f"(epoch_us({local}) - {offset} * 60000000)")
     seconds = f"CASE WHEN g['zone'] = '' THEN {calendar.instant(local)} WHEN abs({offset}) <= 18 * 60 THEN {zoned} END"

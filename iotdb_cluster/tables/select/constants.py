@@ -60,8 +60,25 @@ def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:
     return integer_of(literal.text) if literal is not None and literal.kind == "integer" else None
 
 
+def position_literal(node: exp.Expr, workspace: Workspace) -> int | None:
+    """Return the select list position that a sort or group key denotes, or None if the key is an expression."""
+    if not workspace.dialect.is_postgres:
+        return integer_literal(node, workspace)
+    sign = 1
+    while isinstance(node, exp.Paren | exp.Neg):
+        node, sign = node.this, -sign if isinstance(node, exp.Neg) else sign
+    if (number := integer_literal(node, workspace)) is not None:
+        return sign * number
+    literal = literal_of(node, workspace)
+    if isinstance(node, exp.Null | exp.Boolean) or (literal is not None and literal.kind != "parameter"):
+        raise syntax_error("a constant in ORDER BY or GROUP BY must be a position: put names in double quotes")
+    return None
+
+
 def position(number: int, count: int, clause: str) -> int:
     """Convert a 1-based select list position, as in ORDER BY 2, to an index. Raise if it is out of range."""
     if not 1 <= number <= count:
-        raise semantic_error(f"{clause} position {number} is not in the select list, which has {count} columns")
+        raise semantic_error(
+            f"{clause} position {number} is not in the select list, which has {count} columns", "42P10"
+        )
     return number - 1

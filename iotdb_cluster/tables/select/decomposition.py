@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from iotdb_cluster.tables.select.calls import SqlCall
 from iotdb_cluster.tables.select.expressions import SqlAggregate
-from iotdb_cluster.tables.select.functions import FUNCTIONS, extreme_of
+from iotdb_cluster.tables.select.functions import extreme_of
+from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.plans import Reduction, RowPredicate
 from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
 from iotdb_cluster.tables.select.scopes import Relation, Workspace
 from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
 from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
-from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, Type, client_type
+from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, SQL_TYPES, STRING, Type, client_type
 from iotdb_cluster.tables.select.values import SqlValue, column_value
 
 PARTIAL_COLUMNS_MAX = 256
@@ -23,11 +24,15 @@ _MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_
 
 
 class AggregateMerge(NamedTuple):
-    """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause."""
+    """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause.
+
+    The aggregates also read the `windows` over the rows of each group.
+    """
 
     keys: list[str]
     aggregates: list[str | RowPick]
     body: str
+    windows: Mapping[GroupWindow, str]
 
 
 def push_reduction(
@@ -55,21 +60,20 @@ def push_reduction(
         return None
     source.scan.reduction = splitter.reduction
     source.scan.filters += conditions
-    over = f"OVER (PARTITION BY {', '.join(merged_keys)})" if keys else "OVER ()"
-    deviations = ", ".join(f"{sql} {over} AS {name}" for sql, name in splitter.deviations.items())
-    body = f"FROM (SELECT *, {deviations} FROM {source.sql})" if deviations else f"FROM {source.sql}"
-    return AggregateMerge(merged_keys, list(filter(None, merged)), body)
+    decoded = ", ".join(f"CAST({name} AS {kind}) AS {name}" for name, kind in splitter.reduction.sent_as_text.items())
+    rows = f"(SELECT * REPLACE ({decoded}) FROM {source.sql})" if decoded else source.sql
+    return AggregateMerge(merged_keys, list(filter(None, merged)), f"FROM {rows}", splitter.deviations)
 
 
 class _Splitter:
     """Splits aggregates into partial columns for a fragment and the SQL that merges them.
 
-    `deviations` maps the SQL of window functions over each group's partial rows to their column names.
+    `deviations` maps window functions over each group's partial rows to their column names.
     """
 
     def __init__(self, workspace: Workspace) -> None:
         self.reduction = Reduction()
-        self.deviations: dict[str, str] = {}
+        self.deviations: dict[GroupWindow, str] = {}
         self._workspace = workspace
 
     def key(self, value: SqlValue) -> str:
@@ -80,7 +84,7 @@ class _Splitter:
 
     def split(self, aggregate: SqlAggregate) -> str | RowPick | None:
         """Add an aggregate's partial columns and return the expression that merges them, or None if it cannot split."""
-        name, function = aggregate.name, FUNCTIONS[aggregate.name]
+        name, function = aggregate.name, aggregate.function
         call = replace(aggregate.call, values=function.check_arguments(aggregate.call.values))
         kind = call.values[0].type
         if aggregate.pick is not None:
@@ -91,6 +95,8 @@ class _Splitter:
             return function.translate(replace(call, values=columns, filter="")).sql
         if name in ("count", "count_if"):
             return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
+        if name == "exact_sum":
+            return f"sum({self._partial(aggregate.sql, aggregate.column.type)})"
         if name in ("min", "max"):
             return self._reaggregate(name, call, kind)
         if name in ("sum", "avg"):
@@ -131,7 +137,7 @@ class _Splitter:
             low, high, mean = (call.apply(function, sql) for function in ("min", "max", "favg"))
             column = self._partial(f"CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", DOUBLE)
             relative = f"{column} - arg_max({column}, {count})"
-            return self.deviations.setdefault(relative, self._workspace.new_column(DOUBLE).sql)
+            return self.deviations.setdefault(GroupWindow(relative), self._workspace.new_column(DOUBLE).sql)
 
         def comoment(first: str, second: str) -> str:
             within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)
@@ -152,4 +158,6 @@ class _Splitter:
     def _new_column(self, kind: Type) -> str:
         name = self._workspace.new_column(kind).sql
         self.reduction.types[name] = client_type(kind)
+        if SQL_TYPES[kind] != SQL_TYPES[client_type(kind)]:
+            self.reduction.types[name], self.reduction.sent_as_text[name] = STRING, SQL_TYPES[kind]
         return name

@@ -100,7 +100,7 @@ class LimitedCursor:
         rows, bins, second = self._limit.rows, self._limit.bins, self._limit.per_second
         if bins is not None:
             windows = -(-rows // len(np.unique(self._groups)))
-            return max(second, (windows - 1) * (bins.width or bins.months * 31 * 86_400 * second) + 1)
+            return max(second, (windows - 1) * bins.longest + 1)
         width = second * -(-max(rows, FIRST_ROWS) // len(edges))
         if not self._plan.rows_each:
             return width

@@ -6,6 +6,7 @@ DuckDB has no threads of its own here: a query runs, and pulls its input, on the
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -13,18 +14,25 @@ from dataclasses import dataclass
 from typing import Any
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from duckdb.func import PythonUDFType
-from duckdb.sqltypes import BIGINT, BOOLEAN
+from duckdb.func import FunctionNullHandling, PythonUDFType
+from duckdb.sqltypes import BIGINT, BLOB, BOOLEAN, DOUBLE, VARCHAR
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
-from iotdb_cluster.runtime.cancellation import counter_lock
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.runtime.cancellation import counter_lock, interruptible
+from iotdb_cluster.tables.arrays import array_of, from_arrow, integer_array, to_int64
+from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
+from iotdb_cluster.tables.select.byte_codecs import BYTE_CODECS
+from iotdb_cluster.tables.select.decimals import calculate_text
 from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.system_access import PythonFunction
+from iotdb_cluster.tables.select.values import COORDINATOR_MARK
+from iotdb_cluster.tables.select.variation import VariationState
 
 _SETTINGS: dict[str, Any] = {
     "threads": 1,
@@ -52,6 +60,8 @@ LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB 
 WIDE_COLUMNS = 64
 COLUMN_BLOCK_BYTES = 256 * KIB  # what an operator may allocate per column; a few rows touch little of it
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
+_FAILURE = re.compile(r"iotdb(\w{5})?: (.*)", re.DOTALL)  # from `values.failure`
+_DECIMAL_OVERFLOW = re.compile(r"^Overflow in (?:HUGEINT|\w+ of DECIMAL)|to (?:type )?DECIMAL\(38")
 _ERROR = re.compile(r"(?:([A-Za-z ]+) Error: )?(.*?)(?:\n\n.*)?", re.DOTALL)
 
 
@@ -103,6 +113,32 @@ class Engine:
         self._database = duckdb.connect(":memory:", config=config)
         self._database.create_function(
             "reserve_strings", _reserve_strings, [BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
+        )
+        self._database.create_function(
+            "exact_numeric", _exact_numeric, [VARCHAR] * 3, VARCHAR, type=PythonUDFType.ARROW
+        )
+        self._database.create_function(
+            "convert_bytes", _convert_bytes, [VARCHAR, BLOB, BLOB], BLOB, type=PythonUDFType.ARROW
+        )
+        self._database.create_function(
+            "variation_index",
+            _variation_index,
+            [BIGINT, BIGINT, DOUBLE, DOUBLE],
+            BIGINT,
+            type=PythonUDFType.ARROW,
+            side_effects=True,
+        )
+        self._database.create_function(
+            "reserve_arrays", _reserve_arrays, [VARCHAR, BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
+        )
+        self._database.create_function(
+            "call_python",
+            _call_python,
+            [VARCHAR, self._database.list_type(VARCHAR)],
+            VARCHAR,
+            type=PythonUDFType.ARROW,
+            null_handling=FunctionNullHandling.SPECIAL,
+            side_effects=True,
         )
         # These cannot be given together with the spill directory.
         self._database.execute(
@@ -179,6 +215,52 @@ def _reserve_strings(lengths: pa.ChunkedArray) -> pa.ChunkedArray:
     return pc.is_valid(lengths)
 
 
+def _exact_numeric(operations: pa.ChunkedArray, left: pa.ChunkedArray, right: pa.ChunkedArray) -> pa.Array:
+    """Compute one vector of the decimal results that DuckDB's types cannot. DuckDB calls this as a SQL function."""
+    with _current_connection.get().keeping_errors():
+        operands = list(zip(operations.to_pylist(), left.to_pylist(), right.to_pylist(), strict=True))
+        results = {key: calculate_text(*key) for key in interruptible(dict.fromkeys(operands))}
+        return array_of([results[key] for key in operands], ClientType.STRING)
+
+
+def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.ChunkedArray) -> pa.Array:
+    """Apply one of `BYTE_CODECS` to a vector. DuckDB calls this as a SQL function."""
+    with _current_connection.get().keeping_errors():
+        try:
+            results = list(map(BYTE_CODECS[names[0].as_py()], data.to_pylist(), keys.to_pylist()))
+        except ValueError as error:
+            raise semantic_error(f"{names[0]} cannot decode its argument: {error}") from None
+        return array_of(results, ClientType.STRING).view(pa.large_binary())
+
+
+def _variation_index(
+    calls: pa.ChunkedArray, rows: pa.ChunkedArray, values: pa.ChunkedArray, deltas: pa.ChunkedArray
+) -> pa.Array:
+    """Number the windows of VARIATION in the next vector of a call's input. DuckDB calls this as a SQL function."""
+    state = _current_connection.get().variations.setdefault(calls[0].as_py(), VariationState())
+    numbers = np.asarray(from_arrow(values, ClientType.DOUBLE).values)
+    return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py()))
+
+
+def _reserve_arrays(_mark: pa.ChunkedArray, sizes: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Reserve memory for the arrays of one vector. DuckDB calls this as a SQL function."""
+    _current_connection.get().reserve_vector(pc.sum(sizes).as_py() or 0)
+    return pc.is_valid(sizes)
+
+
+def _call_python(names: pa.ChunkedArray, arguments: pa.ChunkedArray) -> pa.Array:
+    """Apply a system function once to each distinct row of one vector. DuckDB calls this as a SQL function."""
+    connection = _current_connection.get()
+    calls = list(zip(names.to_pylist(), map(tuple, arguments.to_pylist()), strict=True))
+    results, size = {}, 0
+    with connection.keeping_errors():
+        for (name, strings), count in interruptible(Counter(calls).items()):
+            result = results[name, strings] = connection.python_functions[name](strings)
+            size += count * len(result or "")
+            connection.reserve_vector(size)
+    return array_of([results[call] for call in calls], ClientType.STRING)
+
+
 def _with_string_reservations(sql: str, types: Sequence[ClientType]) -> str:
     """Wrap a query so that it calls `reserve_strings` before long strings are copied into the result."""
     strings = [index for index, kind in enumerate(types) if not kind.stored_type.width]
@@ -227,6 +309,10 @@ class EngineConnection:
         self._closing = counter_lock()
         self._strings = Reservation("the strings of its result")
         self._unread_bytes = 0  # reserved string bytes that have not been fetched yet
+        self.variations: dict[int, VariationState] = {}  # by the number of the call
+        self._vectors = Reservation("its arrays and system functions")
+        self._vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
+        self.python_functions: Mapping[str, PythonFunction] = {}
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 
@@ -236,6 +322,7 @@ class EngineConnection:
 
     def start(self, sql: str, inputs: Mapping[str, EngineInput], profile: QueryProfile) -> None:
         self._engine.profile = profile
+        self._vector_count = sql.count(f"'{COORDINATOR_MARK}")
         with self._call():
             if not profile.is_small and self._cursor is not None:
                 self._cursor.execute(f"SET max_streaming_buffer_size = '{MIB}B'")
@@ -244,8 +331,19 @@ class EngineConnection:
 
     def reserve_strings(self, size: int) -> None:
         self._unread_bytes += size
-        try:
+        with self.keeping_errors():
             self._strings.resize(max(self._strings.size, self._unread_bytes))
+
+    def reserve_vector(self, size: int) -> None:
+        if size * self._vector_count > self._vectors.size:
+            with self.keeping_errors():
+                self._vectors.resize(size * self._vector_count)
+
+    @contextmanager
+    def keeping_errors(self) -> Iterator[None]:
+        """Keep the error of a function that DuckDB calls, which DuckDB would reduce to text."""
+        try:
+            yield
         except CallerError as failure:
             self._failures.append(failure)
             raise
@@ -313,17 +411,19 @@ class EngineConnection:
         """Translate a DuckDB error message into an error for the client, without the generated SQL."""
         parts = _ERROR.fullmatch(text)
         kind, message = (parts[1] or "", parts[2]) if parts else ("", text)
-        if message.startswith("iotdb: "):  # from `values.failure`
-            return semantic_error(message.removeprefix("iotdb: "))
+        if failure := _FAILURE.fullmatch(message):
+            return postgres_error(failure[2], failure[1]) if failure[1] else semantic_error(failure[2])
         if kind in ("INTERNAL", "FATAL"):
             self._engine.is_broken = True
             return CallerError(Status.INTERNAL_SERVER_ERROR, f"the query engine failed: {shorten(message)}")
         if message.startswith("Division by zero"):
             return table_error(TableStatus.DIVISION_BY_ZERO, "division by zero")
+        if _DECIMAL_OVERFLOW.search(message):
+            return semantic_error("an exact result needs more than 38 digits: cast the values to double precision")
         if message.startswith("Overflow") or "out of range for the destination" in message:
             return table_error(TableStatus.NUMERIC_OVERFLOW, f"numeric overflow: {shorten(message)}")
         if message.startswith("More than one row returned"):
-            return semantic_error("a subquery that is used as a value returned more than one row")
+            return semantic_error("a subquery that is used as a value returned more than one row", "21000")
         self.is_exhausted = kind in ("IO", "Out of Memory")
         if "max_temp_directory_size" in text or kind == "IO":
             return out_of_disk()

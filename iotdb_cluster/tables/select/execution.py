@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pyarrow as pa
@@ -14,6 +14,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
@@ -21,8 +22,9 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.fragments import FragmentDeclinedError
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.scans import DeviceList, TableReader
-from iotdb_cluster.tables.select.dialect import parse
+from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.explain import explanation
@@ -38,17 +40,21 @@ from iotdb_cluster.tables.select.inputs import (
     device_input,
     open_input,
 )
-from iotdb_cluster.tables.select.literals import split_statement
+from iotdb_cluster.tables.select.literals import QueryText, split_statement
+from iotdb_cluster.tables.select.parser import parse
 from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
 from iotdb_cluster.tables.select.scopes import ColumnScope, RelationField, Workspace
+from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import Translation, translate
-from iotdb_cluster.tables.select.types import TEXT, client_type
+from iotdb_cluster.tables.select.types import TEXT, Type, client_type
 from iotdb_cluster.tables.select.values import SqlValue, condition, names_in
 from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
 SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
+
+PLAN_TITLE = "QUERY PLAN"  # the column of EXPLAIN for PostgreSQL clients
 
 _translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_max=TRANSLATION_CACHE_BYTES)
 
@@ -66,6 +72,32 @@ class TableQueryOptions:
     pushdown: bool = True
     target_id: int | None = None
     fragments: bool = True
+    time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
+    dialect: SqlDialect = TABLE_DIALECT
+    session: PostgresSession | None = None
+    catalog: SessionCatalog | None = None
+    parameters: tuple[BoundParameter, ...] = ()
+
+    @property
+    def calendar(self) -> Calendar:
+        return Calendar(self.times.zone, self.times.precision, self.dialect.is_postgres)
+
+    def workspace(self, statement: QueryText) -> Workspace:
+        if self.parameters:
+            statement = replace(
+                statement, parameter_bytes=max(len((value or "").encode()) for _, value in self.parameters)
+            )
+        return Workspace(
+            self.dialect,
+            statement,
+            self.calendar,
+            self.times.now,
+            self.pushdown and statement.pushdown,
+            push_fragments=self.fragments,
+            session=self.session,
+            catalog=self.catalog,
+            parameters=self.parameters,
+        )
 
 
 class Execution:
@@ -78,6 +110,7 @@ class Execution:
         self, connection: EngineConnection, reader: TableReader, options: TableQueryOptions, read: Read | None
     ) -> None:
         self.columns: Sequence[tuple[str, ClientType]] = ()
+        self.types: Sequence[Type] = ()
         self._connection, self._reader, self._options, self._read = connection, reader, options, read
         self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
         self._pending: pa.Table | None = None
@@ -90,7 +123,8 @@ class Execution:
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
         """Start the query and return its first rows. Raises CallerError."""
         query, inputs = yield from self._open(text)
-        self.columns, statement = query.columns, query.statement
+        self.columns, self.types, statement = query.columns, query.types, query.statement
+        self._connection.python_functions = query.python_functions
         if statement.analyze or not statement.explain:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
@@ -132,26 +166,27 @@ class Execution:
         table = pa.concat_tables(parts)
         rows = fitting_rows(table, rows)
         self._pending, table = table.slice(rows) if count > rows else None, table.slice(0, rows)
+        return self._row_batch(table)
+
+    def _row_batch(self, table: pa.Table) -> RowBatch:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
     def _translation(self, text: str, unreduced: frozenset[str], *, push_states: bool) -> Translation:
         options, lookup = self._options, self._reader.table
-        calendar = Calendar(options.times.zone, options.times.precision)
-        key = text, options.database, calendar, options.pushdown, options.fragments, push_states, unreduced
+        context = options.dialect, options.database, options.calendar, options.pushdown, options.fragments
+        key = text, options.parameters, context, push_states, unreduced
         query = _translations.get(key)
         # The lookup also checks this user's privileges.
         if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
             return query
-        statement = split_statement(text)
-        pushdown = options.pushdown and statement.pushdown
-        query = translate(
-            Workspace(statement, calendar, options.times.now, pushdown, push_states, options.fragments, unreduced),
-            lookup,
-        )
-        if not query.uses_now and len(text) <= STATEMENT_CACHE_CHARS_MAX:
+        workspace = options.workspace(options.dialect.split(text))
+        workspace.push_states, workspace.unreduced = push_states, unreduced
+        query = translate(workspace, lookup)
+        length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
+        if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
             chars = len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
-            _translations.put(key, query, 100 * len(text) + chars + SCAN_BYTES * len(query.scans))
+            _translations.put(key, query, 100 * length + chars + SCAN_BYTES * len(query.scans))
         return query
 
     def _open(
@@ -163,7 +198,8 @@ class Execution:
         """
         query, inputs = self._translation(text, unreduced, push_states=push_states), {}
         try:
-            for scan in query.scans:
+            for planned in query.scans:
+                scan = planned.within(*self._options.time_range) if self._options.time_range else planned
                 opened = yield from open_input(scan, self._reader, self._connection, may_decline=not unreduced)
                 inputs[scan.name] = opened
         except SparseWindowsError:
@@ -179,8 +215,12 @@ class Execution:
         self._connection.close()
         counters = yield ClusterRead(self._reader.counters())
         precision = self._options.times.precision
-        lines = Column.of(DataType.TEXT, list(explanation(query, inputs, precision, rows, counters)))
-        self.columns = [("distribution plan" if rows is None else "Explain Analyze", TEXT)]
+        lines = Column.of(
+            DataType.TEXT,
+            list(map(self._options.dialect.message, explanation(query, inputs, precision, rows, counters))),
+        )
+        title = "distribution plan" if rows is None else "Explain Analyze"
+        self.columns, self.types = [(PLAN_TITLE if self._options.dialect.is_postgres else title, TEXT)], [TEXT]
         self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
 
 
@@ -224,7 +264,7 @@ def evaluate_devices(
             labels[f"c{index}"] = column.name
 
     def compile_expression(text: str) -> SqlValue:
-        workspace = Workspace(split_statement(f"SELECT {text}"), Calendar(times.zone, times.precision), times.now)
+        workspace = TableQueryOptions(times).workspace(split_statement(f"SELECT {text}"))
         try:
             node = parse(workspace.statement)
             is_bare = isinstance(node, exp.Select) and not any(

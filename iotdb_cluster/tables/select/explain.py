@@ -9,10 +9,11 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.explain import counter_lines
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.dialect import to_sql
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.inputs import OpenInput
+from iotdb_cluster.tables.select.parser import to_sql
 from iotdb_cluster.tables.select.plans import ScanPlan, StateScanPlan
+from iotdb_cluster.tables.select.temporal.bins import Bins
 from iotdb_cluster.tables.select.translator import Translation
 
 _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
@@ -27,7 +28,7 @@ def explanation(
     for scan in query.scans:
         yield f"Scan {scan.table.full_name}"
         yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
-        if not scan.table.is_system:
+        if not scan.table.is_system and scan.compute_rows is None:
             yield f"  Devices selected: {inputs[scan.name].devices}"
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"
@@ -82,5 +83,9 @@ def _aggregates(partials: StateScanPlan, labels: list[str], precision: str) -> s
         for name, needs in partials.fields.items()
     ]
     bins = partials.bins
-    window = [] if bins is None else [f"{bins.months}mo window" if bins.months else f"{bins.width}{precision} window"]
+    window = [] if bins is None else [f"{_width(bins, precision)} window"]
     return f"Pushed aggregates{_by([*labels, *window])}: " + ", ".join(("rows", *fields))
+
+
+def _width(bins: Bins, precision: str) -> str:
+    return f"{bins.months}mo" if bins.months else f"{bins.longest}{precision}{' local' * (not bins.width)}"

@@ -1,9 +1,10 @@
-"""Translates expressions. `_TRANSLATIONS` is the allow-list: any other kind of node is refused by name."""
+"""Translates expressions. The dialect's `nodes` are the allow-list: any other kind of node is refused by name."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial, reduce
 from typing import Any
 
 from sqlglot import exp
@@ -11,27 +12,39 @@ from sqlglot import exp
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
-from iotdb_cluster.tables.select.arithmetic import arithmetic, negative
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
+from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column, limit_length
+from iotdb_cluster.tables.select.arrays.expansion import RowSet
+from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
 from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
-from iotdb_cluster.tables.select.dialect import Conversion, allow_only, operands, unsupported_node
-from iotdb_cluster.tables.select.errors import shorten, unsupported
-from iotdb_cluster.tables.select.functions import FUNCTIONS, function_named
+from iotdb_cluster.tables.select.dialects import SqlDialect
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.scopes import ColumnScope, OrderTerm, Relation, Workspace, only_field, order_by
-from iotdb_cluster.tables.select.times import Bins
+from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.scopes import (
+    ColumnScope,
+    OrderTerm,
+    Relation,
+    RelationField,
+    Workspace,
+    only_field,
+    order_by,
+)
 from iotdb_cluster.tables.select.types import (
-    AS_TIME,
     BOOLEAN,
-    DATE,
     DOUBLE,
-    DURATION,
+    INSTANTS,
     INT32,
-    INT64,
     INTEGERS,
-    TIMESTAMP,
-    type_name,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
+    STRING,
+    ArrayType,
 )
 from iotdb_cluster.tables.select.values import (
     NULL,
@@ -41,27 +54,18 @@ from iotdb_cluster.tables.select.values import (
     condition,
     constant,
     evaluate_once,
-    unify,
+    is_volatile,
+    names_in,
 )
-from iotdb_cluster.tables.select.windows import over_clause
+from iotdb_cluster.tables.select.windows import ordering, over_clause
 
 COMPARISONS: dict[type, str] = {exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">="}
 _ARITHMETIC: dict[type, str] = {exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.Mod: "%"}
-_MODIFIERS = (exp.Window, exp.Filter, exp.IgnoreNulls, exp.RespectNulls)
-_BY_TIME = ("first", "last", "first_by", "last_by")
+_MODIFIERS = (exp.Window, exp.Filter, exp.WithinGroup, exp.IgnoreNulls, exp.RespectNulls)
+_BY_TIME = ("first", "last", "first_by", "last_by", *READING_FUNCTION_NAMES)
+_ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
+_CLOCK_KEYWORDS = {"current_timestamp", "current_date"}
 _SKIP_NULLS = ("lag", "lead", "first_value", "last_value", "nth_value")
-# The fields of EXTRACT, as DuckDB's functions; those below a second as the divisor of the nanoseconds.
-_TIME_FIELDS: dict[str, str | int] = {
-    **{name.upper(): name for name in ("year", "quarter", "month", "week", "day", "hour", "minute", "second")},
-    "DAY_OF_MONTH": "day",
-    "DAY_OF_WEEK": "isodow",
-    "DOW": "isodow",
-    "DAY_OF_YEAR": "dayofyear",
-    "DOY": "dayofyear",
-    "MS": 10**6,
-    "US": 10**3,
-    "NS": 1,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,23 +77,27 @@ class SqlAggregate:
     sql: str
     column: SqlValue
     pick: RowPick | None
+    function: TableSqlFunction
 
 
 @dataclass(slots=True)
 class SelectState:
     """The aggregates, windows and computed columns collected while translating the expressions of one SELECT.
 
-    `aggregates` and `bins` are keyed by their SQL. `row_columns` are to be added to the input rows, and `group_columns`
-    to the groups, in this order. `window_picks` are added after both.
+    `aggregates` are keyed by their SQL. `row_columns` and `group_windows` are to be added to the input rows, and
+    `group_columns` to the groups, in this order. `window_picks` are added last. `grouping_masks` are the calls of
+    `grouping`, by their arguments.
     """
 
     aggregates: dict[str, SqlAggregate] = field(default_factory=dict)
-    bins: dict[str, Bins] = field(default_factory=dict)
+    group_windows: dict[GroupWindow, str] = field(default_factory=dict)
+    grouping_masks: dict[tuple[str, ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[str] = field(default_factory=set)
     row_columns: dict[str, SqlValue] = field(default_factory=dict)
     group_columns: dict[str, SqlValue] = field(default_factory=dict)
     window_picks: dict[RowPick, SqlValue] = field(default_factory=dict)
     subqueries: dict[Hashable, Relation] = field(default_factory=dict)  # so that equal subqueries get equal SQL
+    row_sets: dict[Hashable, RowSet] = field(default_factory=dict)  # the set-returning calls of the select list
     has_window: bool = False
 
 
@@ -109,6 +117,17 @@ class SqlCompiler:
     order: Sequence[OrderTerm] | None = None
     windows: Mapping[str, dict[str, Any]] | None = None
     rows: SqlCompiler | None = None
+    matched_column: SqlValue | None = None  # the value of COLUMNS
+
+    @property
+    def rules(self) -> TypeRules:
+        return self.workspace.rules
+
+    def arguments(self, call: exp.Anonymous, *counts: int) -> list[SqlValue]:
+        """Translate the arguments of a call, whose number must be one of `counts` if any are given."""
+        if counts and len(call.expressions) not in counts:
+            raise semantic_error(f"wrong number of arguments for {call.name}: {len(call.expressions)}", "42883")
+        return [self.value(argument) for argument in call.expressions]
 
     def value(self, node: exp.Expr) -> SqlValue:
         value = self.value_or_months(node)
@@ -119,13 +138,13 @@ class SqlCompiler:
     def value_or_months(self, node: exp.Expr) -> SqlValue:
         """Translate an expression, also allowing a duration in months or years."""
         interruption_point()
-        translation = _TRANSLATIONS.get(type(node))
+        translation = self.workspace.dialect.nodes.get(type(node))
         if translation is None:
             raise unsupported_node(node)
         return translation(self, node)
 
     def condition(self, node: exp.Expr) -> SqlValue:
-        return condition(self.value(node), self.clause)
+        return self.rules.condition(self.value(node), self.clause)
 
     def as_column(self, value: SqlValue) -> SqlValue:
         """Return a column that holds the value for each input row, or for each group."""
@@ -134,6 +153,10 @@ class SqlCompiler:
             columns[value.sql] = self.workspace.new_column(value.type)
         return columns[value.sql]
 
+    def group_window(self, window: GroupWindow) -> str:
+        """Return a column that holds a window function over the input rows of each group."""
+        return self.select_state.group_windows.setdefault(window, self.workspace.new_column(None).sql)
+
     def row_operand(self, node: exp.Expr) -> SqlValue:
         """Translate an operand whose SQL an aggregate or window function may repeat.
 
@@ -141,6 +164,11 @@ class SqlCompiler:
         """
         value = self.value(node)
         return self.as_column(value) if not value.is_repeatable and node.find(exp.Query, exp.Values) else value
+
+    def window_key(self, node: exp.Expr) -> SqlValue:
+        """Translate a part of OVER. DuckDB allows no volatile function there, so such a key becomes a column."""
+        value = self.row_operand(node)
+        return self.as_column(value) if is_volatile(value.sql) else value
 
     def relation(self, node: exp.Expr) -> Relation:
         if self.subquery is None:
@@ -155,7 +183,7 @@ class SqlCompiler:
         """Translate a one-column subquery, and return its column and its SQL."""
         relation = self.relation(node)
         if len(relation.fields) != 1:
-            raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}")
+            raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}", "42601")
         return relation.fields[0].value, relation.sql
 
 
@@ -168,17 +196,19 @@ def _structure(part: Any, workspace: Workspace) -> Hashable:
     return literal_of(part, workspace) or (part.key, *part.args, _structure(list(part.args.values()), workspace))
 
 
-def calls_in(node: exp.Expr) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
+def calls_in(node: exp.Expr, dialect: SqlDialect) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
     """Yield the calls of known functions in an expression, except those in its subqueries."""
     for inner in node.walk(prune=lambda inner: isinstance(inner, exp.Query)):
-        if isinstance(inner, exp.Anonymous) and (function := function_named(inner.name)) is not None:
+        if isinstance(inner, exp.Anonymous) and (function := dialect.functions.get(inner.name.lower())) is not None:
             yield function, inner
 
 
-def has_aggregate(node: exp.Expr) -> bool:
+def has_aggregate(node: exp.Expr, dialect: SqlDialect) -> bool:
     if isinstance(node, exp.Column):  # the usual entry of a select list needs no walk
         return False
-    return any(function.kind is SqlFunctionKind.AGGREGATE and not _has_over(call) for function, call in calls_in(node))
+    return any(
+        function.kind is SqlFunctionKind.AGGREGATE and not _has_over(call) for function, call in calls_in(node, dialect)
+    )
 
 
 def _has_over(node: exp.Expr) -> bool:
@@ -192,9 +222,9 @@ def _literal(compiler: SqlCompiler, node: exp.Literal) -> SqlValue:
 
 
 def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
-    is_now = node.name.lower() == "current_timestamp" and not node.table and not node.this.quoted
+    is_now = node.name.lower() in _CLOCK_KEYWORDS and not node.table and not node.this.quoted
     if is_now and only_field(compiler.scope.fields, node.name) is None:
-        return _call_with(compiler, FUNCTIONS["now"], [])
+        return compiler.value(exp.Anonymous(this=node.name))
     return compiler.scope.resolve(node).value
 
 
@@ -202,12 +232,12 @@ def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
     literal = literal_of(node.this, compiler.workspace)
     if literal is not None and literal.kind == "integer":  # the least INT32 and INT64 have no positive counterpart
         return literal_value(literal, compiler.workspace, "-")
-    return negative(compiler.value(node.this))
+    return compiler.rules.negative(compiler.value(node.this))
 
 
 def _arithmetic(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     left, right = compiler.value_or_months(node.this), compiler.value_or_months(node.expression)
-    value = arithmetic(_ARITHMETIC[type(node)], left, right, compiler.workspace.calendar)
+    value = compiler.rules.arithmetic(_ARITHMETIC[type(node)], left, right)
     literal = literal_of(node.expression, compiler.workspace)
     date = literal.miswritten_date if literal is not None and isinstance(node.this, exp.Literal) else ""
     date = date or left.ambiguous_text
@@ -218,16 +248,18 @@ def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     symbol, left, right = COMPARISONS[type(node)], compiler.value(node.this), node.expression
     if isinstance(right, exp.All | exp.Any):
         return _quantified(compiler, left, symbol, right.this, is_all=isinstance(right, exp.All))
-    return operators.compare(symbol, left, compiler.value(right), compiler.workspace.calendar)
+    bound = compiler.value(right)
+    test = compiler.rules.compare(symbol, left, bound)
+    return compiler.workspace.time_keys.with_range(test, symbol, left, bound, compiler.rules)
 
 
 def _quantified(compiler: SqlCompiler, value: SqlValue, symbol: str, query: exp.Expr, *, is_all: bool) -> SqlValue:
-    return operators.quantified(symbol, is_all, value, *compiler.single_column(query), compiler.workspace.calendar)
+    return compiler.rules.quantified(symbol, is_all, value, *compiler.single_column(query))
 
 
 def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     sides = compiler.value(node.this), compiler.value(node.expression)
-    left, right = operators.comparable(*sides, compiler.workspace.calendar, "IS DISTINCT FROM")
+    left, right = compiler.rules.comparable(*sides, "IS DISTINCT FROM")
     return computed_value(
         f"{left.sql} IS {'NOT ' * isinstance(node, exp.NullSafeEQ)}DISTINCT FROM {right.sql}", BOOLEAN
     )
@@ -236,7 +268,10 @@ def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
 def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     allow_only(node, "this", "low", "high")
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
-    return operators.between(value, low, high, compiler.workspace.calendar)
+    test = operators.between(value, low, high, compiler.rules)
+    for symbol, bound in ((">=", low), ("<=", high)):
+        test = compiler.workspace.time_keys.with_range(test, symbol, value, bound, compiler.rules)
+    return test
 
 
 def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
@@ -245,7 +280,7 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
         return _quantified(compiler, value, "=", node.args["query"], is_all=False)
     if not node.expressions:
         raise syntax_error("IN needs values or a subquery in parentheses")
-    return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.workspace.calendar)
+    return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.rules)
 
 
 def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
@@ -257,7 +292,8 @@ def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
     if isinstance(other, exp.Null):
         sql = f"{value.sql} IS NULL"
     elif isinstance(other, exp.Boolean):
-        sql = f"{condition(value, 'IS TRUE or IS FALSE').sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
+        test = compiler.rules.condition(value, "IS TRUE or IS FALSE")
+        sql = f"{test.sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
     else:
         raise syntax_error("IS must be followed by [NOT] NULL, TRUE, FALSE or DISTINCT FROM")
     return _negate_if(computed_value(sql, BOOLEAN), node.args.get("negate"))
@@ -266,22 +302,24 @@ def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
 def _like(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     escape = compiler.value(node.expression) if isinstance(node, exp.Escape) else None
     like = node if escape is None else node.this
-    if not isinstance(like, exp.Like):
+    if not isinstance(like, exp.Like | exp.ILike):
         raise unsupported_node(like)
-    matches = operators.like(compiler.value(like.this), compiler.value(like.expression), escape)
+    matches = operators.like(
+        compiler.value(like.this), compiler.value(like.expression), escape, ignores_case=isinstance(like, exp.ILike)
+    )
     return _negate_if(matches, like.args.get("negate"))
 
 
 def _case(compiler: SqlCompiler, node: exp.Case) -> SqlValue:
-    branches, calendar = node.args["ifs"], compiler.workspace.calendar
+    branches, rules = node.args["ifs"], compiler.rules
     outcomes = [*(branch.args["true"] for branch in branches), node.args.get("default") or exp.Null()]
     values = [compiler.value(branch.this) for branch in branches]
-    values += unify([compiler.value(outcome) for outcome in outcomes], "CASE")
+    values += rules.unify([compiler.value(outcome) for outcome in outcomes], "CASE")
 
     def template(subject: SqlValue | None, *parts: SqlValue) -> str:
         whens = []
         for when, then in zip(parts, parts[len(branches) : -1], strict=False):
-            test = condition(when, "WHEN") if subject is None else operators.compare("=", subject, when, calendar)
+            test = rules.condition(when, "WHEN") if subject is None else rules.compare("=", subject, when)
             whens.append(f"WHEN {test.sql} THEN {then.sql}")
         return f"CASE {' '.join(whens)} ELSE {parts[-1].sql} END"
 
@@ -302,25 +340,13 @@ def _has_simple_case(node: exp.Expr) -> bool:
 
 
 def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
+    value, calendar = compiler.value(node.this), compiler.workspace.calendar
+    if node.args["to"] == "INTERVAL":
+        return compiler.rules.cast(value, INTERVAL)
     target = type_named(node.args["to"])
-    return cast(compiler.value(node.this), target, compiler.workspace.calendar, safe=node.args["safe"])
-
-
-def _extract(compiler: SqlCompiler, node: exp.Extract) -> SqlValue:
-    part, value, calendar = (
-        _TIME_FIELDS.get(node.name.upper()),
-        compiler.value(node.expression),
-        compiler.workspace.calendar,
-    )
-    if part is None or not isinstance(node.this, exp.Var):
-        raise unsupported(f"EXTRACT of {node.name}")
-    if value.type is DURATION:
-        raise semantic_error("EXTRACT does not take a duration: divide it by a unit, as in (t2 - t1) / 1h")
-    if value.type not in (*AS_TIME, DATE, None):
-        raise semantic_error(f"EXTRACT needs a TIMESTAMP or DATE, not {type_name(value.type)}")
-    time = cast(value, TIMESTAMP, calendar).sql
-    sql = f"{calendar.nanos(time)} // {part} % 1000" if isinstance(part, int) else f"{part}({calendar.local(time)})"
-    return computed_value(f"CAST({sql} AS BIGINT)", INT64)
+    if node.args["safe"] and value.type not in (INTERVAL, LOCAL_TIMESTAMP) and not isinstance(value.type, ArrayType):
+        return cast(value, target, calendar, safe=True)
+    return compiler.workspace.time_keys.record_cast(compiler.rules.cast(value, target), value, calendar)
 
 
 def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -330,7 +356,9 @@ def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
 
 def _position(compiler: SqlCompiler, node: exp.StrPosition) -> SqlValue:
     allow_only(node, "this", "substr")
-    return _call_with(compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])])
+    return call_function(
+        compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])]
+    )
 
 
 def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -340,14 +368,15 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     if not isinstance(node, exp.Anonymous):
         raise semantic_error("OVER, FILTER and IGNORE NULLS must follow an aggregate or window function, once each")
     name, arguments = node.name.lower(), list(node.expressions)
-    if name == "mod" and len(arguments) == 2 and not modifiers:
-        left, right = map(compiler.value, arguments)
-        return arithmetic("%", left, right, compiler.workspace.calendar)
-    function = function_named(name)
+    dialect = compiler.workspace.dialect
+    if name in dialect.calls and not modifiers:
+        return dialect.calls[name](compiler, node)
+    function = dialect.functions.get(name)
     if function is None:
-        raise semantic_error(f"unknown function '{shorten(node.name)}'; see docs/table-functions.md")
+        raise compiler.rules.unknown_function(node.name)
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
         modifiers[type(arguments[-1])], arguments[-1] = arguments[-1], arguments[-1].this
+    arguments = _without_order(function, arguments, modifiers)
     distinct = len(arguments) == 1 and isinstance(arguments[0], exp.Distinct)
     if distinct:
         allow_only(arguments[0], "expressions")
@@ -357,27 +386,45 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     if modifiers.keys() & {exp.IgnoreNulls, exp.RespectNulls} and name not in _SKIP_NULLS:
         raise semantic_error(f"{name} does not take IGNORE NULLS or RESPECT NULLS")
     if function.kind is not SqlFunctionKind.SCALAR:
-        return _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
+        value = _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
+        return limit_length(name, value) if name in STRING_AGGREGATE_NAMES and not is_result_column(node) else value
     if modifiers:
         raise semantic_error(f"{name} is not an aggregate or window function, so it does not take OVER")
     if name == "diff":
         return _diff(compiler, function, arguments)
-    is_bin = name.startswith("date_bin")
-    values = [
-        compiler.value_or_months(argument) if is_bin and index == 0 else compiler.value(argument)
-        for index, argument in enumerate(arguments)
-    ]
-    return _call_with(compiler, function, values)
+    if name == "counter_diff":
+        return _counter_diff(compiler, function, arguments)
+    return call_function(compiler, function, [compiler.value(argument) for argument in arguments])
 
 
-def _call_with(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
-    values, workspace = function.check_arguments(arguments), compiler.workspace
-    if function.name == "now":
-        workspace.uses_now = True
-        return constant(workspace.now, TIMESTAMP)
-    if function.build is None:
-        return _date_bin(compiler, function.name, *values)
-    return function.translate(SqlCall(values, workspace.calendar))
+def _without_order(
+    function: TableSqlFunction, arguments: list[exp.Expr], modifiers: dict[type, exp.Expr]
+) -> list[exp.Expr]:
+    """Move a call's ORDER BY into `modifiers`, and make the key of WITHIN GROUP the first argument."""
+    if arguments and isinstance(order := arguments[-1], exp.Order):
+        if function.kind is not SqlFunctionKind.AGGREGATE or function.pick or exp.Window in modifiers or not order.this:
+            raise unsupported(f"ORDER BY inside this call of {function.name}")
+        modifiers[exp.Order], arguments = order, [*arguments[:-1], order.this]
+    if (within := modifiers.get(exp.WithinGroup)) is None:
+        return arguments
+    keys = within.expression.expressions if within.expression else []
+    if function.name not in _ORDERED_SETS or len(keys) != 1:
+        raise semantic_error(f"WITHIN GROUP needs one sort key and one of these functions: {', '.join(_ORDERED_SETS)}")
+    return [keys[0].this, *arguments]
+
+
+def call_function(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
+    values = function.check_arguments(compiler.rules.arguments(function, arguments))
+    return function.translate(SqlCall(values, compiler.workspace.calendar))
+
+
+def _with_time(compiler: SqlCompiler, function: TableSqlFunction, values: list[SqlValue]) -> list[SqlValue]:
+    """Add the default time to the arguments of a function that orders rows by time."""
+    if function.name == "time_weighted_avg" and (len(values) == 1 or (len(values) == 2 and values[1].type in INSTANTS)):
+        values = [values[0], constant("linear", STRING), *values[1:]]
+    if function.name in _BY_TIME and len(values) == len(function.parameters) - 1:
+        return [*values, compiler.scope.time(function.name)]
+    return values
 
 
 def _aggregate_or_window(
@@ -389,17 +436,20 @@ def _aggregate_or_window(
 ) -> SqlValue:
     """Translate a call of an aggregate or window function."""
     name, window, over = function.name, modifiers.get(exp.Window), ""
+    for modifier, is_used in (("DISTINCT", distinct), ("OVER", window is not None)):
+        if is_used and modifier in function.refuses:
+            raise unsupported(f"{name} with {modifier}")
     if window is not None:
         if compiler.windows is None:
-            raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}")
+            raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
         inner = replace(compiler, windows=None, clause="a window function")
-        over = over_clause(window, compiler.windows, inner.row_operand)
+        over = over_clause(window, compiler.windows, inner.window_key, compiler.rules)
         compiler.select_state.has_window = True
         compiler.workspace.record_operation("window")
     elif function.kind is SqlFunctionKind.WINDOW:
-        raise semantic_error(f"the window function {name} needs OVER")
+        raise semantic_error(f"the window function {name} needs OVER", "42809")
     elif compiler.rows is None:
-        raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}")
+        raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
     else:
         inner = compiler.rows
     if (
@@ -411,59 +461,105 @@ def _aggregate_or_window(
         values = [constant(1, INT32)]
     else:
         values = [inner.row_operand(argument) for argument in arguments]
-    if name in _BY_TIME and len(values) == len(function.parameters) - 1:
-        values.append(inner.scope.time(name))
+    if window is None and compiler.workspace.dialect.is_postgres:
+        _check_aggregate_level(inner.scope, values)
+    values = _with_time(inner, function, values)
     clause = modifiers.get(exp.Filter)
-    where = "" if clause is None else condition(inner.row_operand(clause.expression.this), "FILTER").sql
+    where = "" if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
     call = SqlCall(
-        function.check_arguments(values),
+        (),
         compiler.workspace.calendar,
         distinct,
         where,
         exp.IgnoreNulls in modifiers,
         over,
+        window=compiler.group_window,
     )
+    if exp.Order in modifiers:
+        keys = [ordering(key, inner.row_operand(key.this)) for key in modifiers[exp.Order].expressions]
+        if distinct and not {key.sql for key in keys} <= {value.sql for value in values}:
+            raise semantic_error(f"with DISTINCT, {name} can only be ordered by its argument", "42P10")
+        call = replace(call, order=order_by(keys))
+    if exp.WithinGroup in modifiers:
+        call = replace(call, descending=bool(modifiers[exp.WithinGroup].expression.expressions[0].args.get("desc")))
+    if name in READING_FUNCTION_NAMES:
+        call = replace(call, device=compiler.workspace.device_of(" ".join(value.sql for value in values)))
+    return _apply_aggregate(compiler, call, function, *compiler.rules.arguments(function, values))
+
+
+def visible_fields(scope: ColumnScope | None) -> list[RelationField]:
+    return [] if scope is None else [*scope.fields, *visible_fields(scope.outer)]
+
+
+def _check_aggregate_level(scope: ColumnScope, values: Sequence[SqlValue]) -> None:
+    """Refuse an aggregate that reads only outer columns, which PostgreSQL computes in the enclosing query."""
+    outer = {field.value.sql for field in visible_fields(scope.outer)}
+    if outer and (names := {name for value in values for name in names_in(value.sql)}) and names <= outer:
+        raise unsupported("an aggregate of only the columns of an enclosing query")
+
+
+def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
+    """Return whether an aggregate would sort its group by an expression that `window_key` turns into a column."""
+    keys: list[str] = []
+
+    def record(window: GroupWindow) -> str:
+        keys.extend((window.order, *window.partition))
+        return "NULL"
+
+    if any(map(is_volatile, (*call.sql, call.filter))):
+        function.translate(replace(call, window=record))
+    return any(map(is_volatile, keys))
+
+
+def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFunction, *values: SqlValue) -> SqlValue:
+    """Apply an aggregate or window function to values, with the modifiers of `call`."""
+    call = replace(call, values=function.check_arguments(values))
+    if function.compose is not None:
+        return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call))
+    if compiler.rows and not call.over and _has_volatile_window(function, call):
+        values = tuple(
+            value
+            if value.constant is not None
+            else compiler.rows.as_column(computed_value(call.apply_filter(value.sql), value.type))
+            for value in call.values
+        )
+        call = replace(
+            call, values=values, filter=call.filter and compiler.rows.as_column(SqlValue(call.filter, BOOLEAN)).sql
+        )
     value, pick = function.translate(call), function.pick(call) if function.pick else None
-    if window is not None and pick is not None:
+    if call.over and pick is not None:
         return compiler.select_state.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))
-    if window is not None:
+    if call.over:
         return value
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
         call = replace(call, values=values)
-        aggregates[value.sql] = SqlAggregate(name, call, value.sql, compiler.workspace.new_column(value.type), pick)
+        column = compiler.workspace.new_column(value.type)
+        aggregates[value.sql] = SqlAggregate(function.name, call, value.sql, column, pick, function)
     return aggregates[value.sql].column
 
 
-def _date_bin(
-    compiler: SqlCompiler, name: str, width: SqlValue, time: SqlValue, origin: SqlValue | None = None
-) -> SqlValue:
-    if width.constant is None or width.constant < 0 or (width.constant and width.months):
-        raise semantic_error(f"{name} needs a constant, positive width that does not mix months with shorter units")
-    if origin is not None and origin.constant is None:
-        raise semantic_error(f"the origin of {name} must be a constant time")
-    fills_gaps = name == "date_bin_gapfill"
-    if not width.constant and not width.months:
-        if fills_gaps:
-            raise semantic_error("the width of date_bin_gapfill must not be 0")
-        return time
-    bins = Bins(compiler.workspace.calendar, time.sql, width.months, width.constant, origin.constant if origin else 0)
-    if time.constant is not None and not bins.months and not fills_gaps:
-        return constant(bins.first_start(time.constant), TIMESTAMP)
-    value = computed_value(evaluate_once([time], lambda source: bins.start_of(source.sql)), TIMESTAMP)
-    compiler.select_state.bins[value.sql] = bins
-    if fills_gaps:
-        if compiler.order is None:
-            raise semantic_error(f"date_bin_gapfill is not allowed in {compiler.clause}")
-        compiler.select_state.gap_filled.add(value.sql)
-    return value
+def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
+    if compiler.order is None or compiler.rows is not None or compiler.clause == "WHERE":
+        raise semantic_error(
+            "counter_diff is only allowed inside an aggregate function, or in a select list without any"
+        )
+    workspace, inner = compiler.workspace, replace(compiler, windows=None, clause="counter_diff")
+    values = _with_time(inner, function, [inner.row_operand(argument) for argument in arguments])
+    values = function.check_arguments(compiler.rules.arguments(function, values))
+    compiler.select_state.has_window = True
+    workspace.record_operation("counter_diff")
+    device = workspace.device_of(" ".join(value.sql for value in values))
+    column = compiler.as_column(function.translate(SqlCall(values, workspace.calendar, device=device)))
+    workspace.device_keys[column.sql] = device
+    return column
 
 
 def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
     if compiler.order is None or (compiler.rows is not None and compiler.windows is None):
         raise semantic_error(f"diff is not allowed in {compiler.clause}")
-    if any(_has_over(call) for argument in arguments for _, call in calls_in(argument)):
+    if any(_has_over(call) for argument in arguments for _, call in calls_in(argument, compiler.workspace.dialect)):
         raise semantic_error("a window function is not allowed in diff")
     value, *skip_nulls = function.check_arguments([compiler.row_operand(argument) for argument in arguments])
     if skip_nulls and skip_nulls[0].constant is None:
@@ -479,16 +575,36 @@ def _operand_values(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
     return [compiler.value(operand) for operand in operands(node, type(node))]
 
 
+def _conditions(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
+    return [compiler.rules.condition(value, node.key.upper()) for value in _operand_values(compiler, node)]
+
+
+def _operator(compiler: SqlCompiler, node: Operator) -> SqlValue:
+    translation = compiler.workspace.dialect.operators.get(node.args["symbol"])
+    if translation is None:
+        raise unsupported(f"the operator {node.args['symbol']}")
+    return translation(compiler.rules, compiler.value(node.this), compiler.value(node.expression))
+
+
+def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
+    values = _operand_values(compiler, node)
+    if not any(isinstance(value.type, ArrayType) for value in values):
+        return call_function(compiler, FUNCTIONS["concat"], values)
+    if len(values) > 2 and not all(isinstance(value.type, ArrayType) for value in values):
+        raise unsupported("a chain of || with both arrays and single values")
+    return reduce(partial(concatenate_arrays, compiler.rules), values)
+
+
 def _star(_compiler: SqlCompiler, _node: exp.Star) -> SqlValue:
     raise syntax_error("* is only valid by itself in the select list, and in count(*)")
 
 
-_TRANSLATIONS: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     **dict.fromkeys(_ARITHMETIC, _arithmetic),
     **dict.fromkeys(COMPARISONS, _comparison),
     **dict.fromkeys((exp.Anonymous, *_MODIFIERS), _call),
     **dict.fromkeys((exp.NullSafeEQ, exp.NullSafeNEQ), _distinct_from),
-    **dict.fromkeys((exp.Like, exp.Escape), _like),
+    **dict.fromkeys((exp.Like, exp.ILike, exp.Escape), _like),
     exp.Literal: _literal,
     exp.Boolean: lambda _, node: constant(bool(node.this), BOOLEAN),
     exp.Null: lambda *_: NULL,
@@ -496,16 +612,16 @@ _TRANSLATIONS: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.Star: _star,
     exp.Paren: lambda compiler, node: compiler.value_or_months(node.this),
     exp.Neg: _negative,
-    exp.And: lambda compiler, node: operators.all_of(_operand_values(compiler, node)),
-    exp.Or: lambda compiler, node: operators.any_of(_operand_values(compiler, node)),
-    exp.Not: lambda compiler, node: _negate_if(compiler.value(node.this)),
-    exp.DPipe: lambda compiler, node: _call_with(compiler, FUNCTIONS["concat"], _operand_values(compiler, node)),
+    exp.And: lambda compiler, node: operators.all_of(_conditions(compiler, node)),
+    exp.Or: lambda compiler, node: operators.any_of(_conditions(compiler, node)),
+    exp.Not: lambda compiler, node: _negate_if(compiler.rules.condition(compiler.value(node.this), "NOT")),
+    exp.DPipe: _concatenation,
     exp.Between: _between,
     exp.In: _in,
     exp.Is: _is,
     exp.Case: _case,
+    Operator: _operator,
     Conversion: _conversion,
-    exp.Extract: _extract,
     exp.StrPosition: _position,
     exp.Subquery: _scalar_subquery,
     exp.Exists: lambda compiler, node: computed_value(f"EXISTS {compiler.relation(node.this).sql}", BOOLEAN),

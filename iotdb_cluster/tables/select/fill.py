@@ -12,22 +12,24 @@ from sqlglot import exp
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.arithmetic import arithmetic
 from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
 from iotdb_cluster.tables.select.constants import integer_literal, position
-from iotdb_cluster.tables.select.dialect import Fill
 from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.parser import Fill
 from iotdb_cluster.tables.select.scopes import OrderTerm, Workspace, ascending, order_by
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (
     AS_DURATION,
+    AS_NUMBER,
     BLOB,
     BOOLEAN,
     DATE,
+    DURATION,
     FLOATS,
     INT64,
     INTEGERS,
-    NUMBERS,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
     SQL_TYPES,
     STRING,
     STRING_TYPES,
@@ -53,7 +55,7 @@ def translate_fill(
         return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
     groups = [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
     bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
-    if bound is not None and bound.type not in AS_DURATION:
+    if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
         raise semantic_error("TIME_BOUND needs a duration, such as 90m")
     if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
         return [_previous(column.sql, f"{order_by(order)} ROWS UNBOUNDED PRECEDING") for column in columns], list(order)
@@ -72,7 +74,7 @@ def translate_fill(
         if bound is None:
             return _previous(column.sql, before)
         previous_time = SqlValue(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
-        limit = arithmetic("-" if is_backwards else "+", previous_time, bound, workspace.calendar).sql
+        limit = workspace.rules.arithmetic("-" if is_backwards else "+", previous_time, bound).sql
         low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
         previous = _previous(f"CASE WHEN {time.sql} IS NOT NULL THEN {column.sql} END", before)
         return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {low} AND {high} THEN {previous} END)"
@@ -116,7 +118,7 @@ def _time_of(column: str, time: str) -> str:
 
 def _linear(column: SqlValue, time: str, window: str) -> str:
     kind, sql = client_type(column.type), column.sql
-    if kind not in (*NUMBERS, TIMESTAMP, DATE):
+    if column.type not in (*AS_NUMBER, TIMESTAMP, LOCAL_TIMESTAMP, DATE):
         return sql
     number = f"CAST({sql} - DATE '1970-01-01' AS DOUBLE)" if kind is DATE else f"CAST({sql} AS DOUBLE)"
     value_and_time = f"CASE WHEN {time} IS NOT NULL THEN {number} END", _time_of(sql, time)
@@ -134,7 +136,7 @@ def _linear(column: SqlValue, time: str, window: str) -> str:
 def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> str:
     converted = (
         None
-        if column.type is None or value.type is None
+        if not {column.type, value.type} <= {*ClientType, DURATION}
         else _convert_constant(value, client_type(column.type), calendar)
     )
     return column.sql if converted is None else f"coalesce({column.sql}, {converted.sql})"

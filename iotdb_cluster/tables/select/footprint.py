@@ -18,6 +18,7 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.tables.arrays import string_lengths
 from iotdb_cluster.tables.fragments import Fragment
+from iotdb_cluster.tables.select.arrays.expansion import EXPANSION
 from iotdb_cluster.tables.select.engine import VECTOR_ROWS, EngineInput, QueryProfile
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.string_sizes import StringSizes
@@ -33,7 +34,7 @@ SMALL_DATA_BYTES = 8 * MIB
 BUFFERED_BYTES_MAX = 128 * MIB  # per vector that leaves a sort or hash table, which DuckDB's limit bounds
 
 # Parts of the names in `Translation.operations`.
-_REPEATING = ("join", "subquery", "window", "fill")
+_REPEATING = (EXPANSION, "join", "subquery", "window", "fill")
 _COPYING = ("asof", "fill")
 _BUFFERING = ("sort", "aggregate", "distinct", "union", "intersect", "except")
 _STRING_TYPES = (pa.large_string(), pa.large_binary())
@@ -53,10 +54,12 @@ class Footprint:
 
     def __init__(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
         self._query, self._inputs = query, inputs
-        self._sizes = StringSizes(query.statement)
+        self._sizes = StringSizes(query.statement, len(set(names_in(query.sql))))
         self._operations = " ".join(query.operations)
         self._rows_max: float = math.inf  # upper bound for any intermediate result
-        if all(opened.is_complete for opened in inputs.values()) and not self._has("gap fill"):
+        if all(opened.is_complete for opened in inputs.values()) and not self._has(
+            "gap fill", EXPANSION, "grouping sets", "table function"
+        ):
             self._rows_max = self._sizes.constant_rows * math.prod(opened.rows + 1 for opened in inputs.values())
         self._vector_rows = int(min(VECTOR_ROWS, self._rows_max))
         self._width = max(len(query.columns), sum(len(opened.schema) for opened in inputs.values()))

@@ -30,12 +30,13 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         keys = [DEVICE, *(f"{key} AS {name}" for key, name in reduction.keys.items())]
         body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"
         groups = select_with_picks(keys, {name: sql for sql, name in reduction.aggregates.items()}, body)
-        sql, outputs = f"SELECT {', '.join((DEVICE, *reduction.types))} FROM ({groups})", reduction.types
+        columns = [f"CAST({name} AS VARCHAR)" if name in reduction.sent_as_text else name for name in reduction.types]
+        sql, outputs = f"SELECT {', '.join((DEVICE, *columns))} FROM ({groups})", reduction.types
     inputs = {name: scan.columns[name] for name in names_in(sql) if name in scan.columns}
     bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
     strings, sizes = (
         [column.name for column in inputs.values() if not column.type.stored_type.width],
-        StringSizes(statement),
+        StringSizes(statement, len(inputs)),
     )
     built = {
         length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))

@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
-from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.tables.select.aggregates.percentiles import PERCENTILES
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTIONS
+from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATES
+from iotdb_cluster.tables.select.binary_functions import BINARY_FUNCTIONS
 from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.java_format import format_sql
 from iotdb_cluster.tables.select.operators import compare
 from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.string_functions import (
+    STRING_FUNCTIONS,
+    STRING_GROWTH_BYTES_MAX,
+    limit_growth,
+    string_parameter,
+)
 from iotdb_cluster.tables.select.sums import avg_sql, sum_sql
+from iotdb_cluster.tables.select.temporal.functions import TIME_FUNCTIONS
 from iotdb_cluster.tables.select.types import (
-    AS_DURATION,
     AS_NUMBER,
     AS_TIME,
     BLOB,
@@ -22,26 +35,19 @@ from iotdb_cluster.tables.select.types import (
     INT32,
     INT64,
     INTEGERS,
+    NUMERIC,
     SQL_TYPES,
     STRING,
     STRING_TYPES,
     TIMESTAMP,
 )
-from iotdb_cluster.tables.select.values import bind, failure
-
-# DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
-STRING_GROWTH_BYTES_MAX = 16 * KIB
+from iotdb_cluster.tables.select.values import SqlValue, bind, comparison_key, failure, widen
 
 X, Y = Parameter("x"), Parameter("y")
 SHARED = Parameter("x", shared=True)
 NUMBER = Parameter("x", AS_NUMBER)
 REAL = Parameter("x", AS_NUMBER, DOUBLE)
 TEST = Parameter("condition", (BOOLEAN,))
-WIDTH = Parameter("width", AS_DURATION)
-
-
-def _text(name: str, *, optional: bool = False) -> Parameter:
-    return Parameter(name, STRING_TYPES, STRING, optional=optional)
 
 
 def _integer(name: str, *, optional: bool = False) -> Parameter:
@@ -52,7 +58,7 @@ def _time(name: str, *, optional: bool = False) -> Parameter:
     return Parameter(name, AS_TIME, TIMESTAMP, optional=optional)
 
 
-S = _text("s")
+S = string_parameter("s")
 
 
 def _sign(call: SqlCall) -> str:
@@ -66,11 +72,6 @@ def _round(call: SqlCall) -> str:
     scale = f"pow(10, {places[0]})" if places else "1"
     # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
     return f"CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
-
-
-def _limit_growth(name: str, growth: str, sql: str) -> str:
-    refusal = failure(f"{name} may lengthen a string by at most {STRING_GROWTH_BYTES_MAX} bytes")
-    return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
 
 
 def _bytes(text: str) -> int:
@@ -88,7 +89,7 @@ def _concat(call: SqlCall) -> str:
         return sql
     lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
     longest = f"greatest({max(sizes, default=0)}, {', '.join(lengths)})"
-    return _limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
+    return limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
 
 
 def _replace(call: SqlCall) -> str:
@@ -98,7 +99,7 @@ def _replace(call: SqlCall) -> str:
     if len(call.values) == 2 or (None not in constants and _bytes(constants[1]) <= _bytes(constants[0])):
         return sql
     matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
-    return _limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
+    return limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
 
 
 def _substring(call: SqlCall) -> str:
@@ -110,10 +111,11 @@ def _substring(call: SqlCall) -> str:
 
     if not length:
         return f"CASE WHEN {start} IS NOT NULL THEN substring({text}, {clamped(start)}) END"
+    negative = failure("the length of a substring must not be negative", sqlstate="22011" * call.calendar.is_postgres)
     end = clamped(f"CAST({start} AS HUGEINT) + {length[0]}")
     return (
         f"CASE WHEN {text} IS NULL OR {start} IS NULL OR {length[0]} IS NULL THEN NULL "
-        f"WHEN {length[0]} < 0 THEN {failure('the length of a substring must not be negative')} "
+        f"WHEN {length[0]} < 0 THEN {negative} "
         f"ELSE substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
     )
 
@@ -150,14 +152,21 @@ def _nullif(call: SqlCall) -> str:
 
 
 def _count_distinct(call: SqlCall) -> str:
-    return replace(call, distinct=True).apply("count", *call.sql)
+    return replace(call, distinct=True).apply("count", call.sql[0])
 
 
 def _mode(call: SqlCall) -> str:
     if call.distinct or call.over:
         return call.apply("min" if call.distinct else "mode", *call.sql)
+    (value,) = call.sql
+    if call.values[0].type is NUMERIC:  # equal numbers may have different scales
+        value = call.window(GroupWindow(f"min({value})", partition=(comparison_key(value, NUMERIC),)))
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(call.sql[0])})"
+    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(value)}{' DESC' * call.descending})"
+
+
+def _of_conditions(side: str, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
+    return apply(FUNCTIONS[side], widen(values[0], BOOLEAN))
 
 
 def _offset(name: str) -> Callable[[SqlCall], str]:
@@ -178,7 +187,7 @@ def _math(name: str, description: str, results: str, argument: str = "x") -> Tab
 _aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
 _window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW)
 _OPTIONAL_TIME = _time("time", optional=True)
-_CHARACTERS = _text("characters", optional=True)
+_CHARACTERS = string_parameter("characters", optional=True)
 _OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
 _BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
 _PAIR = (replace(REAL, name="y"), REAL)
@@ -230,18 +239,19 @@ _SCALAR = (
     TableSqlFunction("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
              "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
              "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True),
-    TableSqlFunction("replace", (S, _text("old"), _text("new", optional=True)), STRING, _replace,
+    TableSqlFunction("replace", (S, string_parameter("old"), string_parameter("new", optional=True)), STRING, _replace,
              "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True,
              repeats=True),
-    TableSqlFunction("strpos", (S, _text("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
+    TableSqlFunction("strpos", (S, string_parameter("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
              "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
-    TableSqlFunction("strcmp", (S, _text("other")), INT32, "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
+    TableSqlFunction("strcmp", (S, string_parameter("other")), INT32,
+             "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
              "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True),
-    TableSqlFunction("starts_with", (S, _text("prefix")), BOOLEAN, "starts_with", "Tests the start.",
+    TableSqlFunction("starts_with", (S, string_parameter("prefix")), BOOLEAN, "starts_with", "Tests the start.",
              "starts_with(s, 'pu') -> true, false, null"),
-    TableSqlFunction("ends_with", (S, _text("suffix")), BOOLEAN, "ends_with", "Tests the end.",
+    TableSqlFunction("ends_with", (S, string_parameter("suffix")), BOOLEAN, "ends_with", "Tests the end.",
              "ends_with(s, 'an') -> false, true, null"),
-    TableSqlFunction("regexp_like", (S, _text("pattern")), BOOLEAN, "regexp_full_match",
+    TableSqlFunction("regexp_like", (S, string_parameter("pattern")), BOOLEAN, "regexp_full_match",
              "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
              "regexp_like(s, '[a-z]+') -> true, false, null"),
     TableSqlFunction("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null.",
@@ -254,14 +264,10 @@ _SCALAR = (
              "greatest(n, 5) -> 5, 5, 10", variadic=True),
     TableSqlFunction("least", (SHARED,), None, "least", "The least argument that is not null.",
              "least(n, 5) -> 4, 4, 5", variadic=True),
-    TableSqlFunction("now", (), TIMESTAMP, None, "The time at which the query started. Also `current_timestamp`.",
-             "least(now(), time) -> 1, 2, 4", fallible=True),
-    TableSqlFunction("date_bin", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
-             "The start of the [time window](table-queries.md#time-windows) that contains the time.",
-             "date_bin(2ms, time) -> 0, 2, 4", fallible=True),
-    TableSqlFunction("date_bin_gapfill", (WIDTH, _time("time"), _time("origin", optional=True)), TIMESTAMP, None,
-             "As `date_bin`, for a key of GROUP BY; [adds the missing windows](table-queries.md#time-windows).", "",
-             fallible=True),
+    TableSqlFunction("format", (string_parameter("template"), X), STRING, format_sql,
+             "Fills a constant template with Java's specifiers: `%s`, `%b`, `%d`, `%x`, `%o`, `%f`, `%e`, and those "
+             "of times, such as `%tF`.", "format('%03d %s', n, s) -> '004 pump', '004 Fan', '010 null'",
+             variadic=True, fallible=True, repeats=True),
     TableSqlFunction("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
              "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
              "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
@@ -270,7 +276,11 @@ _AGGREGATE = (
     _aggregate("count", (X,), INT64, "count", "Number of values; `count(*)` counts rows.", "count(s) -> 2"),
     _aggregate("count_if", (TEST,), INT64, lambda call: call.apply("count", f"CASE WHEN {call.sql[0]} THEN 1 END"),
                "Number of rows where the condition is true.", "count_if(n = 4) -> 2"),
-    _aggregate("approx_count_distinct", (X,), INT64, _count_distinct,
+    _aggregate("bool_and", (TEST,), BOOLEAN, None, "Whether all values are true. Also `every`.",
+               "bool_and(n = 4) -> false", compose=partial(_of_conditions, "min")),
+    _aggregate("bool_or", (TEST,), BOOLEAN, None, "Whether any value is true.", "bool_or(n = 4) -> true",
+               compose=partial(_of_conditions, "max")),
+    _aggregate("approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
                "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2"),
     _aggregate("sum", (NUMBER,), DOUBLE, sum_sql, "Sum.", "sum(n) -> 18.0"),
     _aggregate("avg", (NUMBER,), DOUBLE, avg_sql, "Arithmetic mean.", "avg(n) -> 6.0"),
@@ -329,10 +339,24 @@ _WINDOW = (
 )
 # fmt: on
 
-FUNCTIONS = {function.name: function for function in (*_SCALAR, *_AGGREGATE, *_WINDOW)}
-_ALIASES = {"ceiling": "ceil", "pow": "power", "substr": "substring", "stddev_samp": "stddev", "var_samp": "variance"}
+_GROUPS = (
+    *(_SCALAR, STRING_FUNCTIONS, TIME_FUNCTIONS, BINARY_FUNCTIONS),  # the last one replaces md5, to return a BLOB
+    *(_AGGREGATE, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES, _WINDOW),
+)
+FUNCTIONS = {function.name: function for group in _GROUPS for function in group}
+FUNCTION_ALIASES = {
+    "ceiling": "ceil",
+    "every": "bool_and",
+    "percentile": "percentile_cont",
+    "quantile_cont": "percentile_cont",
+    "quantile_disc": "percentile_disc",
+    "pow": "power",
+    "substr": "substring",
+    "stddev_samp": "stddev",
+    "var_samp": "variance",
+}
 
 
 def function_named(name: str) -> TableSqlFunction | None:
     name = name.lower()
-    return FUNCTIONS.get(_ALIASES.get(name, name))
+    return FUNCTIONS.get(FUNCTION_ALIASES.get(name, name))

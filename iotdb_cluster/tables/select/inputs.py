@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
@@ -33,6 +34,8 @@ from iotdb_cluster.tables.scans import (
 from iotdb_cluster.tables.select.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.temporal.bins import Bins
+from iotdb_cluster.tables.select.temporal.units import DAY_US
 from iotdb_cluster.tables.select.types import BOOLEAN, STRING
 from iotdb_cluster.tables.select.window_grid import RowTimeProbe, WindowGrid
 
@@ -54,6 +57,7 @@ Read: TypeAlias = Callable[[ClusterRead], Any]
 READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never makes its thread wait
 WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
 UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
+UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
 SELECTIONS_CACHE_BYTES = 8 * MIB
@@ -65,7 +69,7 @@ _selections: Cache[Hashable, tuple[list[pa.Array], Int64Array]] = Cache(
 
 
 class SparseWindowsError(Exception):
-    """An aggregation has too many windows for its rows. The query should run without aggregation states."""
+    """An aggregation's windows are too many for its rows, or cannot be listed, so it must run without states."""
 
 
 @dataclass(eq=False, slots=True)
@@ -136,6 +140,9 @@ def open_input(
     table = plan.table
     # DuckDB needs one column to count the rows.
     columns = {name: column.name for name, column in plan.columns.items()}
+    if plan.compute_rows is not None:
+        columns = columns or {"row": table.columns[0].name}
+        return _build_input(plan, 0, partial(_MemoryCursor, plan.compute_rows(list(columns.values()))), columns, {})
     columns = columns or {"row": (table.columns[0] if table.is_system else table.time).name}
     if table.is_system:
         rows = yield ClusterRead(reader.system_rows(table), inline=True)
@@ -148,7 +155,7 @@ def open_input(
     labels = {name: column for name, column in columns.items() if column in devices.labels}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
     is_empty = plan.low > plan.high or not len(devices)
-    grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups, connection))
+    grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
 
     def open_range(low: int, high: int) -> BatchCursor:
         return reader.scan(_request(plan, devices, groups, grid, low, high))
@@ -173,10 +180,20 @@ def open_input(
         labels = {}
     lookups = {name: devices.labels[label] for name, label in labels.items()}
     opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
+    if partials is not None and partials.label:
+        _add_window_labels(opened, partials.label, grid)
     opened.is_complete = is_empty
     if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
+
+
+def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:
+    convert = opened.convert
+    opened.schema = opened.schema.append(pa.field(name, pa.int64()))
+    opened.convert = lambda batch: convert(batch).append_column(
+        name, integer_array(grid.labels_of(to_int64(batch[TIME])))
+    )
 
 
 def _groups(plan: ScanPlan, devices: DeviceList, labels: Collection[str]) -> Int64Array:
@@ -256,7 +273,7 @@ def _filter_devices(devices: DeviceList, plan: ScanPlan, connection: EngineConne
     return devices.take(cached[1])
 
 
-def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array, connection: EngineConnection) -> Reads[WindowGrid]:
+def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[WindowGrid]:
     """Return the time range to read and its windows. Raises SparseWindowsError."""
     low, high = plan.low, plan.high
     if plan.partials is None or (bins := plan.partials.bins) is None:
@@ -266,12 +283,15 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array, connection: 
     def has_many_cells() -> bool:
         return bins.count(low, high) * group_count > UNCHECKED_CELLS_MAX
 
-    if plan.limit is not None and not bins.months:
+    def is_long() -> bool:
+        return not bins.width and bins.calendar.micros_of(high - low) > UNCHECKED_DAYS_MAX * DAY_US
+
+    if plan.limit is not None and bins.width:
         if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
             raise SparseWindowsError
         return WindowGrid(low, high, bins)
     for newest in (True, False):
-        if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells():
+        if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
             edges = yield ClusterRead(extent.edges(low, high, newest=newest))
             if not len(edges):
                 return WindowGrid(low, low)
@@ -282,7 +302,19 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array, connection: 
         rows = yield ClusterRead(extent.rows(low, high))
         if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
             raise SparseWindowsError
-    if not bins.months:
-        return WindowGrid(low, high, bins)
-    starts = to_int64(connection.table(bins.starts(low, high, "start"), {})[0])
-    return WindowGrid(low, high, bins, np.sort(starts)[1:])
+    return (
+        WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(plan.partials.key))
+    )
+
+
+def _calendar_grid(bins: Bins, low: int, high: int, *, is_key: bool) -> WindowGrid:
+    """List calendar windows. If the label `is_key`, each label must have exactly one. Raises SparseWindowsError."""
+    if not bins.can_list(low, high):
+        raise SparseWindowsError
+    starts, labels = bins.windows(low, high)
+    if is_key:
+        if (labels[1:] < labels[:-1]).any():  # the clocks went back into an earlier window
+            raise SparseWindowsError
+        firsts = run_starts(labels)
+        starts, labels = starts[firsts], labels[firsts]
+    return WindowGrid(low, high, bins, starts[1:], labels)

@@ -9,14 +9,14 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
-from iotdb_cluster.tables.select.dialect import allow_only, operands
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import COMPARISONS, SqlCompiler
-from iotdb_cluster.tables.select.operators import MIRRORED, all_of, comparable, compare
+from iotdb_cluster.tables.select.operators import MIRRORED, all_of, comparable
+from iotdb_cluster.tables.select.parser import allow_only, operands
 from iotdb_cluster.tables.select.pushdown import push_condition
 from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, only_field
-from iotdb_cluster.tables.select.types import AS_DURATION, AS_TIME
-from iotdb_cluster.tables.select.values import SqlValue, computed_value, names_in, unify
+from iotdb_cluster.tables.select.types import AS_DURATION, AS_TIME, DURATION, INTERVAL
+from iotdb_cluster.tables.select.values import SqlValue, computed_value, names_in
 
 _SIDES = {"": "INNER", "LEFT": "LEFT", "RIGHT": "RIGHT", "FULL": "FULL"}
 
@@ -86,8 +86,8 @@ def _using(
         left_field, right_field = only_field(left.fields, name), only_field(right.fields, name)
         if left_field is None or right_field is None:
             raise unknown_column(shorten(name))
-        equalities.append(compare("=", left_field.value, right_field.value, compiler.workspace.calendar))
-        first, second = unify((left_field.value, right_field.value), "USING")
+        equalities.append(compiler.rules.compare("=", left_field.value, right_field.value))
+        first, second = compiler.rules.unify((left_field.value, right_field.value), "USING")
         either = computed_value(f"coalesce({first.sql}, {second.sql})", first.type)
         merged.append(
             RelationField(
@@ -126,6 +126,8 @@ def _asof(left: Relation, right: Relation, node: exp.Join, side: str, compiler: 
     if not node.args.get("tolerance"):
         return sql
     tolerance = compiler.value(node.args["tolerance"])
+    if tolerance.type is INTERVAL:
+        tolerance = compiler.rules.cast(tolerance, DURATION)
     if side != "INNER" or tolerance.type not in AS_DURATION:
         raise semantic_error("TOLERANCE needs an inner join and a duration")
     return f"(SELECT * FROM {sql} WHERE abs({nearest[0].left.sql} - {nearest[0].right.sql}) <= {tolerance.sql})"

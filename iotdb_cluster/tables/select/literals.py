@@ -7,25 +7,33 @@ durations.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from sqlglot.dialects.dialect import Dialect
+
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, check_offset, is_arithmetic
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is_arithmetic
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
 
 _TOKEN = re.compile(
     r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
     |(?P<space>\s++|--[^\n]*+|/\*.*?\*/)
+    """
+    rf"|(?P<escaped>{ESCAPED_STRING}|{DOLLAR_STRING})"
+    r"""
     |(?P<blob>X'[^']*+')
     |(?P<typed>(?:DATE|TIMESTAMP)\s*+'[^']*+')
     |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
     |(?P<string>'(?>[^']++|'')*+')
     |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}
-        (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?(?:Z|[-+][0-9]{2}:[0-9]{2})?)?(?![\w.]))
+        (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"""
+    rf"(?:Z|{UTC_OFFSET})?)?(?![\w.]))"
+    r"""
     |(?P<duration>(?>[0-9]++(?:mo|ms|us|ns|[ywdhms]))++(?!\w))
     |(?P<integer>[0-9]++(?![\w.]))
     |(?P<decimal>(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:E[-+]?[0-9]++)?(?![\w.]))
@@ -55,7 +63,7 @@ class LiteralToken(NamedTuple):
 class QueryText:
     """A query split into its literals and its `shape`, the remaining text without the EXPLAIN prefix.
 
-    `pushdown` is False if it has the hint NO_PUSHDOWN.
+    `pushdown` is False if it has the hint NO_PUSHDOWN. `grammar` parses the shape; None is that of table sessions.
     """
 
     shape: str
@@ -63,6 +71,8 @@ class QueryText:
     explain: bool
     analyze: bool
     pushdown: bool
+    grammar: Dialect | None = None
+    parameter_bytes: int = 0  # the size of the longest parameter value
 
     def restore(self, shape: str) -> str:
         """Substitute the literals for their placeholders in a piece of the query, for use in messages."""
@@ -77,10 +87,8 @@ class QueryText:
 def _tokens(text: str) -> Iterator[re.Match[str]]:
     position, previous = 0, ""
     while token := _TOKEN.match(text, position):
-        if token.lastgroup == "time":
-            check_offset(text, *token.span())
-            if is_arithmetic(text, *token.span(), previous):
-                token = _INTEGER.match(text, position) or token
+        if token.lastgroup == "time" and is_arithmetic(text, *token.span(), previous):
+            token = _INTEGER.match(text, position) or token
         yield token
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
 
@@ -98,6 +106,9 @@ def split_statement(text: str) -> QueryText:
         elif kind in ("space", "hint"):
             pushdown &= kind != "hint"
             pieces.append(" ")
+        elif kind == "escaped":
+            pieces.append(f" '{len(literals)}'")
+            literals.append(LiteralToken("string", standard_string(token[0])))
         elif kind == "invalid":
             problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
             raise syntax_error(f"{problem} at: {shorten(text[token.start() :])}")
@@ -110,7 +121,14 @@ def split_statement(text: str) -> QueryText:
                 date = MISWRITTEN_DATE.match(text, token.start()) if kind == "integer" else None
         if len(pieces) > 2 * STATEMENT_TOKENS_MAX:  # spaces count too
             raise too_complex()
-    shape = "".join(pieces).rstrip("; ")
+    return query_text("".join(pieces), literals, pushdown)
+
+
+def query_text(
+    shape: str, literals: Sequence[LiteralToken], pushdown: bool, grammar: Dialect | None = None
+) -> QueryText:
+    """Return the `QueryText` of a shape that may still begin with EXPLAIN."""
+    shape = shape.rstrip("; ")
     prefix = _EXPLAIN.match(shape)
     shape = _TABLE.sub("SELECT * FROM", shape[prefix.end() :] if prefix else shape)
-    return QueryText(shape, tuple(literals), bool(prefix), bool(prefix and prefix[1]), pushdown)
+    return QueryText(shape, tuple(literals), bool(prefix), bool(prefix and prefix[1]), pushdown, grammar)

@@ -7,7 +7,7 @@ import re
 import struct
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
@@ -38,6 +38,7 @@ from iotdb_cluster.tables.select.values import (
     condition,
     constant,
     evaluate_once,
+    failure,
     text_sql,
     unify,
     widen,
@@ -47,7 +48,16 @@ Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
 LOOKUP_CANDIDATES_MIN = 10
+_DANGLING_ESCAPE = "a LIKE pattern must not end with its escape character"
 FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
+
+
+class ComparisonRules(Protocol):
+    """The part of a dialect's `TypeRules` from which BETWEEN and IN are built."""
+
+    def comparable(self, left: SqlValue, right: SqlValue, context: str) -> tuple[SqlValue, SqlValue]: ...
+
+    def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue: ...
 
 
 def comparable(left: SqlValue, right: SqlValue, calendar: Calendar, context: str) -> tuple[SqlValue, SqlValue]:
@@ -78,7 +88,7 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
         symbol, left, right = MIRRORED[symbol], right, left
     larger = left if symbol[0] == ">" else right
     may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and larger.constant is None
-    bounds = _bounds(symbol, left, right)
+    bounds = value_bounds(symbol, left, right)
     left, right = comparable(left, right, calendar, f"the comparison {symbol}")
 
     def without_nan(first: SqlValue, second: SqlValue) -> str:  # DuckDB orders NaN above all numbers
@@ -87,13 +97,13 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
         return f"{first.sql} {symbol} {second.sql} AND (NOT isnan({high.sql}){unknown})"
 
     sql = evaluate_once((left, right), without_nan) if may_be_nan else f"{left.sql} {symbol} {right.sql}"
-    facts = _comparison_facts(symbol, left, right)
+    facts = comparison_facts(symbol, left, right)
     return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
 
 
-def between(value: SqlValue, low: SqlValue, high: SqlValue, calendar: Calendar) -> SqlValue:
+def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRules) -> SqlValue:
     def both(subject: SqlValue, start: SqlValue, end: SqlValue) -> SqlValue:
-        return all_of((compare(">=", subject, start, calendar), compare("<=", subject, end, calendar)))
+        return all_of((rules.compare(">=", subject, start), rules.compare("<=", subject, end)))
 
     if value.is_repeatable:
         return both(value, low, high)
@@ -120,7 +130,7 @@ def quantified(
     return computed_value(bind(body, v=value.sql, s=summary), BOOLEAN)
 
 
-def _bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tuple[float, float]]:
+def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tuple[float, float]]:
     """Return the range that a comparison with a constant implies for a numeric column.
 
     It is widened to hold in whichever numeric type the sides are compared, and for both signs of zero.
@@ -139,7 +149,7 @@ def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound,
     bounds[name] = max(low, current[0]), min(high, current[1])
 
 
-def _comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> ConditionFacts:
+def comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> ConditionFacts:
     if not column.is_column or symbol == "<>":
         return NO_FACTS
     if other.is_column and symbol == "=":
@@ -154,13 +164,13 @@ def _comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> Conditi
     return ConditionFacts({column.sql: (low, high)}, exact=True)
 
 
-def is_in(value: SqlValue, candidates: Sequence[SqlValue], calendar: Calendar) -> SqlValue:
+def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRules) -> SqlValue:
     """Translate IN with a list, converting the value and each candidate as `=` does."""
 
     def lists(subject: SqlValue, *others: SqlValue) -> list[SqlValue]:
         by_conversion: dict[str, tuple[SqlValue, list[SqlValue]]] = {}
         for other in others:
-            converted, candidate = comparable(subject, other, calendar, "IN")
+            converted, candidate = rules.comparable(subject, other, "IN")
             by_conversion.setdefault(converted.sql, (converted, []))[1].append(candidate)
         return [_in_list(*pair) for pair in by_conversion.values()]
 
@@ -220,7 +230,7 @@ def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
     return computed_value(sql, BOOLEAN, ConditionFacts(ranges, choices, bounds=bounds))
 
 
-def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None) -> SqlValue:
+def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores_case: bool = False) -> SqlValue:
     if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
         raise semantic_error(f"LIKE needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
     if escape is not None and not (isinstance(escape.constant, str) and len(escape.constant) == 1):
@@ -229,12 +239,28 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None) -> SqlValu
     # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
     if pattern.constant is not None:
         expression = text_sql(_like_expression(pattern.constant, escape.constant if escape else ""))
-    elif escape is None:
-        escaped = f"regexp_escape({widen(pattern, STRING).sql})"
-        expression = rf"'(?s)' || replace(replace({escaped}, '\%', '.*'), '_', '.')"
     else:
-        raise semantic_error("LIKE with ESCAPE needs a constant pattern")
+        expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
+    if ignores_case:
+        text, expression = f"lower({text})", f"lower({expression})"
     return computed_value(f"regexp_full_match({text}, {expression})", BOOLEAN)
+
+
+def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
+    """Translate ~, ~*, !~ or !~* with a pattern in RE2's syntax."""
+    if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
+        raise semantic_error(f"{symbol} needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
+    arguments = f"{widen(value, STRING).sql}, {widen(pattern, STRING).sql}" + ", 'i'" * ("*" in symbol)
+    return computed_value(f"{'NOT ' * ('!' in symbol)}regexp_matches({arguments})", BOOLEAN)
+
+
+def _like_expression_sql(pattern: str, escape: str) -> str:
+    if not escape:
+        return rf"'(?s)' || replace(replace(regexp_escape({pattern}), '\%', '.*'), '_', '.')"
+    tokens = f"regexp_extract_all(p, {text_sql(f'(?s){re.escape(escape)}?.')})"
+    cases = f"WHEN {text_sql(escape)} THEN {failure(_DANGLING_ESCAPE)} WHEN '%' THEN '.*' WHEN '_' THEN '.'"
+    parts = f"list_transform({tokens}, lambda t: CASE t {cases} ELSE regexp_escape(right(t, 1)) END)"
+    return bind(f"'(?s)' || array_to_string({parts}, '')", p=pattern)
 
 
 def _like_expression(pattern: str, escape: str) -> str:
@@ -244,7 +270,7 @@ def _like_expression(pattern: str, escape: str) -> str:
         if character == escape:
             escaped = next(characters, None)
             if escaped is None:
-                raise semantic_error("a LIKE pattern must not end with its escape character")
+                raise semantic_error(_DANGLING_ESCAPE, "22025")
             parts.append(re.escape(escaped))
         else:
             parts.append({"%": ".*", "_": "."}.get(character) or re.escape(character))

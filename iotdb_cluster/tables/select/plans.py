@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 
+import pyarrow as pa
 from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -12,7 +14,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.times import Bins
+from iotdb_cluster.tables.select.temporal.bins import Bins
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +41,7 @@ class Reduction:
     keys: dict[str, str] = field(default_factory=dict)
     aggregates: dict[str | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
+    sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,9 @@ class StateScanPlan:
 
     `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if it has `ends`. The
     time column is named `time`, and holds any time within the row's window and the scan's range.
+
+    `key` is the SQL of the windows' label, if that is the query's only time key. For calendar windows, the scan then
+    returns the label in the column `label`.
     """
 
     time: str
@@ -69,6 +75,8 @@ class StateScanPlan:
     fields: dict[str, Needs] = field(default_factory=dict)
     columns: dict[str, str] = field(default_factory=dict)
     ends: tuple[str, ...] = ()
+    key: str = ""
+    label: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,15 +92,16 @@ class DirectRead:
 
 @dataclass(frozen=True, slots=True)
 class WindowRead:
-    """A query that only merges the partial aggregates of each fixed-width window.
+    """A query that only merges the partial aggregates of each window.
 
     If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
-    column `time` represents the start of the window.
+    column `time` represents the label of the window, which is divided by `time_divisor`.
     """
 
     columns: tuple[tuple[str, str | None], ...]
     time: str
     bins: Bins
+    time_divisor: int = 1
 
 
 @dataclass(eq=False, slots=True)
@@ -120,6 +129,13 @@ class ScanPlan:
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
+    compute_rows: Callable[[Sequence[str]], pa.Table] | None = (
+        None  # returns named columns of a PostgreSQL system table
+    )
+
+    def within(self, low: int, high: int) -> ScanPlan:
+        """Return a copy of the plan that reads only the rows in [low, high]."""
+        return replace(self, low=max(self.low, low), high=min(self.high, high))
 
     def narrow(self, low: int, high: int) -> None:
         self.low, self.high = max(self.low, low), min(self.high, high)

@@ -13,8 +13,8 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.constants import literal_of
 from iotdb_cluster.tables.select.expressions import COMPARISONS
 from iotdb_cluster.tables.select.fragment_sql import fragment_of
-from iotdb_cluster.tables.select.functions import function_named
 from iotdb_cluster.tables.select.operators import narrow_bounds
+from iotdb_cluster.tables.select.parser import Conversion, Operator
 from iotdb_cluster.tables.select.plans import DevicePredicate, RowPredicate, ScanPlan, TimeLimit
 from iotdb_cluster.tables.select.scopes import ColumnOrigin, OrderTerm, Relation, Workspace
 from iotdb_cluster.tables.select.types import SQL_TYPES
@@ -27,6 +27,7 @@ BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, per scan
 # A pushed condition may run for rows that the rest of the query would never reach; then it must not be able to fail.
 _INFALLIBLE = (
     *COMPARISONS,
+    exp.ILike,
     *(exp.And, exp.Or, exp.Not, exp.Paren, exp.Column, exp.Identifier, exp.Literal, exp.Null, exp.Boolean),
     *(exp.In, exp.Is, exp.Between, exp.Like, exp.Escape, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Case, exp.If),
 )
@@ -97,10 +98,16 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     if (literal := literal_of(node, workspace)) is not None:
         return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
     if isinstance(node, exp.Anonymous):
-        function = function_named(node.name)
+        function = workspace.dialect.functions.get(node.name.lower())
         return function is not None and not function.fallible
+    if isinstance(node, exp.Any | exp.All | exp.Array):  # a subquery within them is a node of its own
+        return True
     if isinstance(node, exp.Neg):
         return literal_of(node.this, workspace) is not None
+    if isinstance(node, Operator):
+        return "~" in node.args["symbol"] and isinstance(node.expression, exp.Literal)
+    if isinstance(node, Conversion):  # of a constant, which is folded
+        return workspace.dialect.is_postgres and isinstance(node.this, exp.Literal)
     return type(node) in _INFALLIBLE
 
 

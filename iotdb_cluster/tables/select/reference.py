@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from iotdb_cluster.tables.select.calls import Parameter, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.types import AS_DURATION, AS_NUMBER, AS_TIME, INTEGERS, STRING_TYPES, Type, type_name
+from iotdb_cluster.tables.select.types import (
+    AS_DURATION,
+    AS_NUMBER,
+    AS_TIME,
+    INTEGERS,
+    POSTGRES_STRINGS,
+    STRING_TYPES,
+    Type,
+    type_name,
+)
 
 _INTRODUCTION = """\
 # Functions in table queries
@@ -12,7 +21,8 @@ _INTRODUCTION = """\
 Generated from `iotdb_cluster/tables/select/functions.py` by `python -m iotdb_cluster.tools.documents`.
 
 Function names are case-insensitive, and optional arguments are in brackets. [Table queries](table-queries.md) describes
-operators, `CAST` and `EXTRACT`. The examples use this table; their results are rounded to three decimal places.
+operators and `CAST`, and [Time](table-time.md) intervals and `EXTRACT`. `lpad`, `rpad` and `reverse` also take BLOBs.
+The examples use this table; their results are rounded to three decimal places.
 
 | time | x (DOUBLE) | n (INT32) | s (STRING) |
 |---|---|---|---|
@@ -22,7 +32,8 @@ operators, `CAST` and `EXTRACT`. The examples use this table; their results are 
 _SECTIONS = {
     SqlFunctionKind.SCALAR: "Unless stated otherwise, the result is null if an argument is null.",
     SqlFunctionKind.AGGREGATE: "They skip nulls. Without any value, counts are 0 and all other results are null. "
-    "All accept `DISTINCT`, `FILTER (WHERE ...)` and `OVER`. The `time` argument defaults to the time column. If "
+    "They accept `DISTINCT`, `FILTER (WHERE ...)` and `OVER` unless noted. "
+    "The `time` argument defaults to the time column. If "
     "several rows tie, all `_by` functions of one SELECT that rank them in the same way take the same row.",
     SqlFunctionKind.WINDOW: "They need `OVER`. `lag`, `lead` and the three `_value` functions accept `IGNORE NULLS`.",
 }
@@ -49,8 +60,11 @@ def _row(function: TableSqlFunction) -> str:
     types = "; ".join(map(_types, function.parameters))
     returns = "that of x" if function.returns is None else function.returns.name
     example = " → ".join(f"`{part}`" for part in function.example.split(" -> ") if part)
-    return f"| `{function.signature}` | {types} | {returns} | {function.description} | {example} |"
+    description = function.description + f" Takes no {' or '.join(function.refuses)}." * bool(function.refuses)
+    return f"| `{function.signature}` | {types} | {returns} | {description} | {example} |"
 
 
 def _types(parameter: Parameter) -> str:
-    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(map(type_name, parameter.accepts))
+    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(
+        type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS
+    )

@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
-from iotdb_cluster.tables.select.dialect import allow_only
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.temporal.bins import Bins
+from iotdb_cluster.tables.select.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
-from iotdb_cluster.tables.select.values import SqlValue, column_value
+from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key, names_in
+
+SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +60,9 @@ def ascending(value: SqlValue) -> OrderTerm:
 
 def order_by(keys: Sequence[OrderTerm]) -> str:
     typed = [key for key in keys if key.type is not None]  # DuckDB refuses a bare NULL
-    terms = [key.sql + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed]
+    terms = [
+        comparison_key(key.sql, key.type) + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed
+    ]
     return " ORDER BY " + ", ".join(terms) if terms else ""
 
 
@@ -102,7 +112,7 @@ def only_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str,
         if column.label is not None and column.label.lower() == folded and column.belongs_to(qualifier)
     ]
     if any(match.value.sql != matches[0].value.sql for match in matches):
-        raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it")
+        raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it", "42702")
     return matches[0] if matches else None
 
 
@@ -142,6 +152,14 @@ class ColumnScope:
         return match.value
 
 
+class GroupedSelect(NamedTuple):
+    """The group keys and the select list of an aggregation, over its input rows. `bins` has the time windows by SQL."""
+
+    keys: Sequence[SqlValue]
+    fields: Sequence[RelationField]
+    bins: Mapping[str, Bins]
+
+
 @dataclass(slots=True)
 class Workspace:
     """The mutable state shared by all parts of one query's translation.
@@ -150,6 +168,7 @@ class Workspace:
     are what DuckDB does, for EXPLAIN.
     """
 
+    dialect: SqlDialect
     statement: QueryText
     calendar: Calendar
     now: int
@@ -161,12 +180,45 @@ class Workspace:
     scans: list[ScanPlan] = field(default_factory=list)
     definitions: dict[str, str] = field(default_factory=dict)
     operations: dict[str, None] = field(default_factory=dict)
+    grouped_selects: list[GroupedSelect] = field(default_factory=list)
+    time_keys: TimeKeys = field(default_factory=TimeKeys)
+    device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
+    has_column_patterns: bool = False  # the statement may call COLUMNS
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
+    session: PostgresSession | None = None
+    catalog: SessionCatalog | None = None
+    parameters: Sequence[BoundParameter] = ()
+    is_describing: bool = False  # the parameters have no values yet
+    uses_session: bool = False
+    rules: TypeRules = field(init=False)
     _columns: int = 0
+
+    def __post_init__(self) -> None:
+        self.rules = self.dialect.rules(self.calendar)
+        self.rules.system.catalog = self.catalog
+        self.time_keys.needs_exact_ranges = "_gapfill" in self.statement.shape.lower()
+        self.has_column_patterns = "columns" in self.dialect.calls and "columns" in self.statement.shape.lower()
+
+    def device_of(self, sql: str) -> tuple[str, ...]:
+        """Return the columns that identify the device, or the devices, whose values an expression reads."""
+        return tuple(dict.fromkeys(key for name in names_in(sql) for key in self.device_keys.get(name, ())))
+
+    def read_session(self) -> PostgresSession:
+        """Return the session's state. The translation is then not cached."""
+        if self.session is None:
+            raise semantic_error("this function needs a session of the PostgreSQL port")
+        self.uses_session = True
+        return self.session
 
     def new_column(self, kind: Type) -> SqlValue:
         self._columns += 1
         return column_value(f"c{self._columns}", kind)
+
+    def add_scan(self, table: Table, columns: dict[str, TableColumn]) -> ScanPlan:
+        if len(self.scans) >= SCANS_MAX:
+            raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
+        self.scans.append(ScanPlan(f"input{len(self.scans)}", table, columns))
+        return self.scans[-1]
 
     def record_operation(self, operation: str) -> None:
         self.operations[operation] = None

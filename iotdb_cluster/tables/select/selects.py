@@ -9,13 +9,17 @@ from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.constants import integer_literal, position
-from iotdb_cluster.tables.select.dialect import Fill, allow_only, operands
-from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.arrays.expansion import expand_rows
+from iotdb_cluster.tables.select.calls import SqlFunctionKind
+from iotdb_cluster.tables.select.column_patterns import for_column, is_columns_call, matching_columns
+from iotdb_cluster.tables.select.constants import integer_literal, position, position_literal
+from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
 from iotdb_cluster.tables.select.fill import translate_fill
 from iotdb_cluster.tables.select.grouping import GroupByTranslator, times_last
+from iotdb_cluster.tables.select.grouping_sets import expand_sets
 from iotdb_cluster.tables.select.operators import all_of
+from iotdb_cluster.tables.select.parser import Fill, allow_only, operands
 from iotdb_cluster.tables.select.picks import Ranking, RowPick, select_with_picks
 from iotdb_cluster.tables.select.plans import DirectRead, RowPredicate, WindowRead
 from iotdb_cluster.tables.select.pushdown import (
@@ -26,6 +30,7 @@ from iotdb_cluster.tables.select.pushdown import (
     push_limit,
     push_remaining,
 )
+from iotdb_cluster.tables.select.row_choice import choose_rows
 from iotdb_cluster.tables.select.scopes import (
     ColumnOrigin,
     ColumnScope,
@@ -36,8 +41,9 @@ from iotdb_cluster.tables.select.scopes import (
     order_by,
     qualifier_of,
 )
-from iotdb_cluster.tables.select.state_pushdown import push_states
-from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
+from iotdb_cluster.tables.select.state_pushdown import push_end_rows, push_states
+from iotdb_cluster.tables.select.types import INT64, NUMERIC
+from iotdb_cluster.tables.select.values import NULL, SqlValue, comparison_key, is_volatile, names_in, substitute, widen
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -48,13 +54,28 @@ INLINED_CHARS_MAX = 500  # length of an expression that the enclosing query may 
 
 @dataclass(frozen=True, slots=True)
 class _Item:
-    """An entry of the select list: an expression, or a column from the expansion of `*`."""
+    """An entry of the select list: an expression, or a column from the expansion of `*`.
+
+    `matched` is the column that COLUMNS stands for in the expression.
+    """
 
     label: str | None
     source: exp.Expr | RelationField
+    matched: RelationField | None = None
 
     def value(self, compiler: SqlCompiler) -> SqlValue:
+        compiler = compiler if self.matched is None else for_column(compiler, self.matched)
         return self.source.value if isinstance(self.source, RelationField) else compiler.value(self.source)
+
+
+def _distinct_clause(values: Sequence[SqlValue]) -> str:
+    if all(value.type is not NUMERIC for value in values):
+        return "DISTINCT "
+    keys = (
+        comparison_key(value.sql, NUMERIC) if value.type is NUMERIC else str(number)
+        for number, value in enumerate(values, 1)
+    )
+    return f"DISTINCT ON ({', '.join(keys)}) "
 
 
 class SelectTranslator:
@@ -74,12 +95,15 @@ class SelectTranslator:
         self._workspace, self._select_state = outer.workspace, SelectState()
         scope = ColumnScope(source.fields, outer.scope)
         self._rows = replace(outer, scope=scope, select_state=self._select_state, order=source.order)
-        self._distinct = isinstance(node, exp.Select) and bool(node.args.get("distinct"))
+        distinct = node.args.get("distinct") if isinstance(node, exp.Select) else None
+        self._distinct_on = distinct and distinct.args.get("on")
+        self._distinct = bool(distinct and not self._distinct_on)
         self._conditions: list[SqlValue] = []
         self._remaining: list[RowPredicate] = []  # the conditions that no scan applies
         self._added: set[str] = set()  # the computed columns that the rows already have
         self._is_unfiltered = True  # the scan applies all of WHERE, and there is no HAVING
         self._is_barrier = False
+        self._result_scope: ColumnScope | None = None
 
     def translate(self) -> Relation:
         node = self._node
@@ -93,14 +117,23 @@ class SelectTranslator:
         fields = [self._field(item, compiler) for item in items]
         order = self._order(fields, compiler)
         test = self._having(compiler, grouping)
+        qualify, keys = self._qualify(fields, compiler), self._distinct_keys(fields, order, compiler)
+        if keys and grouping is None:
+            body = self._push_end_rows(body, keys, fields, order)
+        self._select_state.has_window |= bool(keys)
         body = self._with_row_columns(body)
         self._is_unfiltered &= test is None and not self._added
         if not all(field.value.is_column for field in fields):
             self._workspace.computing_selects += 1
             self._is_barrier = self._workspace.computing_selects > INLINED_SELECTS_MAX and self._source.scan is None
+        if row_sets := list(self._select_state.row_sets.values()):
+            if self._select_state.has_window:
+                raise unsupported("a set-returning function together with a window function or DISTINCT ON")
+            self._select_state.has_window = True  # a LIMIT or an outer condition must not pass these either
         if grouping is None and self._distinct:
             grouping = self._push_distinct([field.value for field in fields], order)
         if grouping is not None:
+            grouping.record(fields)
             body = grouping.translate(body, self._conditions, self._remaining, test)
             fields = [
                 RelationField(field.label, SqlValue(grouping.resolve(field.value.sql), field.value.type))
@@ -109,7 +142,61 @@ class SelectTranslator:
             order = [key._replace(sql=grouping.resolve(key.sql)) for key in order]
         elif self._select_state.gap_filled:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
-        return self._result(self._with_window_picks(body, grouping), fields, order, grouping)
+        if row_sets:
+            body, _ = expand_rows(self._workspace, body, row_sets, str if grouping is None else grouping.resolve)
+        body, resolve = self._with_window_picks(body, grouping), str if grouping is None else grouping.resolve
+        # The key of a NUMERIC is an expression over it, in which DuckDB cannot refer to a volatile result column.
+        has_volatile_key = any(key.type is NUMERIC and is_volatile(key.sql) for key in order)
+        if qualify is not None or keys or has_volatile_key:
+            keys = [replace(key, sql=resolve(key.sql)) for key in keys]
+            body, fields, order = choose_rows(self._workspace, body, fields, order, qualify and resolve(qualify), keys)
+        return self._result(body, fields, order, grouping)
+
+    def _qualify(self, fields: Sequence[RelationField], compiler: SqlCompiler) -> str | None:
+        """Return the condition of QUALIFY. A name is an input column if there is one, and otherwise an alias."""
+        if (clause := self._node.args.get("qualify")) is None:
+            return None
+        scope = ColumnScope(compiler.scope.fields, ColumnScope(fields, compiler.scope.outer))
+        self._select_state.has_window = True
+        return replace(compiler, scope=scope, clause="QUALIFY").condition(clause.this).sql
+
+    def _distinct_keys(
+        self, fields: Sequence[RelationField], order: Sequence[OrderTerm], compiler: SqlCompiler
+    ) -> list[SqlValue]:
+        """Translate the keys of DISTINCT ON, whose names are resolved as in ORDER BY."""
+        if self._distinct_on is None:
+            return []
+        keys = [
+            self._sort_key(node, fields, replace(compiler, clause="DISTINCT ON"))
+            for node in self._distinct_on.expressions
+        ]
+        if not keys:
+            raise syntax_error("DISTINCT ON needs at least one expression")
+        distinct, sorted_by = {key.sql for key in keys}, list(dict.fromkeys(key.sql for key in order))
+        if self._workspace.dialect.is_postgres and not distinct.issuperset(sorted_by[: len(distinct)]):
+            raise semantic_error("ORDER BY must start with the expressions of DISTINCT ON", "42P10")
+        return keys
+
+    def _push_end_rows(
+        self, body: str, keys: Sequence[SqlValue], fields: Sequence[RelationField], order: Sequence[OrderTerm]
+    ) -> str:
+        """Read only each device's last or first row if DISTINCT ON cannot choose another. Return the new `body`."""
+        source, state, origins = self._source, self._select_state, self._source.origins
+        if (
+            not self._workspace.pushdown
+            or state.has_window
+            or state.row_columns
+            or not keeps_whole_devices(source, self._remaining)
+        ):
+            return body
+        by = next((key for key in order if not is_per_device(key.sql, origins)), None)
+        is_by_time = by is None or (by.sql in origins and origins[by.sql].is_time)
+        if not is_by_time or not all(is_per_device(key.sql, origins) for key in keys):
+            return body
+        used = set(names_in(" ".join((*(field.value.sql for field in fields), *(key.sql for key in order)))))
+        return body.replace(
+            source.sql, push_end_rows(self._workspace, source, used, newest=by is None or by.descending), 1
+        )
 
     def _push_distinct(self, values: Sequence[SqlValue], order: Sequence[OrderTerm]) -> GroupByTranslator | None:
         """Push DISTINCT to the data groups if possible. Return a GROUP BY of the select list if that is needed."""
@@ -129,7 +216,7 @@ class SelectTranslator:
         if self._derived or not {key.sql for key in order} <= {value.sql for value in values}:
             return None
         return (
-            GroupByTranslator(workspace, source, values, select_state)
+            GroupByTranslator(workspace, source, [values], select_state)
             if all(is_local(v.sql, source) for v in values)
             else None
         )
@@ -148,11 +235,14 @@ class SelectTranslator:
                 if not fields:
                     raise semantic_error(f"{shorten('.'.join((*qualifier, '*')))} matches no table in FROM")
                 items += [_Item(field.label, field) for field in fields]
+            elif columns := matching_columns(node, self._rows, node.alias):
+                for column, alias in columns:
+                    name = column.label if is_columns_call(node) else f"_col{len(items)}_{column.label}"
+                    items.append(_Item(alias or name, node.unalias(), column))
             elif isinstance(node, exp.Alias):
                 items.append(_Item(node.alias, node.this))
             else:
-                inner = operands(node, exp.Paren)[0]
-                label = inner.name if isinstance(inner, exp.Column) else None
+                label = self._workspace.dialect.label(node)
                 items.append(_Item(node.alias if isinstance(node, exp.Subquery) and node.alias else label, node))
         return items
 
@@ -178,10 +268,16 @@ class SelectTranslator:
         if where is None:
             return body
         compiler = replace(self._rows, clause="WHERE")
-        tests = [(node, compiler.condition(node)) for node in operands(where.this, exp.And)]
+        tests = [
+            (node, each.condition(node))
+            for node in operands(where.this, exp.And)
+            for each in [for_column(compiler, column) for column, _ in matching_columns(node, compiler)] or [compiler]
+        ]
         self._conditions = [test for _, test in tests]
         pushed = tests
-        if any(function.name == "diff" for function, _ in calls_in(where)):  # it sees all rows of the selected devices
+        # diff sees all rows of the selected devices.
+        calls = calls_in(where, self._workspace.dialect) if "diff" in self._workspace.statement.shape.lower() else ()
+        if any(function.name == "diff" for function, _ in calls):
             pushed = [(node, test) for node, test in tests if is_per_device(test.sql, source.origins)]
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = self._push_conditions(pushed, source.origins)
@@ -232,28 +328,40 @@ class SelectTranslator:
     def _grouping(self, items: Sequence[_Item]) -> GroupByTranslator | None:
         node, group = self._node, self._node.args.get("group")
         others = [item.source for item in items if not isinstance(item.source, RelationField)]
-        others += filter(None, (node.args.get("order"), *(node.args.get("windows") or ())))
-        if group is None and not node.args.get("having") and not any(map(has_aggregate, others)):
+        others += filter(
+            None,
+            (node.args.get("order"), node.args.get("qualify"), self._distinct_on, *(node.args.get("windows") or ())),
+        )
+        if (
+            group is None
+            and not node.args.get("having")
+            and not any(has_aggregate(other, self._workspace.dialect) for other in others)
+        ):
             return None
         if not isinstance(node, exp.Select):
             raise semantic_error("an aggregate function is not allowed in ORDER BY here")
-        keys = []
-        if group is not None:
-            allow_only(group, "expressions")
-            if not group.expressions:
-                raise syntax_error("GROUP BY needs at least one expression")
-            compiler = replace(self._rows, clause="GROUP BY")
-            nodes = [
-                key
-                for entry in group.expressions
-                for key in (entry.expressions if isinstance(entry, exp.Tuple) else [entry])
-            ]
-            keys = [self._key(key, items, compiler) for key in nodes]
-        return GroupByTranslator(self._workspace, self._source, keys, self._select_state)
+        sets = [[]] if group is None else self._grouping_sets(group, items)
+        return GroupByTranslator(self._workspace, self._source, sets, self._select_state)
+
+    def _grouping_sets(self, group: exp.Group, items: Sequence[_Item]) -> list[list[SqlValue]]:
+        allow_only(group, "expressions", "all")
+        compiler = replace(self._rows, clause="GROUP BY")
+        if group.args.get("all") and not group.expressions:
+            return [[item.value(compiler) for item in items if not self._reads_other_rows(item)]]
+        if not group.expressions:
+            raise syntax_error("GROUP BY needs at least one expression")
+        sets = expand_sets(group.expressions, lambda node: self._key(node, items, compiler))
+        if group.args.get("all") is False:  # GROUP BY DISTINCT
+            return list({frozenset(key.sql for key in keys): keys for keys in sets}.values())
+        return sets
+
+    def _reads_other_rows(self, item: _Item) -> bool:
+        calls = () if isinstance(item.source, RelationField) else calls_in(item.source, self._workspace.dialect)
+        return any(function.kind is not SqlFunctionKind.SCALAR for function, _ in calls)
 
     def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: SqlCompiler) -> SqlValue:
         """Translate a key of GROUP BY. A name is an input column if there is one, and otherwise an alias."""
-        number = integer_literal(node, self._workspace)
+        number = position_literal(node, self._workspace)
         if number is not None:
             return items[position(number, len(items), "GROUP BY")].value(compiler)
         if isinstance(node, exp.Column) and not node.table and only_field(self._source.fields, node.name) is None:
@@ -270,15 +378,19 @@ class SelectTranslator:
             return []
         allow_only(clause, "expressions")
         self._workspace.record_operation("sort")
-        compiler = replace(compiler, scope=ColumnScope(fields, compiler.scope), clause="ORDER BY")
-        order = []
-        for key in clause.expressions:
-            number = integer_literal(key.this, self._workspace)
-            value = (
-                compiler.value(key.this) if number is None else fields[position(number, len(fields), "ORDER BY")].value
-            )
-            order.append(ordering(key, value))
-        return order
+        compiler = replace(compiler, clause="ORDER BY")
+        return [ordering(key, self._sort_key(key.this, fields, compiler)) for key in clause.expressions]
+
+    def _sort_key(self, node: exp.Expr, fields: Sequence[RelationField], compiler: SqlCompiler) -> SqlValue:
+        if (number := position_literal(node, self._workspace)) is not None:
+            value = fields[position(number, len(fields), compiler.clause)].value
+        elif self._workspace.dialect.is_postgres and not isinstance(operands(node, exp.Paren)[0], exp.Column):
+            value = compiler.value(node)
+        else:
+            self._result_scope = self._result_scope or ColumnScope(fields, compiler.scope)
+            value = replace(compiler, scope=self._result_scope).value(node)
+        # A window in seconds sorts like its timestamp, for which the scan can stop early.
+        return value if self._distinct else self._workspace.time_keys.epochs.get(value.sql, value)
 
     def _count(self, clause: str) -> int | None:
         node = self._node.args.get(clause)
@@ -291,6 +403,16 @@ class SelectTranslator:
         if count is None or isinstance(count, exp.Var):  # FETCH FIRST ROW ONLY, or LIMIT ALL
             return 1 if count is None else None
         number = integer_literal(count, self._workspace)
+        if number is None and self._workspace.dialect.is_postgres:
+            value = self._rows.rules.cast(replace(self._rows, clause=clause.upper()).value(count), INT64)
+            if value.sql == widen(NULL, INT64).sql:
+                return None
+            if (number := value.constant) is None:
+                raise unsupported(f"{clause.upper()} with a value that is not a constant")
+            if number < 0:
+                raise semantic_error(
+                    f"{clause.upper()} must not be negative", "2201W" if clause == "limit" else "2201X"
+                )
         if number is None:
             raise syntax_error(f"{clause.upper()} needs a number of rows")
         self._workspace.record_operation(clause)
@@ -303,6 +425,8 @@ class SelectTranslator:
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit, offset = self._count("limit"), self._count("offset")
         is_plain = fill is None and not self._select_state.has_window
+        if limit == 0 and source.scan is not None and workspace.dialect.is_postgres:  # tools probe for columns this way
+            source.scan.narrow(1, 0)
         if limit is not None and is_plain and workspace.pushdown:
             self._push_limit(order, grouping, limit + (offset or 0))
         times = {field.value.sql for field in source.fields if field.is_time}
@@ -323,15 +447,13 @@ class SelectTranslator:
         if self._distinct:
             self._check_distinct(order, names)
             row_order = [key._replace(sql=outputs[key.sql]) for key in times_last(columns)]
-        kept_order = []
-        for key in (order or row_order) if self._keeps_order else ():
-            if key.sql not in names:
-                names[key.sql] = workspace.new_column(None).sql
-                outputs[names[key.sql]] = key.sql
-            kept_order.append(key._replace(sql=names[key.sql]))
+        kept_order = (
+            self._export_keys(outputs, names, order or row_order, fields, grouping) if self._keeps_order else []
+        )
         if self._derived and not self._distinct:
             workspace.definitions.update(outputs)
-        sql = f"SELECT {'DISTINCT ' * self._distinct}{', '.join(f'{sql} AS {name}' for name, sql in outputs.items())} "
+        sql = f"SELECT {_distinct_clause(values) if self._distinct else ''}"
+        sql += f"{', '.join(f'{sql} AS {name}' for name, sql in outputs.items())} "
         sql += body + order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in order])
         sql += ("" if limit is None else f" LIMIT {limit}") + (
             f" OFFSET {offset or 0}" if offset or self._is_barrier else ""
@@ -340,14 +462,40 @@ class SelectTranslator:
         pushable = source.origins if grouping is None else grouping.label_keys()
         origins = {name: pushable[sql] for name, sql in outputs.items() if is_transparent and sql in pushable}
         results = [
-            RelationField(field.label, column, is_time=field.value.sql in times)
+            RelationField(
+                field.label,
+                replace(column, literal=field.value) if field.value.is_untyped else column,
+                is_time=field.value.sql in times,
+            )
             for field, column in zip(fields, columns, strict=True)
         ]
-        has_no_modifiers = fill is None and limit is None and not offset and not self._distinct
+        has_no_modifiers = is_plain and limit is None and not offset and not self._distinct
         direct = self._direct_read(values, order, grouping) if has_no_modifiers else None
         is_projection = is_transparent and grouping is None and not (order or self._distinct or self._keeps_order)
         inlined = self._inlined_relation(values, results) if is_projection else None
         return Relation(f"({sql})", results, kept_order, origins, direct=direct, inlined=inlined)
+
+    def _export_keys(
+        self,
+        outputs: dict[str, str],
+        names: dict[str, str],
+        order: Sequence[OrderTerm],
+        fields: Sequence[RelationField],
+        grouping: GroupByTranslator | None,
+    ) -> list[OrderTerm]:
+        """Add the sort keys and device keys that enclosing queries need to `outputs` and to its inverse, `names`."""
+        workspace = self._workspace
+
+        def export(sql: str) -> str:
+            if sql not in names:
+                names[sql] = workspace.new_column(None).sql
+                outputs[names[sql]] = sql
+            return names[sql]
+
+        for name, field in zip(list(outputs), fields, strict=True):
+            keys = workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()
+            workspace.device_keys[name] = tuple(export(key) for key in keys if key in names or not self._distinct)
+        return [key._replace(sql=export(key.sql)) for key in order]
 
     def _push_limit(self, order: Sequence[OrderTerm], grouping: GroupByTranslator | None, rows: int) -> None:
         if grouping is None and not self._distinct:
@@ -396,7 +544,7 @@ class SelectTranslator:
         allow_only(self._node.args["distinct"])
         self._workspace.record_operation("distinct")
         if any(not set(names_in(substitute(key.sql, names))) <= set(names.values()) for key in order):
-            raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list")
+            raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list", "42P10")
 
     def _apply_fill(
         self, node: Fill, body: str, values: list[SqlValue], order: list[OrderTerm], row_order: list[OrderTerm]

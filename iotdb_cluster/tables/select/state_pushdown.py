@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.query.requests import Needs
@@ -15,8 +15,8 @@ from iotdb_cluster.tables.select.plans import RowPredicate, StateScanPlan
 from iotdb_cluster.tables.select.pushdown import is_per_device
 from iotdb_cluster.tables.select.scopes import ColumnOrigin, Relation, Workspace
 from iotdb_cluster.tables.select.sums import merged_integer_sum
-from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue, names_in
+from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, SQL_TYPES, TIMESTAMP
+from iotdb_cluster.tables.select.values import SqlValue, column_value, names_in
 
 
 def push_states(
@@ -25,6 +25,8 @@ def push_states(
     keys: Sequence[SqlValue],
     select_state: SelectState,
     remaining: Sequence[RowPredicate],
+    *,
+    has_subtotals: bool = False,
 ) -> tuple[list[str | RowPick], bool] | None:
     """Make the scan return partial aggregates if they suffice for the query, and otherwise return None.
 
@@ -33,20 +35,20 @@ def push_states(
     """
     scan, origins = source.scan, source.origins
     time = next(name for name, origin in origins.items() if origin.is_time)
-    windows = [select_state.bins.get(key.sql) for key in keys if not is_per_device(key.sql, origins)]
-    if scan is None or len(windows) > 1 or any(bins is None or bins.source != time for bins in windows):
+    windows = [key.sql for key in keys if not is_per_device(key.sql, origins)]
+    partials = _windowed_plan(workspace, origins, windows, time)
+    if scan is None or partials is None:
         return None
     aggregates = list(select_state.aggregates.values())
     by_device = [ignores_repeats(aggregate, origins) for aggregate in aggregates]
     tags = {name for name, origin in origins.items() if origin.column.category is Category.TAG}
     is_unique = tags <= {key.sql for key in keys} or (not remaining and _scan_forms_groups(keys, aggregates, origins))
-    needs_grouping = not keys or any(by_device) or not is_unique
-    merger = _Merger(workspace, origins, StateScanPlan(time, windows[0] if windows else None), needs_grouping)
+    needs_grouping = not keys or any(by_device) or not is_unique or has_subtotals or bool(windows and not partials.key)
+    merger = _Merger(workspace, origins, partials, needs_grouping)
     merged = [
         (aggregate.pick or aggregate.sql) if unchanged else merger.rewrite(aggregate)
         for aggregate, unchanged in zip(aggregates, by_device, strict=True)
     ]
-    partials = merger.partials
     # The counts of a view's series do not show which points share a row.
     counts_view_rows = (
         "rows" in partials.columns.values() and scan.table.view is not None and len(scan.table.fields) > 1
@@ -58,6 +60,31 @@ def push_states(
         partials.ends = tuple(sorted(ends))
     scan.partials = partials
     return list(filter(None, merged)), needs_grouping
+
+
+def _windowed_plan(
+    workspace: Workspace, origins: Mapping[str, ColumnOrigin], keys: Sequence[str], time: str
+) -> StateScanPlan | None:
+    """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
+    bins = workspace.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
+    if bins is not None and bins.source == time:
+        return StateScanPlan(time, bins, key=keys[0], label="" if bins.width else workspace.new_column(TIMESTAMP).sql)
+    bins, rest = workspace.time_keys.common_windows(" ".join(keys), time)
+    return StateScanPlan(time, bins) if is_per_device(rest, origins) else None
+
+
+def push_end_rows(workspace: Workspace, source: Relation, used: Collection[str], *, newest: bool) -> str:
+    """Make a table's scan return only each device's last or first row. Return those rows with the `used` columns."""
+    origins, end = source.origins, "last" if newest else "first"
+    time = next(name for name, origin in origins.items() if origin.is_time)
+    merger = _Merger(workspace, origins, StateScanPlan(time, None, ends=(end,)), grouped=False)
+    fields = [
+        f", {merger.in_end_row(end, column_value(name, origin.column.type), time)} AS {name}"
+        for name, origin in origins.items()
+        if name in used and origin.column.category is Category.FIELD
+    ]
+    origins[time].scan.partials = merger.partials
+    return f"(SELECT *{''.join(fields)} FROM {source.sql})"
 
 
 def _scan_forms_groups(
@@ -125,6 +152,9 @@ class _Merger:
         if name == "extreme":
             low, high = (self._merge(side, self._column(side, value, Needs.EXTREMES)) for side in ("min", "max"))
             return extreme_of(low, high, value.type in FLOATS)
+        if name == "exact_sum":
+            parts = (f"CAST({self._column(part, value, Needs.SUM)} AS HUGEINT)" for part in ("sum", "remainder"))
+            return f"CAST({self._merge('sum', ' + '.join(parts))} AS {SQL_TYPES[aggregate.column.type]})"
         if name in ("sum", "avg"):
             total = self._sum(value)
             return total if name == "sum" else f"{total} / {self._count(value)}"
@@ -166,16 +196,17 @@ class _Merger:
         elif is_per_device(value.sql, self._origins):
             result = value.sql
         elif category is Category.FIELD and self._category(by) is not Category.FIELD:
-            field_time, field_value = (
-                self._column(f"{end}_time", value, Needs.ENDS),
-                self._column(end, value, Needs.ENDS),
-            )
-            result = f"CASE WHEN {field_time} = {time} THEN {field_value} END"
+            result = self.in_end_row(end, value, time)
         else:
             return None
         if self._grouped:
             return call.pick("min" if end == "first" else "max", result, time, key)
         return result if result == key else f"CASE WHEN {key} IS NOT NULL THEN {result} END"
+
+    def in_end_row(self, end: str, field: SqlValue, row_time: str) -> str:
+        """Return a field's value in the first or last row: null unless its own first or last value is there."""
+        field_time, value = self._column(f"{end}_time", field, Needs.ENDS), self._column(end, field, Needs.ENDS)
+        return f"CASE WHEN {field_time} = {row_time} THEN {value} END"
 
     def _category(self, value: SqlValue) -> Category | None:
         origin = self._origins.get(value.sql)

@@ -6,27 +6,34 @@ from collections.abc import Mapping, Sequence
 
 from sqlglot import exp
 
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
-from iotdb_cluster.tables.select.dialect import Conversion, parse
-from iotdb_cluster.tables.select.functions import STRING_GROWTH_BYTES_MAX, function_named
+from iotdb_cluster.tables.select.functions import function_named
+from iotdb_cluster.tables.select.java_format import SPECIFIER_BYTES_MAX
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.parser import Conversion, parse
+from iotdb_cluster.tables.select.string_functions import STRING_GROWTH_BYTES_MAX
 
 FORMATTED_BYTES = 32  # size of a number or timestamp that is cast to a string
 # Any other function is assumed to copy its longest argument.
 _RETURN_NO_STRING = frozenset(
     ("count", "approx_count_distinct", "length", "strpos", "starts_with", "ends_with", "regexp_like")
 )
+_EXPANSION = {"to_hex": 2, "to_base32": 2, "to_base64": 2, "to_base64url": 2, "to_char": 4}
 _SOURCES = ("with_", "from_", "joins")
 
 
 class StringSizes:
     """Estimates the size of the strings that a statement's expressions build.
 
-    `constant_rows` is the factor by which VALUES and unions can multiply rows.
+    `constant_rows` is the factor by which VALUES and unions can multiply rows. `columns` is the most columns for
+    which COLUMNS can repeat an expression.
     """
 
-    def __init__(self, statement: QueryText) -> None:
-        self._literals = statement.literals
+    def __init__(self, statement: QueryText, columns: int) -> None:
+        self._copies = 1
+        self._literals, self._parameter_bytes = statement.literals, statement.parameter_bytes
         self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
         self._has_positional_names = False
         self.constant_rows = 1
@@ -42,6 +49,8 @@ class StringSizes:
                 self.constant_rows *= len(node.expressions) or 2
             if isinstance(node, exp.SetOperation) or (isinstance(node, exp.TableAlias) and node.columns):
                 self._has_positional_names = True
+            if isinstance(node, exp.Anonymous) and node.name.lower() == "columns":
+                self._copies, self._has_positional_names = columns, True
         self._nodes.reverse()
 
     def per_row(self, column_bytes: Mapping[str, int]) -> tuple[int, int]:
@@ -54,19 +63,32 @@ class StringSizes:
             elif isinstance(node, exp.Literal):
                 literal = self._literals[int(node.this)]
                 length = len(literal.text.encode(errors="replace")) - 2 if literal.kind in ("string", "blob") else 0
-            elif isinstance(node, exp.Star):
+                length = self._parameter_bytes if literal.kind == "parameter" else length
+            elif isinstance(node, exp.Star) or (isinstance(node, exp.Anonymous) and node.name.lower() == "columns"):
                 length = longest
-            elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With | exp.Order):
+            elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With) or (
+                isinstance(node, exp.Order) and not node.this
+            ):
                 length = 0
             else:
                 length, is_built = _result_length(node, [lengths[id(child)] for child in node.iter_expressions()])
+                length += self._padding(node, length)
                 built += length if is_built else 0
             if _is_sort_key(node):
                 built += longest if isinstance(node, exp.Literal) and not node.is_string else length  # ORDER BY 1
             if isinstance(node, exp.Alias):
                 named[node.alias.lower()] = max(length, named.get(node.alias.lower(), 0))
             lengths[id(node)], longest = length, max(longest, length)
-        return built, longest
+        return built * self._copies, longest
+
+    def _padding(self, node: exp.Expr, length: int) -> int:
+        """Return the bytes that a call adds because of a count among its arguments."""
+        name = node.name.lower() if isinstance(node, exp.Anonymous) and len(node.expressions) > 1 else ""
+        if name not in ("lpad", "rpad", "repeat"):
+            return 0
+        count = node.expressions[1]
+        number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
+        return min(STRING_GROWTH_BYTES_MAX, (number or STRING_GROWTH_BYTES_MAX) * (length if name == "repeat" else 4))
 
 
 def _is_sort_key(node: exp.Expr) -> bool:
@@ -85,12 +107,20 @@ def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
     if isinstance(node, exp.Window):
         return operands[0], True
     name = "concat" if isinstance(node, exp.DPipe) else node.name if isinstance(node, exp.Anonymous) else ""
+    if name.lower() in STRING_AGGREGATE_NAMES and not is_result_column(node):
+        return STRING_GROWTH_BYTES_MAX, False
+    if name.lower() in _EXPANSION:
+        return max(_EXPANSION[name.lower()] * longest, 2 * FORMATTED_BYTES), True
+    if name.lower() == "format" and operands:  # a specifier has at least two characters
+        added = operands[0] // 2 * max(longest, SPECIFIER_BYTES_MAX)
+        return longest + min(added, STRING_GROWTH_BYTES_MAX), True
+    if name.lower() in ("concat", "concat_ws") and operands:
+        separators = operands[0] * len(operands) if name.lower() == "concat_ws" else 0
+        return min(sum(operands) + separators, longest + STRING_GROWTH_BYTES_MAX), True
     if (function := function_named(name)) is None:
-        return longest, False
+        return longest, bool(name)
     if function.name in _RETURN_NO_STRING:
         return 0, False
-    if function.name == "concat":
-        return min(sum(operands), longest + STRING_GROWTH_BYTES_MAX), True
-    if function.name == "replace" and len(operands) == 3:
+    if function.name in ("replace", "regexp_replace") and len(operands) >= 3:
         return min(operands[0] * max(1, operands[2]), operands[0] + STRING_GROWTH_BYTES_MAX), True
     return longest, function.kind is not SqlFunctionKind.WINDOW and function.name not in ("min", "max")

@@ -8,14 +8,16 @@ from functools import cached_property
 
 from sqlglot import exp
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.dialect import Fill, allow_only, parse, unsupported_node
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.joins import cross_join, join
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.parser import Fill, WindowTable, allow_only, parse, unsupported_node
 from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.pushdown import finish_scans
 from iotdb_cluster.tables.select.scopes import (
@@ -28,14 +30,15 @@ from iotdb_cluster.tables.select.scopes import (
     ascending,
 )
 from iotdb_cluster.tables.select.selects import SelectTranslator
-from iotdb_cluster.tables.select.types import client_type
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, unify
+from iotdb_cluster.tables.select.system_access import PythonFunction
+from iotdb_cluster.tables.select.types import NUMERIC, Type, client_type
+from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, comparison_key
+from iotdb_cluster.tables.select.window_tables import window_table
 
-SCANS_MAX = 100  # table references in one query, with its CTEs expanded
-QUERIES_MAX = 1_000  # subqueries, counted in the same way
+QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
 
 _MODIFIERS = ("fill", "order", "limit", "offset")
-_SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows")
+_SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows", "qualify")
 _SET_OPERATIONS: dict[type, str] = {exp.Union: "UNION", exp.Intersect: "INTERSECT", exp.Except: "EXCEPT"}
 
 TableName = tuple[str | None, str]
@@ -43,7 +46,10 @@ TableName = tuple[str | None, str]
 
 @dataclass(frozen=True, slots=True)
 class Translation:
-    """A query that is ready to run. Unless it `uses_now`, it is valid while `tables` keep their definitions."""
+    """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
+
+    `columns` have the nearest types that can be stored, and `types` the exact ones.
+    """
 
     statement: QueryText
     sql: str
@@ -51,8 +57,10 @@ class Translation:
     scans: Sequence[ScanPlan]
     tables: Mapping[TableName, Table]
     operations: Sequence[str]
-    uses_now: bool
+    is_reusable: bool
     direct: DirectRead | WindowRead | None
+    types: Sequence[Type]
+    python_functions: Mapping[str, PythonFunction]
 
 
 @dataclass(slots=True)
@@ -83,14 +91,35 @@ def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) 
         result = translator.query(tree, _Context(ColumnScope(()), {}), derived=False)
     except RecursionError:
         raise too_complex() from None
+    except CallerError as error:
+        error.message = workspace.dialect.message(error.message)
+        raise
+    values = [field.value for field in result.fields]
+    outputs = [workspace.rules.output(value) for value in values]
+    if outputs != values:
+        # Its only converted column is a window in whole seconds, which Arrow formats in the same way.
+        direct = result.direct if isinstance(result.direct, WindowRead) else None
+        result = Relation(
+            f"(SELECT {', '.join(value.sql for value in outputs)} FROM {result.sql})", result.fields, direct=direct
+        )
     sql, scans = finish_scans(workspace, result.sql)
     columns = [
-        (f"_col{index}" if field.label is None else field.label, client_type(field.value.type))
-        for index, field in enumerate(result.fields)
+        (f"_col{index}" if field.label is None else field.label, client_type(value.type))
+        for index, (field, value) in enumerate(zip(result.fields, outputs, strict=True))
     ]
-    operations = tuple(workspace.operations)
+    operations, types = tuple(workspace.operations), [value.type for value in outputs]
+    is_reusable = not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used)
     return Translation(
-        workspace.statement, sql, columns, scans, translator.tables, operations, workspace.uses_now, result.direct
+        workspace.statement,
+        sql,
+        columns,
+        scans,
+        translator.tables,
+        operations,
+        is_reusable,
+        result.direct,
+        types,
+        workspace.rules.system.functions,
     )
 
 
@@ -103,9 +132,9 @@ class _Translator:
 
     @cached_property
     def _needs_order(self) -> bool:
-        """Whether the statement has FILL or diff, which see the row order of subqueries."""
+        """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
         nodes = self._tree.find_all(Fill, exp.Anonymous)
-        return any(isinstance(node, Fill) or node.name.lower() == "diff" for node in nodes)
+        return any(isinstance(node, Fill) or node.name.lower() in ("diff", *READING_FUNCTION_NAMES) for node in nodes)
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         self._queries += 1
@@ -155,10 +184,10 @@ class _Translator:
         allow_only(clause, "expressions")
         names = [cte.alias.lower() for cte in clause.expressions]
         if len(set(names)) < len(names):
-            raise semantic_error("two queries in WITH have the same name")
+            raise semantic_error("two queries in WITH have the same name", "42712")
         for name, cte in zip(names, clause.expressions, strict=True):
             allow_only(cte, "this", "alias", "materialized")
-            first = _apply_alias(self.query(cte.this, context, derived=True), cte)
+            first = self._apply_alias(self.query(cte.this, context, derived=True), cte)
             context = _Context(context.scope, {**context.ctes, name: _Cte(cte, context, first)})
         return context
 
@@ -166,7 +195,7 @@ class _Translator:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
         relations = [first]
         for clause in node.args.get("joins") or ():
-            right = self._table(clause.this, context)
+            right = self._table(clause.this, _join_context(clause, relations, context))
             if any(value for part, value in clause.args.items() if part != "this"):
                 relations[-1] = join(relations[-1], right, clause, self._compiler(context))
             else:
@@ -178,6 +207,12 @@ class _Translator:
         return result
 
     def _table(self, node: exp.Expr, context: _Context) -> Relation:
+        relation: Relation | None
+        node = node.this if isinstance(node, exp.Lateral) else node
+        is_cte = isinstance(node, exp.Table) and not node.db and node.name.lower() in context.ctes
+        for translation in () if is_cte else self._workspace.dialect.relations:
+            if (relation := translation(self._compiler(context), node)) is not None:
+                return self._apply_joins(self._apply_alias(relation, node), node, context)
         if isinstance(node, exp.Table):
             relation = self._resolve_table(node, context)
         elif isinstance(node, exp.Subquery) and _is_table(node.this):
@@ -185,12 +220,15 @@ class _Translator:
             relation = self._table(node.this, context)
         elif isinstance(node, exp.Subquery | exp.Values):
             relation = self.query(node, context, derived=True)
-            relation = _apply_alias(relation, node.this) if isinstance(node.this, exp.Values) else relation
+            relation = self._apply_alias(relation, node.this) if isinstance(node.this, exp.Values) else relation
         else:
             raise unsupported_node(node)
-        return self._apply_joins(_apply_alias(relation, node), node, context)
+        return self._apply_joins(self._apply_alias(relation, node), node, context)
 
     def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
+        if isinstance(node.this, WindowTable):
+            allow_only(node, "this", "alias", "joins")
+            return window_table(node.this, self._compiler(context), lambda table: self._table(table, context))
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")
         if not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
@@ -200,16 +238,35 @@ class _Translator:
         cte = None if name[0] else context.ctes.get(name[1])
         if cte is not None:
             relation, cte.unused = cte.unused, None
-            return relation or _apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
+            return relation or self._apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
         if name not in self.tables:
             self.tables[name] = self._lookup(*name)
         return self._scan(self.tables[name])
 
+    def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:
+        """Apply the node's table alias, which may also name the columns."""
+        alias = node.args.get("alias")
+        if alias is None:
+            return relation
+        fields = [field for field in relation.fields if not field.hidden]
+        labels = [field.label for field in fields]
+        if alias.columns:
+            may_omit_names = self._workspace.dialect.is_postgres or isinstance(node.this, exp.Anonymous)
+            if len(alias.columns) > len(fields) or (len(alias.columns) < len(fields) and not may_omit_names):
+                raise semantic_error(
+                    f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names", "42P10"
+                )
+            labels[: len(alias.columns)] = [column.name for column in alias.columns]
+        qualifier = (alias.name.lower(),)
+        fields = [
+            RelationField(label, field.value, qualifier, is_time=field.is_time)
+            for field, label in zip(fields, labels, strict=True)
+        ]
+        return replace(relation, fields=fields)
+
     def _scan(self, table: Table) -> Relation:
         workspace = self._workspace
-        if len(workspace.scans) >= SCANS_MAX:
-            raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
-        qualifier = table.database, table.name
+        qualifier = "public" if workspace.dialect.is_postgres and not table.is_system else table.database, table.name
         fields = [
             RelationField(
                 column.name, workspace.new_column(column.type), qualifier, is_time=column.category is Category.TIME
@@ -217,8 +274,7 @@ class _Translator:
             for column in table.columns
         ]
         columns = {field.value.sql: column for field, column in zip(fields, table.columns, strict=True)}
-        scan = ScanPlan(f"input{len(workspace.scans)}", table, columns)
-        workspace.scans.append(scan)
+        scan = workspace.add_scan(table, columns)
         if table.is_system:
             return Relation(scan.name, fields)
         order = [
@@ -227,6 +283,7 @@ class _Translator:
             for name, column in columns.items()
             if column.category is category
         ]
+        workspace.device_keys.update(dict.fromkeys(columns, tuple(key.sql for key in order[:-1])))
         return Relation(
             scan.name, fields, order, {name: ColumnOrigin(scan, column) for name, column in columns.items()}, scan
         )
@@ -238,9 +295,15 @@ class _Translator:
             for row in node.expressions
         ]
         if not rows[0] or any(len(row) != len(rows[0]) for row in rows):
-            raise semantic_error("all rows of VALUES must have the same number of columns")
-        columns = [unify(column, "VALUES") for column in zip(*rows, strict=True)]
-        fields = [RelationField(None, self._workspace.new_column(column[0].type)) for column in columns]
+            raise semantic_error("all rows of VALUES must have the same number of columns", "42601")
+        columns = [compiler.rules.unify(column, "VALUES") for column in zip(*rows, strict=True)]
+        fields = [
+            RelationField(
+                f"column{number}" if self._workspace.dialect.is_postgres else None,
+                self._workspace.new_column(column[0].type),
+            )
+            for number, column in enumerate(columns, 1)
+        ]
         cells = ", ".join(f"({', '.join(cell.sql for cell in row)})" for row in zip(*columns, strict=True))
         names = ", ".join(field.value.sql for field in fields)
         return Relation(f"(SELECT * FROM (VALUES {cells}) AS cells({names}))", fields)
@@ -249,17 +312,48 @@ class _Translator:
         operation = _SET_OPERATIONS[type(node)] + ("" if node.args.get("distinct") else " ALL")
         left, right = (self.query(side, context, derived=False) for side in (node.this, node.expression))
         if len(left.fields) != len(right.fields):
-            raise semantic_error(f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns")
+            raise semantic_error(
+                f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns", "42601"
+            )
         self._workspace.record_operation(operation.lower())
         fields, left_columns, right_columns = [], [], []
         for first, second in zip(left.fields, right.fields, strict=True):
-            values = unify((first.value, second.value), operation)
+            values = self._workspace.rules.unify(
+                (first.value.literal or first.value, second.value.literal or second.value), operation
+            )
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             right_columns.append(values[1].sql)
         left_list, right_list = ", ".join(left_columns), ", ".join(right_columns)
         sql = f"(SELECT {left_list} FROM {left.sql} {operation} SELECT {right_list} FROM {right.sql})"
+        if operation != "UNION ALL" and any(field.value.type is NUMERIC for field in fields):
+            sql = _numeric_set_operation(
+                operation, f"{left_list} FROM {left.sql}", f"{right_list} FROM {right.sql}", fields
+            )
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
+
+
+def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Context) -> _Context:
+    """Return the context of a join's right side. Functions and LATERAL subqueries see the preceding columns."""
+    is_lateral = isinstance(clause.this, exp.Lateral) or isinstance(clause.this.this, exp.Anonymous)
+    if not is_lateral or clause.side in ("RIGHT", "FULL"):
+        return context
+    return _Context(
+        ColumnScope([field for relation in preceding for field in relation.fields], context.scope), context.ctes
+    )
+
+
+def _numeric_set_operation(operation: str, left: str, right: str, fields: Sequence[RelationField]) -> str:
+    """Return a set operation that first gives equal NUMERIC values of both sides the same scale."""
+    columns = ", ".join(
+        f"min({value.sql}) OVER (PARTITION BY {comparison_key(value.sql, NUMERIC)}) AS {value.sql}"
+        if value.type is NUMERIC
+        else value.sql
+        for value in (field.value for field in fields)
+    )
+    rows = f"SELECT is_left, {columns} FROM (SELECT true AS is_left, {left} UNION ALL SELECT false, {right})"
+    side = "SELECT * EXCLUDE (is_left) FROM sides WHERE"
+    return f"(WITH sides AS MATERIALIZED ({rows}) {side} is_left {operation} {side} NOT is_left)"
 
 
 def _inline_projection(source: Relation, node: exp.Select) -> Relation:
@@ -269,7 +363,7 @@ def _inline_projection(source: Relation, node: exp.Select) -> Relation:
     clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
     # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
     for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
-        if isinstance(part, exp.Query) or part.name.lower() == "date_bin_gapfill":
+        if isinstance(part, exp.Query) or part.name.lower().endswith("_gapfill"):
             return source
     pairs = zip(source.fields, source.inlined.fields, strict=True)
     return replace(source.inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])
@@ -280,22 +374,3 @@ def _is_table(node: exp.Expr) -> bool:
     if isinstance(node, exp.Subquery):
         return bool(node.args.get("joins") or node.args.get("alias")) or _is_table(node.this)
     return isinstance(node, exp.Table) or (isinstance(node, exp.Values) and bool(node.args.get("joins")))
-
-
-def _apply_alias(relation: Relation, node: exp.Expr) -> Relation:
-    """Apply the node's table alias, which may also name the columns."""
-    alias = node.args.get("alias")
-    if alias is None:
-        return relation
-    fields = [field for field in relation.fields if not field.hidden]
-    labels = [field.label for field in fields]
-    if alias.columns:
-        if len(alias.columns) != len(fields):
-            raise semantic_error(f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names")
-        labels = [column.name for column in alias.columns]
-    qualifier = (alias.name.lower(),)
-    fields = [
-        RelationField(label, field.value, qualifier, is_time=field.is_time)
-        for field, label in zip(fields, labels, strict=True)
-    ]
-    return replace(relation, fields=fields)

@@ -12,18 +12,33 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import date
+from decimal import Decimal
 from typing import Any
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.decimals import sortable_text
 from iotdb_cluster.tables.select.errors import too_complex
-from iotdb_cluster.tables.select.types import BOOLEAN, FLOATS, SQL_TYPES, TIMESTAMP, Type, common_type, type_name
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    FLOATS,
+    NUMERIC,
+    SQL_TYPES,
+    TIMESTAMP,
+    ArrayType,
+    Interval,
+    Type,
+    common_type,
+    type_name,
+)
 
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
+# A column name that no scan has. An expression that contains it is therefore never sent to the data groups.
+COORDINATOR_MARK = "c0"
 
 _WORD_CHARACTER = re.compile(r"\w")
+_VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+)\(")
 _NAME = re.compile(r"\bc[0-9]+\b")
 
 
@@ -53,6 +68,9 @@ class SqlValue:
 
     Columns, constants and plain arithmetic on them are repeatable: a template may write them several times.
     `ambiguous_text` is the source of a number that looks like a date, or of a date that looks like arithmetic.
+
+    A string that `is_untyped` takes the type that its context needs. While a query is only described, a parameter is
+    a sample constant with the parameter's number as `placeholder`.
     """
 
     sql: str
@@ -63,6 +81,10 @@ class SqlValue:
     is_column: bool = False
     is_repeatable: bool = False
     ambiguous_text: str = ""
+    is_untyped: bool = False
+    placeholder: int = 0
+    literal: SqlValue | None = None  # the untyped string in a result column, to which a UNION may still give a type
+    quotient_of: tuple[SqlValue, SqlValue] | None = None  # the fixed-scale operands of a numeric division
 
     def __post_init__(self) -> None:
         if len(self.sql) > SQL_CHARS_MAX:
@@ -106,9 +128,16 @@ def text_sql(text: str) -> str:
     return f"decode(unhex('{text.encode(errors='replace').hex().upper()}'))"
 
 
-def constant(value: bool | int | float | str | bytes | date, kind: Type) -> SqlValue:
+def constant(value: Any, kind: Type) -> SqlValue:
     if isinstance(value, str):
         sql = text_sql(value)
+    elif isinstance(value, Decimal):
+        sql = text_sql(sortable_text(value)) if kind is NUMERIC else f"CAST('{value:f}' AS {SQL_TYPES[kind]})"
+    elif isinstance(kind, ArrayType):
+        elements = ("NULL" if element is None else constant(element, kind.element).sql for element in value)
+        sql = f"CAST([{', '.join(elements)}] AS {SQL_TYPES[kind]})"
+    elif isinstance(value, Interval):
+        sql = f"to_months({value.months}) + to_days({value.days}) + to_microseconds({value.micros})"
     elif isinstance(value, bytes):
         sql = f"unhex('{value.hex().upper()}')"
     else:
@@ -116,14 +145,24 @@ def constant(value: bool | int | float | str | bytes | date, kind: Type) -> SqlV
     return SqlValue(f"({sql})", kind, value, is_repeatable=True)
 
 
-def failure(message: str, shown: str = "") -> str:
-    """Return SQL that fails the query with status 701, reporting `message` and the start of the expression `shown`."""
-    return f"error({text_sql(f'iotdb: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
+def failure(message: str, shown: str = "", sqlstate: str = "") -> str:
+    """Return SQL that fails the query with `message` and the start of the expression `shown`.
+
+    The status is 701, unless there is a `sqlstate`, which only the PostgreSQL dialect may pass.
+    """
+    return f"error({text_sql(f'iotdb{sqlstate}: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
+
+
+def comparison_key(sql: str, kind: Type) -> str:
+    """Return SQL under which equal values are identical. Only NUMERIC has several forms of a value, as 1 and 1.0."""
+    if kind == ArrayType(NUMERIC):
+        return f"(list_transform({sql}, lambda e: {comparison_key('e', NUMERIC)}))"
+    return f"(split_part({sql}, ' ', 1))" if kind is NUMERIC else sql
 
 
 def widen(value: SqlValue, kind: Type) -> SqlValue:
     """Convert a value to a type that `common_type` has returned for it."""
-    if value.type is kind or kind is None:
+    if value.type == kind or kind is None:
         return value
     if value.ambiguous_text and (kind is TIMESTAMP) != (value.type is TIMESTAMP):
         raise ambiguous_date(value.ambiguous_text)
@@ -142,8 +181,13 @@ def unify(values: Sequence[SqlValue], context: str) -> list[SqlValue]:
 
 def condition(value: SqlValue, context: str) -> SqlValue:
     if value.type not in (BOOLEAN, None):
-        raise semantic_error(f"{context} needs a BOOLEAN, not {type_name(value.type)}")
+        raise semantic_error(f"{context} needs a BOOLEAN, not {type_name(value.type)}", "42804")
     return widen(value, BOOLEAN)
+
+
+def is_volatile(sql: str) -> bool:
+    """Return whether SQL calls a function that DuckDB considers to have side effects."""
+    return _VOLATILE.search(sql) is not None
 
 
 def names_in(sql: str) -> list[str]:

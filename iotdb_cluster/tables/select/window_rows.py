@@ -20,7 +20,8 @@ def window_rows(read: WindowRead, opened: OpenInput) -> pa.RecordBatch | None:
     times = to_int64(batch.column(read.time))
     if (times[1:] <= times[:-1]).any() or max(-times.item(0), times.item(-1), bins.width) > MAGNITUDE_MAX:
         return None
-    starts = integer_array(times - (times - bins.origin % bins.width) % bins.width)
+    labels = times - (times - bins.origin % bins.width) % bins.width if bins.width else times
+    starts = integer_array(labels // read.time_divisor)
     columns = [starts if name == read.time else batch.column(name) for name, _ in read.columns]
     for index, (_, divisor) in enumerate(read.columns):
         if divisor is not None:

@@ -2,17 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.dialect import allow_only
-from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.parser import allow_only
+from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.scopes import OrderTerm, order_by
-from iotdb_cluster.tables.select.types import AS_NUMBER, INTEGERS, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue
+from iotdb_cluster.tables.select.temporal.arithmetic import POINTS, add_interval, negate_interval
+from iotdb_cluster.tables.select.temporal.conversions import duration_from, micros_of
+from iotdb_cluster.tables.select.temporal.zones import fixed_offset
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.types import (
+    AS_NUMBER,
+    DATE,
+    DOUBLE,
+    FLOATS,
+    INSTANTS,
+    INT16,
+    INT64,
+    INTEGERS,
+    INTERVAL,
+    MICRO_TIMESTAMP,
+    TIMESTAMP,
+    DecimalType,
+    type_name,
+)
+from iotdb_cluster.tables.select.values import SqlValue, comparison_key
 
 _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
@@ -47,18 +66,38 @@ def _parts(window: exp.Expr, named: Mapping[str, dict[str, Any]]) -> dict[str, A
     return base | parts
 
 
-def over_clause(window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], SqlValue]) -> str:
+def over_clause(
+    window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], SqlValue], rules: TypeRules
+) -> str:
     parts = _parts(window, named)
-    partition = ", ".join(value(node).sql for node in parts.get("partition_by", ()))
+    partition = ", ".join(comparison_key(key.sql, key.type) for key in map(value, parts.get("partition_by", ())))
     keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
     sql = f"PARTITION BY {partition}" if partition else ""
-    sql += order_by(keys)
-    if "spec" in parts:
-        sql += _frame(parts["spec"], keys, value)
-    return f" OVER ({sql})"
+    if "spec" not in parts:
+        return f" OVER ({sql}{order_by(keys)})"
+    if rules.calendar.is_postgres and parts["spec"].text("kind").upper() == "RANGE":  # offsets are in microseconds
+        keys = [
+            key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
+            for key in keys
+        ]
+    return f" OVER ({sql}{order_by(keys)}{_frame(parts['spec'], keys, value, rules)})"
 
 
-def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue]) -> str:
+def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> str:
+    """Return the distance from a time to a bound of its frame. With days or months, it depends on the time."""
+    if offset.constant is None or min(offset.constant) < 0:
+        raise semantic_error("the offset of a window frame must be constant and not negative", "22013")
+    if key.type in (DATE, INTERVAL):
+        return offset.sql
+    months, days, _ = offset.constant
+    if not months and not (days and key.type in INSTANTS and fixed_offset(calendar.zone) is None):
+        micros = micros_of(offset, calendar)
+        return (duration_from(micros, calendar) if key.type is TIMESTAMP else micros).sql
+    shift = negate_interval(offset) if (side == "PRECEDING") != key.descending else offset
+    return f"coalesce(abs({add_interval(SqlValue(key.sql, key.type), shift, calendar).sql} - {key.sql}), 0)"
+
+
+def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> str:
     allow_only(frame, "kind", "start", "start_side", "end", "end_side")
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 
@@ -72,6 +111,11 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
         if node == "UNBOUNDED":
             return f"UNBOUNDED {side}"
         offset = value(node)
+        is_over_time = unit == "RANGE" and len(keys) == 1 and keys[0].type in (*POINTS, INTERVAL)
+        if is_over_time and (offset.type is INTERVAL or offset.is_untyped):
+            return f"{_interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar)} {side}"
+        if rules.calendar.is_postgres:
+            return f"{_postgres_offset(offset, keys if unit == 'RANGE' else None, rules)} {side}"
         if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
             raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")
         if offset.constant < 0:
@@ -81,3 +125,19 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
         return f"{offset.sql} {side}"
 
     return f" {unit} BETWEEN {bound('start')} AND {bound('end')}"
+
+
+def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: TypeRules) -> str:
+    """Return SQL for the numeric offset of a frame. `keys` are given for RANGE."""
+    if keys is not None and len(keys) != 1:
+        raise semantic_error("RANGE with an offset needs exactly one ORDER BY key", "42P20")
+    kind = INT64 if keys is None else keys[0].type
+    is_whole = keys is None or offset.is_untyped or offset.type in (INT16, *INTEGERS)
+    if not (kind in FLOATS or (is_whole and (kind in (INT16, *INTEGERS) or isinstance(kind, DecimalType)))):
+        raise unsupported(f"RANGE over {type_name(kind)} with an offset of type {type_name(offset.type)}")
+    offset = rules.cast(offset, DOUBLE if kind in FLOATS else INT64)
+    if offset.constant is None:
+        raise unsupported("a frame offset that is not a constant")
+    if not offset.constant >= 0:
+        raise semantic_error("the offset of a window frame must not be negative", "22013")
+    return offset.sql

@@ -167,7 +167,7 @@ class ImportCase:
 
     def summary(self, stored: int, rejected: int = 0, excluded: int = 0) -> str:
         if self.format == "tsfile":
-            return f" {stored + excluded} points stored"
+            return " 1 point stored" if stored + excluded == 1 else f" {stored + excluded} points stored"
         read = stored + rejected + excluded
         return f"{read} values read = {stored} stored + 0 empty + {rejected} rejected + {excluded} excluded"
 
@@ -368,7 +368,7 @@ def test_tree_tsfile_import_into_table_rejects_only_mismatched_column(db: Import
     db.create("(ok BOOLEAN)")
     write_tsfile(Path("f.tsfile"), [("root.a.d", name, {1: v}) for name, v in [("v", 1.5), ("V", 2.5), ("ok", 1.0)]])
     output = db.load_table("f.tsfile", code=1)
-    assert f"1 points of {db.name}.m.ok: 507" in output
+    assert f"1 point of {db.name}.m.ok: 507" in output
     assert "2 points stored" in output
     assert db.select("device, v, v_2, ok") == [("root.a.d", 1.5, 2.5, None)]
 

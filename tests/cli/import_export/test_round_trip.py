@@ -105,7 +105,7 @@ def test_export_and_import_round_trip_in_each_format(
     assert run("export", port, device, "-o", str(tmp_path / name), "--types", "--zone", "Europe/Berlin")[0] == 0
     connection.execute(f"delete timeseries {device}.*")
     code, output = run("import", port, str(tmp_path / name))
-    assert (code, "Import completely!" in output) == (0, True), output
+    assert (code, "Import complete" in output) == (0, True), output
     after = rows(connection, f"select {', '.join(COLUMNS)} from {device}")
     assert after == before
 
@@ -134,7 +134,7 @@ def test_import_dry_run_prints_plan_and_writes_nothing(port: str, connection: Se
     assert "root.boiler.temp_C DOUBLE: 20.5, 21.0  <- temp (°C)" in output
     assert rows(connection, "select * from root.boiler") == {}
     code, output = run("import", port, str(file), "--device", "root.plant.boiler")
-    assert (code, "2 rows: 3 points, 2 series of 1 devices" in output) == (0, True), output
+    assert (code, "2 rows: 3 points, 2 series of 1 device," in output) == (0, True), output
     assert rows(connection, "select etat from root.plant.boiler")["root.plant.boiler.etat"] == ["b'ok'"]
 
 

@@ -23,6 +23,8 @@ pytestmark = pytest.mark.slow(seconds=12)
 
 ROOT = Path(__file__).parents[3]
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/tables/select
+TESTED_ELSEWHERE |= {ROOT / "docs" / "tutorial.md"}  # its queries need its imports: tests/cli/test_tutorial.py
+TESTED_ELSEWHERE |= {ROOT / "docs" / "recipes.md"}  # tests/tables/select/test_recipes.py
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").glob("*.md")) - TESTED_ELSEWHERE)]
 BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
 SQL_START = re.compile(r"\s*(SELECT|INSERT|CREATE|ALTER|DELETE|DROP|SHOW|COUNT|SET|UNSET|GRANT|REVOKE|LIST|EXPLAIN) ")
@@ -76,6 +78,12 @@ def test_demo_loads_data_runs_a_query_and_prints_next_steps(started: Demo) -> No
     assert f"iotdb sql --port {started.node.client_port}\n" in started.output
     assert "iotdb stop --data iotdb-demo\n" in started.output
     assert [path.name for path in started.directory.iterdir()] == ["iotdb-demo"]
+
+
+def test_demo_loads_a_table_that_its_printed_command_reads(started: Demo, capsys: pytest.CaptureFixture[str]) -> None:
+    (arguments,) = re.findall(r"^Table SQL: +\S*iotdb (.*)$", started.output, re.MULTILINE)
+    assert main([*arguments.split(), "-e", "SELECT count(DISTINCT site), count(DISTINCT meter) FROM meters"]) == 0
+    assert re.search(r"\| +3\| +24\|", capsys.readouterr().out)
 
 
 def test_second_demo_run_reuses_node_and_keeps_data(started: Demo) -> None:

@@ -370,7 +370,7 @@ def test_cli_import_statement_loads_csv_and_reports_bad_rows(port: str, tmp_path
     )
     code, out = cli("-p", port, "-e", f"import {good}; select i, t, f from root.imp.d")
     assert code == 0
-    assert out.startswith(f"{good}\nImport completely!\n")
+    assert out.startswith(f"{good}\nImport complete\n")
     rows = [line.split("|")[1:-1] for line in out.splitlines() if line.startswith("|1970")]
     assert [[cell.strip() for cell in row[1:]] for row in rows] == [["5", 'a, "b"', "1.5"], ["null", "c", "null"]]
     bad = tmp_path / "bad.csv"

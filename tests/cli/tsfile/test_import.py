@@ -101,9 +101,9 @@ def test_tsfile_import_reports_truncation_type_mismatch_and_invalid_path(
     node.execute("CREATE TIMESERIES root.e.d.flag BOOLEAN")
     result = run(node, good)
     assert (result.exit_code, rows(node, "SELECT s FROM root.e.d")) == (1, [(1, 1.5)])
-    assert "1 points of root.e.d.flag: 507" in result.output
+    assert "1 point of root.e.d.flag: 507" in result.output
     assert "'pump': its name is not a path below root" in result.output
-    assert "1 points stored" in result.output
+    assert "1 point stored" in result.output
 
 
 def test_tsfile_import_stores_table_rows(node: ServerConnection, tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def test_new_log_is_empty_and_cannot_be_opened_twice(make_bench: Callable[..., L
         view.snapshot()
     view.snapshot_source = lambda: RaftSnapshot(7)
     assert view.snapshot().index == 7
-    assert len(segments(bench)) == 3
+    assert len(segments(bench)) == 2
     with pytest.raises(BlockingIOError):
         bench.open()
     log.abandon()

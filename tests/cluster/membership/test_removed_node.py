@@ -86,7 +86,7 @@ def member(responses: dict[NodeAddress, messages.MemberList], addresses: dict[in
     world: Any = SimpleNamespace(clock=SimpleNamespace(monotonic_ms=lambda: 0.0))
     nothing: Any = None
     node = context_of(world, settings=settings, meta=meta, calls=Calls(3, peers), addresses=addresses)
-    return MembershipApi(node, peers, nothing, nothing)
+    return MembershipApi(node, peers, nothing, nothing, nothing)
 
 
 async def test_removal_check_falls_back_to_the_seeds_if_all_members_are_unreachable(

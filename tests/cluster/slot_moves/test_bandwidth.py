@@ -11,9 +11,10 @@ import pytest
 from crc32c import crc32c
 
 from iotdb_cluster.cluster.multiraft.outbox import Channel
-from iotdb_cluster.cluster.slot_moves.bandwidth import Bandwidth
+from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
+from iotdb_cluster.cluster.transport.messages import ClientLoad
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -37,10 +38,12 @@ class SourceNode:
         file.write(0, self.data)
         file.close()
         context = context_of(self.world, calls=self._calls, settings=self._settings)
-        self.copies = CopyServer(context, Bandwidth(context, self._operations))
+        self.copies = CopyServer(context, self._bandwidth(context))
 
-    def _operations(self) -> int:
-        return int(asyncio.get_running_loop().time() * 50) if self._busy else 0
+    def _bandwidth(self, context: NodeContext) -> Bandwidth:
+        bandwidth = Bandwidth(context)
+        bandwidth.adapt([ClientLoad(writes=(50 * self._busy, 1.0))])
+        return bandwidth
 
     async def call(self, node: int, channel: Channel, method: str, body: bytes, timeout_ms: float) -> memoryview:
         del channel
@@ -62,8 +65,7 @@ class SourceNode:
         pinned = PinnedShard("u", (0, 0), b"", (info,), lambda: released.append(1))
         listing = self.copies.share_shards(None, [(ShardId(1, 0), pinned)])  # type: ignore[arg-type]
         context = context_of(world, calls=Calls(number, self), settings=self._settings)
-        fetcher = FileFetcher(context, Bandwidth(context, self._operations))
-        await asyncio.sleep(0.2)  # enough to detect client load
+        fetcher = FileFetcher(context, self._bandwidth(context))
         await fetcher.fetch(SOURCE_NODE, listing.copy, [(listed_files(listing)[0], "/v/f")])
         await fetcher.end(SOURCE_NODE, listing.copy)
         assert released
@@ -78,41 +80,12 @@ def test_concurrent_copies_share_the_bandwidth_limit_without_timeouts(megabytes:
         source = SourceNode(megabytes, busy)
         began = loop.time()
         await asyncio.gather(*(source.copy_to(number) for number in range(2, 12)))
-        wanted_s = 10 * FILE_BYTES / MIB / (min(megabytes, 8) if busy else megabytes)
+        wanted_s = 10 * FILE_BYTES / MIB / megabytes
         assert loop.time() - began < 1.2 * wanted_s + 1
-        assert busy or loop.time() - began > 0.8 * wanted_s - 1
+        assert loop.time() - began > 0.8 * wanted_s - 1
         source.copies.close()
 
     run_virtual(main, limit_s=1_000)
-
-
-def test_bandwidth_limiter_detects_the_start_and_end_of_client_load() -> None:
-    async def main() -> None:
-        count = [1_000]  # earlier operations
-        settings = SimpleNamespace(migration_bytes_per_s=64 * MIB)
-        bandwidth = Bandwidth(context_of(world_of(1), settings=settings), lambda: count[0])
-
-        async def after(seconds: float) -> bool:
-            for _ in range(round(seconds * 10)):
-                await asyncio.sleep(0.1)
-                bandwidth.sample()
-            return bandwidth.busy
-
-        assert not await after(5)
-        count[0] += 2  # a move's own operations
-        assert not await after(0.2)
-        assert not await after(2)
-        count[0] += 3
-        assert await after(0.2)
-        assert await after(0.7)
-        assert not await after(0.4)
-        for _ in range(20):
-            count[0] += 1
-            busy = await after(0.2)
-        assert busy
-        assert not await after(1.2)
-
-    run_virtual(main)
 
 
 @pytest.mark.parametrize(("busy", "syncs"), [(False, 1), (True, 10)], ids=["idle", "busy"])

@@ -426,7 +426,6 @@ def test_delayed_ready_entry_does_not_commit_an_incomplete_stage(monkeypatch: py
             again.append(stage.directory)
         return missing
 
-    monkeypatch.setattr(source, "FENCE_MS_MAX", 5_000)  # keeps the source from aborting first
     monkeypatch.setattr(moves.SlotMoves, "_propose", heard_late)
     monkeypatch.setattr(target, "_missing_files", watched)
     with Moves(3) as trial:

@@ -22,16 +22,21 @@ from iotdb_cluster.cluster.transport import (
     schema_messages,
 )
 from iotdb_cluster.cluster.transport import messages as m
+from iotdb_cluster.cluster.transport import rollup_messages as rollups
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
+from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
+from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 METHODS = {
-    method.name: method for method in (vars(m) | vars(schema_messages)).values() if isinstance(method, PeerMethod)
+    method.name: method
+    for method in (vars(m) | vars(schema_messages) | vars(rollups)).values()
+    if isinstance(method, PeerMethod)
 }
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
 SETTINGS = {
@@ -61,6 +66,9 @@ READ_POINTS = m.ReadPoints(
 # Each row has the method name, the released JSON (or raw bytes), and the equivalent typed message.
 REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
+    ("read tracker", '{"group":3,"view":7}', rollups.ReadTracker(3, 7)),
+    ("await refresh", '{"database":"plant","table":7,"ticket":[1,2,3]}', rollups.AwaitRefresh("plant", 7, (1, 2, 3))),
+    ("rollup status", "null", None),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     ("insert compared", b"entry", b"entry"),
     ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
@@ -150,7 +158,14 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ),
     ("move whole", '{"group":4,"index":57,"move":20}', m.StagedMove(4, 20, 57)),
     ("moves", "null", None),
-    ("backup open", '{"group":4}', m.GroupRequest(4)),
+    ("backup open", '{"group":4}', m.OpenBackup(4)),
+    (
+        "backup store",
+        '{"location":"/r","lock":"l","generation":1,"source":2,"crc32c":7,"candidates":["a"],'
+        '"piece":{"copy":3,"place":0,"file":"f","offset":0,"length":9,"urgent":true}}',
+        m.StoreObject("/r", "l", 1, 2, m.FileRangeRequest(3, 0, "f", 0, 9, True), 7, ["a"]),
+    ),
+    ("restore checksums", '{"group":4,"database_id":9,"partitions":[1,2]}', m.ChecksumRequest(4, 9, (1, 2))),
     (
         "snapshot offer",
         '{"files":[["units/8.1.1/manifest",236,2026382080]],"generation":1,"group":2,"index":65,'
@@ -183,6 +198,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("clock", "null", None),
     ("checkup", "null", None),
     ("kill query", '{"id":1000000000036}', m.KillQueryRequest(1000000000036)),
+    ("signal backend", '{"pid":7,"secret":0,"user":"u","terminates":true}', m.SignalBackend(7, 0, "u", True)),
     ("kill query", '{"id":null}', m.KillQueryRequest(None)),
     ("digest", '{"group":1,"index":23}', m.AppliedIndexRequest(1, 23)),
     ("content", '{"group":1}', m.GroupRequest(1)),
@@ -236,6 +252,28 @@ WITHOUT_RESPONSE = (
 )
 RESPONSES: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_RESPONSE),
+    (
+        "read tracker",
+        '{"tracker":{"source":{"databases":[5],"prefix":"root.a","attributes":["2"],"width":10,"origin":1,'
+        '"version":"v"},"claim":[1,2,3],"pending":[[1,10]],"claimed":[[21,30]],"pending_devices":["a"],'
+        '"claimed_devices":["b"],"expired_before":4},"is_receiving":false}',
+        rollups.TrackerResponse(
+            ChangeTracker(
+                TrackedSource((5,), "root.a", ("2",), 10, 1, "v"), (1, 2, 3), ((1, 10),), ((21, 30),), ("a",), ("b",), 4
+            ),
+            False,
+        ),
+    ),
+    (
+        "await refresh",
+        '{"ticket":[1,2,3],"is_current":false,"failure":{"message":"m","is_lasting":true,"may_quote_rows":true}}',
+        rollups.RefreshOutcome((1, 2, 3), False, rollups.RefreshFailure("m", True, True)),
+    ),
+    (
+        "rollup status",
+        '[{"table":7,"state":"CURRENT","lag_ms":9,"failure":null}]',
+        [rollups.RollupStatus(7, "CURRENT", 9, None)],
+    ),
     ("purge columns", "null", None),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "shard devices", "empty shards")),
     (
@@ -314,6 +352,8 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '"phase":"copying","receiver":4,"round":2,"since_ms":1234.5,"slots":834,"waits_for":""}]',
         [m.MoveProgress(20, 1, 4, 834, "copying", 2, 5, 9, 2.5, 1.6, "", 1234.5)],
     ),
+    ("backup store", '{"name":"a","crc32c":7,"added_bytes":9}', m.StoredObject("a", 7, 9)),
+    ("restore checksums", "[[1,5]]", [(1, 5)]),
     (
         "backup open",
         '{"copy":2,"files":[[0,"state-65.ckpt",268,3701838229]],"index":65,"term":7}',
@@ -342,6 +382,11 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '{"figures":{"connections":2.0},"took":{"writes":[1,0]}}',
         m.NodeLoad({"connections": 2.0}, {"writes": [1, 0]}),
     ),
+    (
+        "load",
+        '{"figures":{},"file_bytes":{"3":9},"memory_bytes":{"3":4},"rejected_writes":[["SQL",507,2,17,"ann","why"]]}',
+        m.NodeLoad({}, {}, {3: 9}, {3: 4}, [RejectedKind("SQL", 507, 2, 17, "ann", "why")]),
+    ),
     ("hottest", '{"seconds":1.5,"devices":[["root.a.d",7]]}', m.HottestDevices(1.5, [("root.a.d", 7)])),
     ("clock", "1700000000000", 1_700_000_000_000),
     (
@@ -350,6 +395,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '"machine":{"backlog_max":4096.0},"settings":{"consistency_level":"strong"},"warnings":["x: y"]}',
         m.CheckupReport("0.2.0", 1.5, 7, 1, [3], {"backlog_max": 4096.0}, {"consistency_level": "strong"}, ["x: y"]),
     ),
+    ("signal backend", "true", True),
     ("kill query", "1", 1),
     ("digest", '[23,"2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"]', (23, DIGEST)),
     (

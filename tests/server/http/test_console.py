@@ -2,34 +2,22 @@
 
 from __future__ import annotations
 
-import csv
 import json
-import os
-import shutil
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs
 
 import pytest
 
+from tests.support.browser import MARKUP, console_tab, expect_texts, log_in, saved_csv, search_field, start_page, zoom
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=31)
 
-IN_CI = os.environ.get("CI") == "true"
-CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), "")
-DISABLED_FEATURES = ("gpu", "quic", "background-networking", "component-update", "sync")
-MARKUP = "<img src=x onerror=alert(1)>"
 START_MS, POINTS = 1_700_000_000_000, 6_000  # one per second
 ENDLESS_QUERY = "SELECT count(t) FROM root.plant.boiler1 GROUP BY ([0, 1800000000000), 1ms) HAVING count(t) > 5"
-
-if not IN_CI:
-    pytest.importorskip("playwright", reason="the packages of requirements/dev.lock are not installed")
-    if not CHROMIUM:
-        pytest.skip("there is no Chromium on this machine (apt install chromium)", allow_module_level=True)
 
 
 def value_at(second: int) -> float:
@@ -59,61 +47,22 @@ def port(cluster: Processes) -> int:
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    from playwright.sync_api import sync_playwright
-
-    with sync_playwright() as playwright:
-        arguments = ["--no-first-run", *(f"--disable-{feature}" for feature in DISABLED_FEATURES)]
-        chromium = playwright.chromium.launch(executable_path=CHROMIUM or None, args=arguments)
-        yield chromium
-        chromium.close()
-
-
-@pytest.fixture(scope="module")
-def tab(browser: Any, port: int) -> Iterator[Any]:
-    """Open a browser tab that is logged in as root."""
-    context = browser.new_context(viewport={"width": 1280, "height": 800}, timezone_id="UTC")
-    context.set_default_timeout(30_000)
-    new_page = context.new_page()
-    new_page.goto(f"http://127.0.0.1:{port}/")
-    log_in(new_page, "root", "root")
-    yield new_page
-    context.close()
+def tab(port: int) -> Iterator[Any]:
+    with console_tab(port) as new_tab:
+        yield new_tab
 
 
 @pytest.fixture
 def page(tab: Any) -> Iterator[Any]:
-    """Reset the tab to the start page. Fail on a script error or on a dialog, which indicates script injection."""
-    errors: list[str] = []
-    tab.on("pageerror", lambda error: errors.append(str(error)))
-    tab.on("dialog", lambda dialog: (errors.append(f"a dialog: {dialog.message}"), dialog.dismiss()))
-    tab.goto(tab.url.partition("#")[0])
-    tab.get_by_label("Search series").wait_for()
-    yield tab
-    assert not errors
-
-
-def log_in(page: Any, user: str, password: str) -> None:
-    page.get_by_label("User").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.get_by_role("button", name="Log in").click()
-    page.get_by_role("link", name="Explore", exact=True).wait_for()
+    with start_page(tab):
+        yield tab
 
 
 def choose(page: Any, words: str) -> None:
     """Search for a series and draw it."""
-    page.get_by_label("Search series").fill(words)
+    search_field(page).fill(words)
     page.locator(".tree .found").first.click()
     page.locator(".legend tbody tr").first.wait_for()
-
-
-def zoom(page: Any, start: float, end: float) -> None:
-    """Drag over a part of the chart."""
-    box = page.locator(".u-over").bounding_box()
-    page.mouse.move(box["x"] + start * box["width"], box["y"] + 50)
-    page.mouse.down()
-    page.mouse.move(box["x"] + end * box["width"], box["y"] + 60, steps=3)
-    page.mouse.up()
 
 
 def range_of(page: Any) -> list[int]:
@@ -122,7 +71,7 @@ def range_of(page: Any) -> list[int]:
     return [int(words[name][0]) for name in ("from", "to") if name in words]
 
 
-def test_console_searches_plots_zooms_and_exports_a_series(page: Any, tmp_path: Path) -> None:
+def test_console_searches_plots_zooms_and_exports_a_series(page: Any) -> None:
     choose(page, "boiler1")
     highest = page.locator(".legend tbody td").nth(4)
     highest.get_by_text("99.5").wait_for()
@@ -130,12 +79,7 @@ def test_console_searches_plots_zooms_and_exports_a_series(page: Any, tmp_path: 
     page.wait_for_url("**from=*")
     first, last = range_of(page)
     assert START_MS + 2_300_000 < first < last < START_MS + 2_600_000
-    page.locator(".stage:not(.busy)").wait_for()
-    with page.expect_download() as saved:
-        page.get_by_role("button", name="CSV").click()
-    saved.value.save_as(tmp_path / "chart.csv")
-    with (tmp_path / "chart.csv").open() as file:
-        rows = list(csv.reader(file))[1:]
+    rows = saved_csv(page)[1:]
     expected = [value_at(second) for second in range(POINTS) if first <= START_MS + 1000 * second < last]
     assert [float(value) for _, value in rows] == expected  # a short range has raw points instead of aggregates
     page.get_by_role("button", name="Back").click()
@@ -145,18 +89,17 @@ def test_console_searches_plots_zooms_and_exports_a_series(page: Any, tmp_path: 
     highest.get_by_text("99.5").wait_for()
 
 
-def test_console_tree_loads_many_children_in_pages(page: Any, port: int) -> None:
-    devices = [f"root.fleet.d{number:03d}" for number in range(620)]
+def test_console_tree_loads_many_children_in_pages_with_one_order(page: Any, port: int) -> None:
+    devices = [f"root.fleet.d{number}" for number in range(320)]
     columns = {"measurements_list": ["s"], "data_types_list": ["DOUBLE"], "values_list": [1.5], "timestamps": 1}
-    records = {"devices": devices, "is_aligned": False, **{key: [cell] * 620 for key, cell in columns.items()}}
+    records = {"devices": devices, "is_aligned": False, **{key: [cell] * 320 for key, cell in columns.items()}}
     caller = HttpCaller(port)
     assert caller.call("POST", "/rest/v2/insertRecords", json.dumps(records))[1]["code"] == 200
     try:
         page.reload()
         page.locator('.row[data-path="root.fleet"]').click()
-        page.get_by_role("button", name="More").click()
-        page.locator('.row[data-path="root.fleet.d619"]').wait_for()
-        assert page.locator('.row[data-path^="root.fleet."]').count() == len(devices)
+        page.get_by_text("200 of 320").click()
+        expect_texts(page.locator('.row[data-path^="root.fleet.d"]'), [f"d{number}" for number in range(320)])
     finally:
         caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": "DELETE DATABASE root.fleet"}))
         caller.close()
@@ -166,7 +109,7 @@ def test_console_editor_completes_marks_errors_runs_and_cancels_queries(page: An
     page.get_by_role("link", name="Query").click()
     field = page.get_by_label("SQL")
     field.press_sequentially("select count(t) from root.pla")
-    page.get_by_role("option", name="plant").wait_for()
+    page.locator(".choices").get_by_role("option", name="plant").wait_for()
     field.press("Tab")
     field.press_sequentially(".boiler1 wher time > 0")
     field.press("Escape")
@@ -192,7 +135,7 @@ def test_showing_more_rows_repeats_only_the_displayed_query(page: Any, port: int
     field.press("Control+Enter")
     page.get_by_text("iotdb export --dialect current").wait_for()
     field.fill("DELETE FROM root.x.d.v")
-    page.get_by_label("Database of tables").fill("other")
+    page.get_by_label("Database").select_option("information_schema")
     page.get_by_role("button", name="show 20,000").click()
     page.get_by_text(f"{POINTS:,} rows").wait_for()
     caller = HttpCaller(port)
@@ -235,7 +178,7 @@ def test_console_runs_statements_in_table_database(page: Any, port: int) -> None
     assert caller.call("POST", "/rest/table/v1/nonQuery", json.dumps({"sql": "CREATE DATABASE site"}))[0] == 200
     caller.close()
     page.get_by_role("link", name="Query").click()
-    page.get_by_label("Database of tables").fill("site")
+    page.get_by_label("Database").select_option("site")
     field = page.get_by_label("SQL")
     field.fill("CREATE TABLE t (d TAG, v INT32); INSERT INTO t VALUES (1, 'a', 4711); SELECT v + 1 AS next FROM t")
     field.press("Control+Enter")
@@ -260,8 +203,8 @@ def test_console_renders_stored_html_as_text(page: Any) -> None:
     choose(page, "onerror")
     for selector in (".tree .name", ".legend .key"):
         assert MARKUP in page.locator(selector).first.inner_text()
-    page.get_by_label("Search series").fill("state")
-    page.locator(".tree .found[title$=state]").click()
+    search_field(page).fill("state")
+    page.locator(".tree .found[data-path$=state]").click()
     page.locator(".legend").get_by_text(MARKUP, exact=True).first.wait_for()
     page.get_by_role("link", name="Query").click()
     page.get_by_label("SQL").fill(f"select * from root.plant.`{MARKUP}` where state = '{MARKUP}'")
@@ -281,8 +224,9 @@ def test_hidden_console_tab_stops_polling(page: Any) -> None:
     urls: list[str] = []
     page.get_by_role("link", name="Cluster").click()
     page.get_by_role("heading", name="Running queries").wait_for()
-    page.on("request", lambda request: urls.append(request.url))
+    page.get_by_role("heading", name="Rollups").wait_for()
     page.evaluate("() => Object.defineProperty(document, 'hidden', { value: true, configurable: true })")
+    page.on("request", lambda request: urls.append(request.url))
     page.wait_for_timeout(6_000)  # longer than the polling interval
     assert len(urls) <= 2, "more than what was under way"
     with page.expect_request("**/console/overview"):

@@ -1,5 +1,7 @@
 """Nesting any function or operator gives SQL, and a plan in DuckDB, that grow linearly with the statement."""
 
+from __future__ import annotations
+
 from zoneinfo import ZoneInfo
 
 import duckdb
@@ -9,15 +11,20 @@ from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import translate
-from iotdb_cluster.tables.select.types import DOUBLE, SQL_TYPES
+from iotdb_cluster.tables.select.types import BLOB, DOUBLE, SQL_TYPES
 from tests.support.memory_tables import MemoryTables
 
 pytestmark = pytest.mark.slow(seconds=10)
 
 CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest translations
-CONSTANT_ARGUMENTS = {"width": "1mo", "origin": "5", "skip_nulls": "true"}
+CONSTANT_ARGUMENTS = {
+    "width": "1mo", "origin": "5", "skip_nulls": "true", "replacement": "'ab'", "flags": "'g'", "unit": "'day'",
+    "zone": "'Asia/Tokyo'", "template": "'YYYY %s'", "fraction": "0.3", "method": "'linear'", "k": "2", "capacity": "9",
+    "glue": "','",
+}  # fmt: skip
 TIME, TEST = "CAST({} AS TIMESTAMP)", "CAST({} AS BOOLEAN)"
 # fmt: off
 OPERATORS = [
@@ -32,6 +39,8 @@ OPERATORS = [
     "k LIKE CAST({} AS TEXT)",
     f"{TIME} + 1mo", f"{TIME} BETWEEN time AND now()", f"EXTRACT(HOUR FROM {TIME})", f"EXTRACT(NS FROM {TIME})",
     f"date_bin(1h, {TIME})", f"CAST({TIME} AS TEXT) > time", f"CAST({TIME} AS DATE) - 1mo1d",
+    f"{TIME} + INTERVAL '1 mon 1 day'", "time + {} * INTERVAL '1 day'", f"{TIME} AT TIME ZONE 'Asia/Tokyo'",
+    f"date_trunc('hour', {TIME})", "to_char({}, '990.0')", f"floor(extract(epoch FROM {TIME}) / 60) * 60",
     f"CAST({TIME} AS DATE) > time", "CAST(CAST({} AS INT32) AS DATE)",
     "(SELECT last(x) FILTER (WHERE {} > 1) FROM t)", "(SELECT extreme(x) OVER (ORDER BY {}) FROM t)",
     "(SELECT diff({} + max(x)) FROM t GROUP BY x)", "(SELECT {} FROM t GROUP BY 1 ORDER BY 1)",
@@ -50,7 +59,7 @@ def calls():
     for function in FUNCTIONS.values():
         parameters = function.parameters * (1 + function.variadic)
         for position, nested in enumerate(parameters):
-            if nested.name in CONSTANT_ARGUMENTS or function.name == "date_bin_gapfill":  # a query can have only one
+            if nested.name in CONSTANT_ARGUMENTS or function.name.endswith("_gapfill"):  # a query can have only one
                 continue
             arguments = [
                 CONSTANT_ARGUMENTS.get(parameter.name)
@@ -58,6 +67,8 @@ def calls():
                 for index, parameter in enumerate(parameters)
             ]
             call = f"{function.name}({', '.join(arguments).replace('CAST(x AS TEXT)', 'k')})"
+            call = call.replace("{} AS BLOB", "CAST({} AS TEXT) AS BLOB")
+            call = f"length({call})" if function.returns is BLOB else call
             over = " OVER ()" * (function.kind is SqlFunctionKind.WINDOW)
             yield call if function.kind is SqlFunctionKind.SCALAR else f"(SELECT {call}{over} FROM t)"
 
@@ -73,7 +84,8 @@ def sizes():
 
     def measure(text):
         query = translate(
-            Workspace(split_statement(text), CALENDAR, 0, push_states=False, push_fragments=False), db.table
+            Workspace(TABLE_DIALECT, split_statement(text), CALENDAR, 0, push_states=False, push_fragments=False),
+            db.table,
         )
         for scan in query.scans:
             columns = "".join(f", {name} {SQL_TYPES[column.type]}" for name, column in scan.columns.items())
@@ -84,6 +96,7 @@ def sizes():
 
     # Like the streams of a real query, the empty tables must give the optimizer no statistics.
     with duckdb.connect(config={"threads": 1, "disabled_optimizers": "statistics_propagation"}) as connection:
+        connection.create_function("convert_bytes", lambda _name, data, _key: data, ["VARCHAR", "BLOB", "BLOB"], "BLOB")
         yield measure
 
 
@@ -114,5 +127,5 @@ def test_query_with_thousand_aggregates_succeeds(call):
     db = MemoryTables().create("t", definition, [(1, *[0] * 1_000), (2, *row)])
     text = f"SELECT {', '.join(map(call.format, names))} FROM t"
     # The memory for FILTER is quadratic, and outside DuckDB's limit.
-    assert "FILTER" not in translate(Workspace(split_statement(text), CALENDAR, 0), db.table).sql
+    assert "FILTER" not in translate(Workspace(TABLE_DIALECT, split_statement(text), CALENDAR, 0), db.table).sql
     assert db.query(text)[1] == [row]

@@ -1,5 +1,7 @@
 """DuckDB gets only generated SQL, reaches no files or extensions, stays within its memory, and is loaded late."""
 
+from __future__ import annotations
+
 import re
 import subprocess
 import sys
@@ -14,6 +16,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.translator import translate
 from tests.support import memory_tables
@@ -41,7 +44,7 @@ def test_queries_cannot_name_files_settings_or_other_functions(db: MemoryTables,
         "SELECT * FROM duckdb_settings()",
         "SELECT * FROM input0",
         "SELECT current_setting('temp_directory')",
-        "SELECT repeat('a', 1000)",
+        "SELECT bar(1, 0, 1, 1000)",
         "EXPLAIN ANALYZE LOAD json",
     ):
         with pytest.raises(
@@ -74,11 +77,23 @@ def test_generated_sql_contains_no_user_text(db: MemoryTables):
         "SELECT 'secret''); --' AS \"secret\"\"label\", count(*) OVER secret_window FROM secret_cte "
         "WHERE secret_name NOT LIKE 'secret%' WINDOW secret_window AS (ORDER BY secret_name)"
     )
-    assert "secret" not in translate(Workspace(split_statement(text), Calendar(UTC, "ms"), 0), db.table).sql
+    assert (
+        "secret" not in translate(Workspace(TABLE_DIALECT, split_statement(text), Calendar(UTC, "ms"), 0), db.table).sql
+    )
     assert db.query(text) == (['secret"label:STRING', "_col1:INT64"], [("secret'); --", 1)])
 
 
-@pytest.mark.parametrize("step", ["s || s", "replace(s, 'a', 'aa')"])
+@pytest.mark.parametrize(
+    "step",
+    [
+        "s || s",
+        "replace(s, 'a', 'aa')",
+        "repeat(s, 2)",
+        "concat_ws(s, '', '', '')",
+        "lpad(s, 2 * length(s))",
+        r"regexp_replace(s, '.+', '\0\0')",
+    ],
+)
 def test_strings_cannot_grow_without_bound(db: MemoryTables, step):
     text = "SELECT secret_tag AS s FROM secret_table"
     for _ in range(17):

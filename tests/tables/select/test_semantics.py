@@ -47,7 +47,11 @@ def test_function_examples_return_documented_results(db: MemoryTables, name):
 def test_aggregates_work_as_windows_and_with_filters(db: MemoryTables, name):
     call = FUNCTIONS[name].example.split(" -> ")[0]
     ((whole,),) = db.query(f"SELECT {call} FROM sample")[1]
-    assert db.query(f"SELECT {call} OVER () FROM sample")[1] == [(pytest.approx(whole),)] * 3
+    if "OVER" in FUNCTIONS[name].refuses:
+        with pytest.raises(CallerError, match="not supported"):
+            db.query(f"SELECT {call} OVER () FROM sample")
+    else:
+        assert db.query(f"SELECT {call} OVER () FROM sample")[1] == [(pytest.approx(whole),)] * 3
     filtered = db.query(f"SELECT {call} FILTER (WHERE time > 1) FROM sample")
     assert filtered == db.query(f"SELECT {call} FROM sample WHERE time > 1")
 
@@ -163,14 +167,13 @@ ERRORS = {
     751: ["SELECT v % 0 FROM m", "SELECT 1 / (v - 7) FROM m"],
 }
 UNSUPPORTED = {
-    "SELECT k FROM m GROUP BY ROLLUP (k)": "ROLLUP", "SELECT k FROM m GROUP BY GROUPING SETS ((k))": "GROUPING SETS",
-    "WITH RECURSIVE q AS (SELECT 1) SELECT 1": "WITH RECURSIVE", "SELECT * FROM m, LATERAL (SELECT v)": "LATERAL",
-    "SELECT * FROM UNNEST(v)": "UNNEST", "SELECT * FROM m TABLESAMPLE (5)": "TABLESAMPLE", "SELECT [1]": "(?i)array",
-    "SELECT * FROM m MATCH_RECOGNIZE (PATTERN (a) DEFINE a AS true)": "MATCH_RECOGNIZE", "SELECT v::INT FROM m": "::",
-    "SELECT * FROM TUMBLE(DATA => m, SIZE => 1h)": "table function", "SELECT v INTO x FROM m": "SELECT INTO",
-    "SELECT DISTINCT ON (k) v FROM m": "DISTINCT ON", "SELECT v FROM m QUALIFY v > 1": "QUALIFY",
-    "SELECT time + INTERVAL '1' DAY FROM m": "INTERVAL", "SELECT CAST(v AS JSON) FROM m": "JSON",
-    "SELECT k ILIKE 'a' FROM m": "ILIKE", "SELECT sum(v ORDER BY k) FROM m": "ORDER BY", "SELECT 1 & 2": "BITWISE AND",
+    "SELECT k FROM m GROUP BY ROLLUP (k, true)": "a constant in ROLLUP",
+    "WITH RECURSIVE q AS (SELECT 1) SELECT 1": "WITH RECURSIVE",
+    "SELECT * FROM m TABLESAMPLE (5)": "TABLESAMPLE",
+    "SELECT * FROM m MATCH_RECOGNIZE (PATTERN (a) DEFINE a AS true)": "MATCH_RECOGNIZE",
+    "SELECT * FROM FORECAST(DATA => m, SIZE => 1h)": "table function", "SELECT v INTO x FROM m": "SELECT INTO",
+    "SELECT increase(DISTINCT v) FROM m": "DISTINCT", "SELECT CAST(v AS JSON) FROM m": "JSON",
+    "SELECT first(v ORDER BY k) FROM m": "ORDER BY", "SELECT 1 & 2": "BITWISE AND",
     "SELECT v FROM m ORDER BY v FETCH FIRST 1 ROW WITH TIES": "WITH TIES", "SELECT * FROM m FOR UPDATE": "locking",
 }
 # fmt: on

@@ -12,6 +12,7 @@ from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesLookup
 from iotdb_cluster.cli.import_export.files.tags import TagKey
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.sql.names import display_path
 
 SERIES_SHOWN_MAX = 40
@@ -43,7 +44,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
     ]
     zone = f", read in {plan.zone_name}" if plan.zone_name else ""
     lines = [
-        f"{plan.source.title}: {plan.rows:,} rows, {', '.join(format_notes)}",
+        f"{plan.source.title}: {count_of(plan.rows, 'rows')}, {', '.join(format_notes)}",
         f"  time: {' and '.join(plan.time_reader.columns.names)}{zone}: {', '.join(times)} ...",
     ]
     if plan.target_table is not None:

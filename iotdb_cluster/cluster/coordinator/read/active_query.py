@@ -27,6 +27,13 @@ class Requeue(CallerError):
         self.needed_bytes = needed_bytes
 
 
+class QueryKilled(CallerError):
+    """The error of a query that KILL QUERY or its client has cancelled."""
+
+    def __init__(self, query_id: int) -> None:
+        super().__init__(Status.QUERY_PROCESS_ERROR, f"query {query_id} was killed")
+
+
 @dataclass(eq=False, slots=True)
 class ActiveQuery:
     """A query that is queued, is running or has an open result."""
@@ -73,7 +80,7 @@ class ActiveQuery:
 
     def kill(self) -> None:
         self.killed, self.failure = True, None
-        self.cancel(CallerError(Status.QUERY_PROCESS_ERROR, f"query {self.info.id} was killed"))
+        self.cancel(QueryKilled(self.info.id))
 
     def expire(self, idle_ms: float) -> None:
         text = f"was closed to free its memory after {idle_ms / 1000:.0f} s without a fetch: run it again"

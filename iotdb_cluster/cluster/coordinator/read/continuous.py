@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import asdict
+from functools import partial
 from typing import Any
 
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.buffered_result import LiteralResult
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
-from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
+from iotdb_cluster.cluster.coordinator.read.scheduler import POLL_INTERVAL_MS, JobScheduler, RecurringJob, is_permanent
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
@@ -30,12 +31,9 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND, from_ms
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
-from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.meta import ContinuousQuery, commands
-from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.sql import ParseContext, outline, parse_window
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import CreateContinuousQuery, DropContinuousQuery
@@ -43,20 +41,10 @@ from iotdb_cluster.sql.names import display_path
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_MS = 1_000  # longest interval between two checks for leadership and due windows
 _CQ_EXISTS, _CQ_MISSING = 1402, 1400  # status codes for 1.0+ clients
 
 
-def is_permanent(error: CallerError) -> bool:
-    """Return whether a window may be skipped after this error. After any other it is retried until it succeeds."""
-    return (
-        outcome_of(error) is WriteOutcome.REJECTED
-        and not isinstance(error, QueryInterrupted)
-        and not is_over_budget(error)
-    )
-
-
-class ContinuousQueryScheduler:
+class ContinuousQueryRunner:
     """Creates, drops and lists continuous queries, and runs them while this node leads the meta group.
 
     `clock_ms()` returns the median of the members' clocks, so that one fast clock cannot start a window early.
@@ -66,6 +54,7 @@ class ContinuousQueryScheduler:
     def __init__(
         self,
         node: NodeContext,
+        scheduler: JobScheduler,
         queries: QueryExecutor,
         clock_ms: Callable[[], int | None],
         next_query_id: Callable[[], int],
@@ -74,10 +63,11 @@ class ContinuousQueryScheduler:
         self._queries = queries
         self._clock_ms = clock_ms
         self._next_query_id = next_query_id
-        self._running: set[str] = set()
+        self._scheduler = scheduler
         self._query_ids: dict[str, int] = {}  # query id of the running window, by name
         self._inactive: set[str] = set()
         self._permits = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
+        scheduler.sources.append(self._jobs)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 
@@ -133,16 +123,6 @@ class ContinuousQueryScheduler:
 
     # --- windows ------------------------------------------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Start the windows of continuous queries as they become due, until cancelled."""
-        meta = self._node.meta
-        while True:
-            self._stop_ownerless()
-            if len(meta.state.continuous):
-                await completes_within(meta.wait_for_change(), self._start_due())
-            else:
-                await meta.wait_for_change()
-
     def _has_owner(self, query: ContinuousQuery) -> bool:
         return self._node.meta.state.auth.password_of(query.user) is not None
 
@@ -159,27 +139,20 @@ class ContinuousQueryScheduler:
         now_ms = self._clock_ms()
         return None if now_ms is None else from_ms(now_ms, self._node.settings.timestamp_precision)
 
-    def _start_due(self) -> float:
-        """Start the queries that have a due window, and return the delay until the next check in ms."""
-        meta, wait_ms = self._node.meta, float(POLL_INTERVAL_MS)
-        now, per_ms = self._now(), PER_MS[self._node.settings.timestamp_precision]
-        if now is None or not meta.leads:
-            return wait_ms
-        for query in meta.state.continuous.all():
-            if query.name in self._running or query.name in self._inactive:
-                continue
-            if query.due(now) is None:
-                wait_ms = min(wait_ms, max((query.done + query.every - now) / per_ms, 1.0))
-                continue
-            self._running.add(query.name)
-            self._node.tasks.start(self._catch_up(query.name))
-        return wait_ms
+    def _jobs(self) -> Iterator[RecurringJob]:
+        """Yield a job for each active query, which is due with its next window."""
+        self._stop_ownerless()
+        queries = [query for query in self._node.meta.state.continuous.all() if query.name not in self._inactive]
+        now, per_ms = self._now() if queries else None, PER_MS[self._node.settings.timestamp_precision]
+        for query in queries:
+            delay_ms = POLL_INTERVAL_MS if now is None else (query.done + query.every - now) / per_ms
+            yield RecurringJob(("continuous query", query.name), delay_ms, partial(self._catch_up, query.name))
 
     async def _catch_up(self, name: str) -> None:
         """Run the windows of a query that are due, one after another."""
         meta, rejections = self._node.meta, 0
         try:
-            while meta.leads and not (meta.state.read_only or meta.state.restoring):
+            while self._scheduler.is_active:
                 async with self._permits:
                     query, now = meta.state.continuous.get(name), self._now()
                     due = None if query is None or now is None else query.due(now)
@@ -193,7 +166,6 @@ class ContinuousQueryScheduler:
                         continue
                 await asyncio.sleep(CONTINUOUS_RETRY_MS / 1000)
         finally:
-            self._running.discard(name)
             self._query_ids.pop(name, None)
 
     async def _run_window(self, query: ContinuousQuery, due: int) -> CallerError | None:

@@ -26,7 +26,6 @@ from iotdb_cluster.cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
-from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount, MemoryShortage, shortage_key
@@ -125,7 +124,7 @@ class QueryExecutor:
         self.queue = QueryQueue(services.node)
         self.memory_watch = MemoryWatch(services.node, self.queue, self._running.values())
         self.tracing = False  # set by TRACING ON
-        self.latencies = Durations()  # latency of queries up to their first rows
+        self.latencies = services.node.query_latencies
         self.slow_log = SlowQueryLog(services.node.settings)
 
     # --- the process list ---------------------------------------------------------------------------------------------

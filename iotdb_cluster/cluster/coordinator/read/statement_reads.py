@@ -20,10 +20,11 @@ from iotdb_cluster.cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import (
@@ -34,6 +35,7 @@ from iotdb_cluster.query.requests import (
     GroupInfo,
     ListLiveDevices,
     ListQueries,
+    ListRollups,
     ListTableDevices,
     MemberInfo,
     MergeInfo,
@@ -139,6 +141,8 @@ class StatementReads:
                 return services.merging()
             case ListQueries():
                 return await services.running(deadline)
+            case ListRollups():
+                return await self.node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, deadline)
             case DescribeCluster():
                 return await _describe_cluster(self.node)
         raise InvariantViolation(f"there is no handler for {type(request).__name__}")

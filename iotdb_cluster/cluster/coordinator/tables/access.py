@@ -28,6 +28,10 @@ class TableAccess:
             return False
         return self._node.meta.state.auth.permits_table(self._user, privilege, scope)
 
+    def acts_as(self, user: str | None) -> bool:
+        """Return whether the session belongs to this user or to the administrator."""
+        return not self._account.is_dropped and self._user in (user, self._node.meta.state.auth.administrator)
+
     def require(self, privilege: TablePrivilege, scope: GrantScope) -> None:
         if scope.database == INFORMATION_SCHEMA:
             if privilege is not TablePrivilege.SELECT:
@@ -71,6 +75,8 @@ class TableAccess:
             raise semantic_error(
                 f"'{table.full_name}' is a view and can only be queried: change its data through the tree model"
             )
+        if table.rollup is not None:
+            raise semantic_error(f"'{table.full_name}' is a materialized view and cannot be written: change its source")
         return table
 
     def databases(self) -> list[Database]:

@@ -22,15 +22,11 @@ async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline:
         raise table_error(TableStatus(code), message)
 
 
-def table_by_id(node: NodeContext, database: str, table_id: int) -> Table | None:
-    return next((table for table in node.meta.state.tables.tables(database) if table.id == table_id), None)
-
-
 def current_definition(node: NodeContext, table: Table) -> Table:
     """Return the newest version of a table on this node, under any name. Raises CallerError if it was dropped."""
     current = node.meta.state.tables.get(table.database, table.name)
     if current is None or current.id != table.id:
-        current = table_by_id(node, table.database, table.id)
+        current = node.meta.state.tables.by_id(table.database, table.id)
     if current is None:
         raise table_error(TableStatus.TABLE_NOT_EXIST, f"table '{table.full_name}' was dropped during the statement")
     return current

@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.cluster.coordinator.tables.rollups.binding import frozen_before
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
 from iotdb_cluster.cluster.transport import Deadline
@@ -194,8 +195,15 @@ class DeviceStatements:
         return update_steps(selected.fleet.devices, old, new)
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> None:
-        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE)
+        access = TableAccess(self._node, call.session)
+        if (table := access.table(statement.table, TablePrivilege.DELETE)).rollup is None:
+            table = access.stored_table(statement.table, TablePrivilege.DELETE)
         ranges = await self._ranges(table, statement.where, context)
+        if table.rollup and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
+            raise semantic_error(
+                f"'{table.full_name}' is a materialized view: delete from its source, or limit the time to windows "
+                "before its frozen_before (see SHOW MATERIALIZED VIEWS)"
+            )
         steps = list(range_steps(ranges, self._node.partition_interval))
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:

@@ -12,7 +12,6 @@ import logging
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeValues, AttributeWriter
-from iotdb_cluster.cluster.coordinator.tables.definitions import table_by_id
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.transport import Deadline
@@ -65,7 +64,7 @@ class DroppedColumnPurger:
     async def _serve(self, request: PurgeColumns, deadline: Deadline) -> None:
         await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         await self._node.meta.barrier(deadline)
-        if (table := table_by_id(self._node, request.database, request.table)) is not None:
+        if (table := self._node.meta.state.tables.by_id(request.database, request.table)) is not None:
             await self._purge_if_leader(table, deadline)
 
     async def run(self) -> None:

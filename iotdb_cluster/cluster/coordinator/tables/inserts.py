@@ -108,6 +108,16 @@ def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None
         raise error
 
 
+def _rounded_to_float(selected: Column, target: TableColumn) -> Column:
+    """Round DOUBLE values, such as means, as the literals of an INSERT are rounded."""
+    with np.errstate(over="ignore"):
+        rounded = as_type(selected, ClientType.DOUBLE, ClientType.FLOAT)
+    if (np.isinf(np.asarray(rounded.values)) & np.isfinite(np.asarray(selected.values)) & selected.mask()).any():
+        message = f"the query returns a value that is too large for the FLOAT column '{target.name}'"
+        raise table_error(TableStatus.TYPE_MISMATCH, message)
+    return rounded
+
+
 def _selected_rows(
     table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch
 ) -> TableRows:
@@ -115,6 +125,8 @@ def _selected_rows(
     for column, kind, selected in zip(columns, kinds, batch.columns, strict=True):
         if accepts_type(column.type, kind, CURRENT_DIALECT):
             values[column] = as_type(selected, kind, column.type)
+        elif kind is ClientType.DOUBLE and column.type is ClientType.FLOAT:
+            values[column] = _rounded_to_float(selected, column)
         elif selected.mask().any():
             text = (
                 f"column '{column.name}' has the type {column.type.name}, but the query returns {kind.name}: use CAST"

@@ -1,4 +1,7 @@
-"""Runs SELECT in table sessions. DuckDB, sqlglot and Arrow are imported at first use, on a worker thread."""
+"""Runs SELECT for table sessions and the PostgreSQL port.
+
+DuckDB, sqlglot and Arrow are imported at first use, on a worker thread.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ from iotdb_cluster.cluster.coordinator.tables.engine_pool import EngineLease, En
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, SMALL_QUERY_DIVISOR
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn, PostgresSession, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
@@ -28,9 +32,11 @@ from iotdb_cluster.sql.times import ParseContext
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from iotdb_cluster.tables.scans import DeviceList
-    from iotdb_cluster.tables.select.execution import Execution
-    from iotdb_cluster.tables.select.inputs import ClusterRead, Reads
+    from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
+    from iotdb_cluster.tables.scans import DeviceList, TableReader
+    from iotdb_cluster.tables.select.engine import EngineConnection
+    from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
+    from iotdb_cluster.tables.select.inputs import ClusterRead, Read, Reads
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
 STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
@@ -44,11 +50,108 @@ class TableQueries:
         self._queries = queries
         self._engines = EnginePool(services.node, queries.queue)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
+        self._has_postgres = False
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
         """Run a query or EXPLAIN to its first rows; see `TableQueryOptions` for `target_id`. Raises CallerError."""
-        start = partial(self._start, call, target_id)
-        return await self._queries.execute_with(call, lambda runner: runner.with_timeout(partial(start, runner)))
+
+        def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
+            from iotdb_cluster.cluster.coordinator.tables.reader import ClusterTableReader
+            from iotdb_cluster.tables.select.execution import Execution
+
+            options = self._options(call, start_ms, target_id=target_id)
+            return Execution(connection, ClusterTableReader(self._node, call.session, start_ms), options, read)
+
+        return await self._queries.execute_with(
+            call, lambda runner: runner.with_timeout(partial(self._start, call, create, runner))
+        )
+
+    async def execute_in_range(
+        self, call: StatementCall, reader_at: Callable[[int], TableReader], time_range: tuple[int, int]
+    ) -> ResultSet:
+        """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(now_ms)`."""
+
+        def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
+            from iotdb_cluster.tables.select.execution import Execution
+
+            return Execution(
+                connection, reader_at(start_ms), self._options(call, start_ms, time_range=time_range), read
+            )
+
+        async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
+            runner.reads.require_latest()
+            return await runner.with_timeout(partial(self._start, call, create, runner))
+
+        return await self._queries.execute_with(call, start)
+
+    async def load(self) -> None:
+        """Import the query engine's libraries on a worker, unless that is done."""
+        await self._engines.load()
+
+    async def execute_postgres(
+        self, call: StatementCall, session: PostgresSession, parameters: Sequence[BoundParameter] = ()
+    ) -> ArrowResult:
+        """Run a query of the PostgreSQL dialect to its first rows. Raises CallerError."""
+        await self._load_postgres()
+        from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
+        from iotdb_cluster.tables.select.postgres.execution import PostgresExecution, result_columns
+
+        columns: list[PostgresColumn] = []
+
+        def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
+            return PostgresExecution(connection, *self._postgres_context(call, session, parameters, start_ms), read)
+
+        async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
+            source, first = await runner.with_timeout(partial(self._start, call, create, runner))
+            columns[:] = result_columns(source.execution.columns, source.execution.types)
+            return source, first
+
+        return ArrowResult(await self._queries.execute_with(call, start), columns, call.fetch_rows)
+
+    async def describe(
+        self, call: StatementCall, session: PostgresSession, oids: Sequence[int] = ()
+    ) -> QueryDescription:
+        """Translate a PostgreSQL query without running it. `oids` are the declared parameter types, 0 to infer one."""
+        await self._load_postgres()
+        from iotdb_cluster.tables.select.postgres.execution import describe
+
+        async def compute(runner: QueryStepRunner) -> QueryDescription:
+            needed = min(self._engines.memory_bytes_max, STATEMENT_BYTES_PER_CHAR * len(call.text))
+            await self._queries.queue.acquire(runner.query, needed, max(needed, RESERVE_GRANT_BYTES))
+            context = self._postgres_context(
+                call, session, [BoundParameter(oid, None) for oid in oids], runner.start_ms
+            )
+            return await self._submit(partial(runner.account.run, describe, call.text, *context))
+
+        return await self._queries.compute(call, compute)
+
+    async def _load_postgres(self) -> None:
+        if not self._has_postgres:
+            await self._engines.load()
+            await self._submit(_import_postgres)
+            self._has_postgres = True
+
+    def _postgres_context(
+        self, call: StatementCall, session: PostgresSession, parameters: Sequence[BoundParameter], start_ms: int
+    ) -> tuple[TableReader, TableQueryOptions]:
+        from iotdb_cluster.cluster.coordinator.tables.reader import PostgresReader
+        from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+        from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
+
+        catalog = SessionCatalog(session, TableAccess(self._node, call.session), self._node.meta.state.auth)
+        options = self._options(
+            call, start_ms, dialect=POSTGRES_DIALECT, session=session, catalog=catalog, parameters=tuple(parameters)
+        )
+        return PostgresReader(self._node, call.session, start_ms), options
+
+    def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
+        from iotdb_cluster.tables.select.execution import TableQueryOptions
+
+        settings, fragments = self._node.settings, self._node.meta.state.features.table_fragments
+        context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
+        return TableQueryOptions(
+            context, call.session.database, settings.table_query_pushdown, fragments=fragments, **specific
+        )
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]
@@ -99,26 +202,20 @@ class TableQueries:
             raise
 
     async def _start(
-        self, call: StatementCall, target_id: int | None, runner: QueryStepRunner
-    ) -> tuple[RowSource, RowBatch]:
+        self,
+        call: StatementCall,
+        create: Callable[[EngineConnection, int, Read | None], Execution],
+        runner: QueryStepRunner,
+    ) -> tuple[_TableRows, RowBatch]:
         node = self._node
         lease = await self._lease(call, runner)
         connection = lease.connection
-        from iotdb_cluster.cluster.coordinator.tables.reader import table_reader
-        from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
 
         async def run_read(read: ClusterRead) -> Any:
             return await runner.run_unbounded(read.steps, inline=read.inline)
 
         calls = NativeCalls(self._submit, run_read, connection.interrupt)
-        context = ParseContext(call.zone, runner.start_ms, node.settings.timestamp_precision)
-        fragments = node.meta.state.features.table_fragments
-        execution = Execution(
-            connection,
-            table_reader(node, call.session, runner.start_ms),
-            TableQueryOptions(context, call.session.database, node.settings.table_query_pushdown, target_id, fragments),
-            calls.request_input if node.world.workers.has_threads else None,
-        )
+        execution = create(connection, runner.start_ms, calls.request_input if node.world.workers.has_threads else None)
         reads = execution.start(call.text, call.fetch_rows)
         with self._requeue_if_exhausted(lease):
             step = await runner.run_unbounded(_advance(reads, None), submit=calls.run)
@@ -166,6 +263,11 @@ class TableQueries:
         return batch
 
 
+def _import_postgres() -> None:
+    import iotdb_cluster.cluster.coordinator.tables.arrow_results
+    import iotdb_cluster.tables.select.postgres.dialect  # noqa: F401
+
+
 async def _no_reads(_request: None) -> None:
     """Do nothing: expressions over devices are evaluated in memory and need no reads from the cluster."""
 
@@ -190,7 +292,7 @@ class _TableRows:
     """The `RowSource` of a table query."""
 
     def __init__(self, execution: Execution, fetch: Callable[[int], Awaitable[RowBatch]]) -> None:
-        self._execution, self._fetch = execution, fetch
+        self.execution, self._fetch = execution, fetch
         names, kinds = zip(*execution.columns, strict=True)
         self.header = ResultHeader(
             names,
@@ -203,7 +305,7 @@ class _TableRows:
 
     @property
     def ended(self) -> bool:
-        return self._execution.ended
+        return self.execution.ended
 
     async def fetch(self, rows: int) -> RowBatch:
         return await self._fetch(rows)

@@ -8,6 +8,7 @@ import pyarrow as pa
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.coordinator.tables.rollups.listing import rollup_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
@@ -16,7 +17,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.devices import table_devices, view_devices
-from iotdb_cluster.tables.errors import no_database_selected
+from iotdb_cluster.tables.errors import no_database_selected, unknown_table
 from iotdb_cluster.tables.fragment_scans import FragmentCursor
 from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.row_scans import RowCursor
@@ -27,18 +28,14 @@ from iotdb_cluster.tables.scans import (
     DeviceList,
     FragmentScan,
     RowScan,
-    TableReader,
     TableScan,
 )
 from iotdb_cluster.tables.state_scans import AggregateCursor, LatestCursor
 
 
-def table_reader(node: NodeContext, session: Session, now_ms: int) -> TableReader:
-    """Return a statement's table reader. Its requests must be served by a `StatementReads` for the same user."""
-    return _Reader(node, session, now_ms)
+class ClusterTableReader:
+    """A statement's `TableReader`. Its requests must be served by a `StatementReads` for the same user."""
 
-
-class _Reader:
     def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
         self._node = node
         self._access = TableAccess(node, session)
@@ -71,6 +68,8 @@ class _Reader:
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         if table.name == "queries":
             rows = list(map(self._query_row, (yield ListQueries())))
+        elif table.name == "materialized_views":
+            rows = yield from rollup_rows(self._node, self._access)
         elif table.name == "databases":
             rows = self._access.database_rows()
         else:
@@ -83,3 +82,13 @@ class _Reader:
         start = from_ms(query.start_ms, self._node.settings.timestamp_precision)
         seconds = max(0, self._now_ms - query.start_ms) / 1000
         return str(query.id), start, query.id // QUERY_IDS_PER_NODE, seconds, query.statement
+
+
+class PostgresReader(ClusterTableReader):
+    """The reader of a PostgreSQL session, in which the tables of the session's database form the schema `public`."""
+
+    def table(self, database: str | None, name: str) -> Table:
+        """Return a table. `database` is the name of its schema, if the query has one."""
+        if database not in (None, "public"):
+            raise unknown_table(database, name)
+        return super().table(None, name)

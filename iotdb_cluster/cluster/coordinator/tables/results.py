@@ -62,9 +62,10 @@ def catalog_result(
         text = f"CREATE DATABASE {system.quoted_name(database.name)} {system.ttl_clause(database.ttl_ms)}"
         return rows_result(("Database", "Create Database"), [(database.name, text)])
     table = access.table(statement.scope, None)
-    if table.is_system or (statement.only_view and table.view is None):
-        raise semantic_error(f"'{table.full_name}' is {'built in' if table.is_system else 'a table, not a view'}")
-    kind = "Table" if table.view is None else "View"
+    if table.is_system:
+        raise semantic_error(f"'{table.full_name}' is built in")
+    st.check_kind(table, statement.kind)
+    kind = "Table" if table.view is None and table.rollup is None else "View"
     return rows_result((kind, f"Create {kind}"), [(table.name, system.definition(table))])
 
 

@@ -15,6 +15,7 @@ from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.cluster.coordinator.read.scheduler import JobScheduler
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
@@ -27,6 +28,9 @@ from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColu
 from iotdb_cluster.cluster.coordinator.tables.influx_statements import InfluxStatements
 from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.tables.rollups.jobs import RollupJobs
+from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices
+from iotdb_cluster.cluster.coordinator.tables.rollups.statements import RollupStatements
 from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
@@ -66,6 +70,7 @@ class TableStatements:
         tree_statements: TreeStatements,
         privileges: PrivilegeChecker,
         audit: AuditLog,
+        scheduler: JobScheduler,
         next_query_id: Callable[[], int],
     ) -> None:
         node = self._node = services.node
@@ -74,10 +79,14 @@ class TableStatements:
         attributes = AttributeWriter(services.catalog, schema)
         self.influx = InfluxStatements(node, privileges, audit)
         self.writer = TableWriter(services, privileges, writes, attributes)
-        self._queries = TableQueries(services, queries)
-        self._inserts = TableInserts(node, self.writer, self._queries)
-        self._devices = DeviceStatements(services, schema, self._queries)
+        self.queries = TableQueries(services, queries)
+        self._inserts = TableInserts(node, self.writer, self.queries)
+        self._devices = DeviceStatements(services, schema, self.queries)
         self.dropped_columns = DroppedColumnPurger(node, services.catalog, schema, attributes)
+        refreshing = RefreshServices(
+            node, scheduler, queries, self.queries, services.catalog, schema, writes, next_query_id
+        )
+        self._rollups, self.rollup_jobs = RollupStatements(refreshing), RollupJobs(refreshing)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -130,7 +139,7 @@ class TableStatements:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
         match statement:
             case st.TableSelect(text):
-                return await self._queries.execute(replace(call, text=text))
+                return await self.queries.execute(replace(call, text=text))
             case st.TableInsertStatement():
                 await self._inserts.execute(call, statement, context)
                 return None
@@ -169,6 +178,10 @@ class TableStatements:
                 await self._run_audited(call, statement, self._devices.update)
             case st.Define():
                 return await self._run_audited(call, statement, self._define)
+            case st.CreateMaterializedView():
+                return await self._run_audited(call, statement, self._rollups.create, context)
+            case st.RefreshMaterializedView():
+                await self._rollups.refresh(call, statement)
             case st.Grant():
                 await self._run_audited(call, statement, self._grant)
         return None
@@ -196,6 +209,9 @@ class TableStatements:
             columns, warning = await self._columns(call, change, statement)
             change = structs.replace(change, columns=columns)
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
+        if before is not None:
+            st.check_kind(before, statement.kind)
+            warning = await self._rollups.prepare_change(call, before, change) or warning
         deadline = self._deadline()
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier

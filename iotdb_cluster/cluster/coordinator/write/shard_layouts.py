@@ -104,13 +104,14 @@ class ShardLayouts:
         node = self._node
         return from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
 
-    def is_exempt(self, partition: int) -> bool:
+    def is_exempt(self, database: DatabaseRef, partition: int) -> bool:
         """Return whether a partition is exempt from the partition limit: it is near the present, or being restored."""
         node = self._node
         if not node.meta.state.features.exempt_partitions:
             return False
         current = self.current_partition()
-        return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or bool(node.meta.state.restoring)
+        is_restored = node.meta.state.restoring or node.meta.state.is_staged(database.path)
+        return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or is_restored
 
     def proposed_slot(self, database: DatabaseRef, key: int) -> int:
         """Return the slot to propose for a new shard whose bucket is above 0."""

@@ -149,7 +149,10 @@ class ShardOpener:
                 )
             for partition in dict.fromkeys(part.partition for part in database_parts):
                 slot = self._catalog.partition_location(database, partition).slot
-                devices, exempt = tuple(hashes) if partition == first else (), self.layouts.is_exempt(partition)
+                devices, exempt = (
+                    tuple(hashes) if partition == first else (),
+                    self.layouts.is_exempt(database, partition),
+                )
                 listings[database, partition] = ListPartition(slot, *proposed, devices, exempt=exempt)
         return listings
 
@@ -187,7 +190,7 @@ class ShardOpener:
         if key_bucket(key):
             return ListPartition(self.layouts.proposed_slot(database, key))
         slot, layout = self._catalog.partition_location(database, key).slot, self.layouts.proposed_layout(database)
-        return ListPartition(slot, *layout, exempt=self.layouts.is_exempt(key))
+        return ListPartition(slot, *layout, exempt=self.layouts.is_exempt(database, key))
 
     async def _list_all(self, listings: Mapping[ShardRef, ListPartition], deadline: Deadline) -> _Outcomes:
         """List shards at their schema slots, and cache the layouts and rosters in the responses."""

@@ -46,7 +46,6 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
-from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.turns import next_turn
@@ -76,7 +75,7 @@ class BlockWriter:
         self._compared = ComparedEntries(node, self._shards.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
-        self.latencies = Durations()  # latency of each call
+        self.latencies = node.write_latencies
         self.rows = self.points = 0  # written since the start
         self.hot_devices = HotDeviceCounter(node.world.clock)
 

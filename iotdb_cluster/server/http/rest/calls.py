@@ -12,6 +12,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.handler import ClientHandler, Completion, InsertKind, Session
+from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.inserts import RestInsert
 
@@ -23,6 +24,9 @@ class CallService(Protocol):
 
     @property
     def handler(self) -> ClientHandler: ...
+
+    @property
+    def rejected_writes(self) -> RejectedWrites: ...
 
     def next_id(self, kind: str) -> int: ...
 
@@ -78,9 +82,13 @@ async def update(clients: CallService, session: Session, sql: str) -> Completion
     """Execute a statement that has no result set."""
     handler, query_id = clients.handler, clients.next_query_id()
     with session.account.watch(lambda: handler.cancel(query_id)):
-        done = await handler.execute(
-            session, sql, "update", fetch_rows=1, timeout_ms=handler.query_timeout_ms(), query_id=query_id
-        )
+        try:
+            done = await handler.execute(
+                session, sql, "update", fetch_rows=1, timeout_ms=handler.query_timeout_ms(), query_id=query_id
+            )
+        except CallerError as error:
+            clients.rejected_writes.add_statement(sql, session, error)
+            raise
     return done if isinstance(done, Completion) else None
 
 

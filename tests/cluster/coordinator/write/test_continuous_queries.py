@@ -8,8 +8,8 @@ from contextlib import closing
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read.continuous import is_permanent
 from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
+from iotdb_cluster.cluster.coordinator.read.scheduler import is_permanent
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Target, connect, rows_of, until

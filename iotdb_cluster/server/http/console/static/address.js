@@ -14,3 +14,7 @@ export function go(view, params, push = true) {
   if (push) history.pushState(null, "", address);
   else history.replaceState(null, "", address);
 }
+
+/** Returns the URL fragment of a view, for a link. Undefined parameters are omitted. */
+export const linkTo = (view, params) =>
+  `#${view}?${new URLSearchParams(Object.entries(params).filter(([, value]) => value !== undefined))}`;

@@ -1,5 +1,7 @@
 // DOM helpers. Strings are only ever set as text, so stored data cannot become markup.
 
+import { number } from "./formats.js";
+
 /**
  * Creates an element. In `options`, `on` has event listeners, `data` the dataset and `style` CSS properties. Other
  * keys are set as properties if the element has them, else as attributes. Null and false children are omitted.
@@ -43,6 +45,13 @@ const ICONS = {
   back: "M7 3 2.5 8 7 13M3 8h10.5",
   close: "m4 4 8 8m0-8-8 8",
   clock: "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2Zm0 3v3.2l2.2 1.4",
+  database: "M3 4c0-2.4 10-2.4 10 0s-10 2.4-10 0v8c0 2.4 10 2.4 10 0V4M3 8c0 2.4 10 2.4 10 0",
+  filter: "M2.5 3h11L9.5 8.2V13l-3-1.5V8.2Z",
+  fleet: "m8 2 6 3-6 3-6-3ZM2 8l6 3 6-3M2 11l6 3 6-3",
+  previous: "M10 3.5 5.5 8l4.5 4.5",
+  reload: "M13 8a5 5 0 1 1-1.6-3.7L13 6m0-3.5V6H9.5",
+  table: "M2.5 3h11v10h-11ZM2.5 6.5h11M6.5 6.5V13",
+  zoomOut: "M7 2.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9ZM10.4 10.4l3.4 3.4M5 7h4",
   moon: "M13 9.6A5.6 5.6 0 0 1 6.4 3 5.6 5.6 0 1 0 13 9.6Z",
   open: "m6 3.5 4.5 4.5L6 12.5",
   out: "M6.5 2.5h-4v11h4M6 8h7.5M10.5 4.8 13.7 8l-3.2 3.2",
@@ -82,4 +91,64 @@ export function note(text, isError = false) {
 /** Creates an empty-state placeholder with a title and advice. */
 export function empty(title, ...children) {
   return make("div", { class: "empty" }, make("h2", {}, title), ...children);
+}
+
+const CONTROLS = "a, button, input, select, summary";
+
+/** Replaces all children like `fill`, and moves the keyboard focus to the corresponding new control. */
+export function refill(element, ...children) {
+  const focused = [...element.querySelectorAll(CONTROLS)].indexOf(document.activeElement);
+  fill(element, ...children);
+  if (focused < 0) return;
+  const controls = [...element.querySelectorAll(CONTROLS)].slice(0, focused + 1);
+  controls.findLast((control) => !control.disabled)?.focus({ preventScroll: true });
+}
+
+/** Creates a drop-down list of [value, text] pairs. `onChange` receives the chosen value. */
+export function dropDown(label, choices, selected, onChange) {
+  const options = choices.map(([value, text]) => make("option", { selected: value === selected }, text));
+  const change = (event) => onChange(choices[event.target.selectedIndex][0]);
+  return make("select", { "aria-label": label, on: { change } }, options);
+}
+
+/** Creates "21–40 of 5,000" between two buttons, or returns false for a single page. Pages count from 0. */
+export function pager({ page, size, total }, onChange) {
+  const [first, last, all] = [page * size + 1, Math.min(total, (page + 1) * size), total].map(number);
+  const step = (label, symbol, target) =>
+    button(label, () => onChange(target), {
+      symbol,
+      bare: true,
+      class: "quiet",
+      disabled: target < 0 || target * size >= total,
+    });
+  return (
+    total > size &&
+    make(
+      "span",
+      { class: "pager" },
+      step("Previous page", "previous", page - 1),
+      `${first}–${last} of ${all}`,
+      step("Next page", "open", page + 1),
+    )
+  );
+}
+
+/** Creates a table from its headings and rows of cell contents. */
+export function grid(headings, rows) {
+  const row = (tag, cells) =>
+    make(
+      "tr",
+      {},
+      cells.map((cell) => make(tag, {}, cell)),
+    );
+  return make(
+    "table",
+    { class: "grid" },
+    make("thead", {}, row("th", headings)),
+    make(
+      "tbody",
+      {},
+      rows.map((cells) => row("td", cells)),
+    ),
+  );
 }

@@ -6,6 +6,7 @@ const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 
 /** Formats a value with six significant digits, or in full if it is an integer. */
 export function number(value) {
+  if (typeof value === "bigint") return integerFormat.format(value);
   if (typeof value !== "number") return String(value);
   if (!Number.isFinite(value)) return String(value);
   const size = Math.abs(value);
@@ -38,6 +39,7 @@ const THOUSANDS = [
 /** Formats numeric axis ticks that are `step` apart, with enough digits to distinguish them. */
 export function numberTicks(values, step) {
   const largest = Math.max(...values.map(Math.abs));
+  if (largest >= 1e15 || step < 1e-12) return values.map(number);
   const [size, unit] = THOUSANDS.find(
     ([scale]) => scale === 1 || (largest >= Math.max(scale, 10_000) && step >= scale / 10),
   );
@@ -78,7 +80,8 @@ export function age(ms) {
 const twoDigits = (value) => String(value).padStart(2, "0");
 
 /** Formats a time in ms in the browser's zone, as 2026-12-24 18:30:05 with any fraction of a second. */
-export const formatTime = (ms) => formatTimestamp(Math.round(ms * 1000), 1000);
+export const formatTime = (ms) =>
+  Number.isInteger(ms) ? formatTimestamp(ms, 1) : formatTimestamp(Math.round(ms * 1000), 1000);
 
 /** Formats a timestamp in the browser's zone at full precision. */
 export function formatTimestamp(time, unitsPerMs) {
@@ -109,17 +112,19 @@ const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
 
 /** Formats time axis ticks that are `step` ms apart, showing only the parts that change. */
 export function ticks(times, step) {
-  let day = "";
+  let [day, year] = ["", new Date().getFullYear()];
   return times.map((ms) => {
     const dateTime = new Date(ms);
     const date = `${dateTime.getDate()} ${MONTHS[dateTime.getMonth()]}`;
-    if (step >= 27 * 86_400_000)
-      return dateTime.getMonth() ? MONTHS[dateTime.getMonth()] : String(dateTime.getFullYear());
-    if (step >= 86_400_000) return date;
+    const newYear = dateTime.getFullYear() === year ? "" : dateTime.getFullYear();
+    year = dateTime.getFullYear();
+    if (step >= 360 * 86_400_000) return String(year);
+    if (step >= 27 * 86_400_000) return `${MONTHS[dateTime.getMonth()]}\n${newYear}`;
+    if (step >= 86_400_000) return `${date}\n${newYear}`;
     const seconds = step < 60_000 ? `:${twoDigits(dateTime.getSeconds())}` : "";
     const fraction = step < 1000 ? `.${String(dateTime.getMilliseconds()).padStart(3, "0")}` : "";
     const clock = `${twoDigits(dateTime.getHours())}:${twoDigits(dateTime.getMinutes())}${seconds}${fraction}`;
-    const line = date === day ? clock : `${clock}\n${date}`;
+    const line = date === day ? clock : `${clock}\n${date} ${newYear}`.trim();
     day = date;
     return line;
   });
@@ -127,3 +132,25 @@ export function ticks(times, step) {
 
 export const countOf = (count, singular, plural = `${singular}s`) =>
   `${integerFormat.format(count)} ${count === 1 ? singular : plural}`;
+
+export const hasValue = (value) => value !== null && value !== undefined;
+
+export const isNumeric = (type) => ["INT32", "INT64", "FLOAT", "DOUBLE"].includes(type);
+
+/** Compares names so that truck2 precedes truck10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/** Formats the value of a tag so that null and the empty string are visible. */
+export const tagText = (value) => (value === null ? "(null)" : value === "" ? "(empty)" : String(value));
+
+/** Formats a DATE, which the node sends as the integer yyyymmdd. */
+export const isoDate = (date) =>
+  String(date)
+    .padStart(8, "0")
+    .replace(/(\d\d)(\d\d)$/, "-$1-$2");
+
+/** Converts a TIMESTAMP or a DATE to a string, and returns values of other types unchanged. */
+export function readable(value, type, unitsPerMs, formatter = formatTimestamp) {
+  if (!hasValue(value) || !["TIMESTAMP", "DATE"].includes(type) || !/^-?\d+$/.test(value)) return value;
+  return type === "DATE" ? isoDate(value) : formatter(value, unitsPerMs);
+}

@@ -44,12 +44,12 @@ function showBar() {
   bar.hidden = false;
 }
 
-const lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
+let lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
 
 function route() {
   if (user() === null) return;
   const { view: requested, params } = currentLocation();
-  const name = requested in VIEWS ? requested : "explore";
+  const name = Object.hasOwn(VIEWS, requested) ? requested : "explore";
   if (activeView?.name === name) {
     activeView.follow?.(params);
     return;
@@ -59,6 +59,9 @@ function route() {
     go(name, lastParams[name], false);
     return show(name, currentLocation().params);
   }
+  // Query starts in the database that is being explored.
+  if (name === "query" && !params.toString() && lastParams.explore?.has("database"))
+    params.set("database", lastParams.explore.get("database"));
   show(name, params);
 }
 
@@ -84,6 +87,7 @@ function begin() {
   activeView?.leave?.();
   activeView = null;
   if (user() === null) {
+    lastParams = {};
     bar.hidden = true;
     view.className = "";
     showLogin(view, begin);

@@ -4,6 +4,8 @@
 import { parse } from "./json.js";
 
 const LOGIN = "iotdb.login";
+export const DENIED = 803; // the code of a missing privilege
+const TIMESTAMP_MAX = 9n * 10n ** 18n; // leaves space for a window below the limit of 64 bits
 const base = new URL("..", document.baseURI);
 
 /** An error response from the node. `code` is the status code for 1.0+ clients in docs/status-codes.md. */
@@ -68,11 +70,9 @@ export async function call(path, body = {}, signal = undefined) {
  * `more`. With a `database`, the SQL is that of the table model.
  */
 export async function rows(sql, limit = 1000, signal = undefined, database = undefined) {
-  const ofTables = database !== undefined;
-  const path = ofTables ? "console/table-query" : "console/query";
+  const path = database === undefined ? "console/query" : "console/table-query";
   const result = await call(path, { sql, row_limit: limit, database }, signal);
   return {
-    ofTables,
     names: result.expressions ?? result.column_names ?? [],
     types: result.data_types,
     times: result.timestamps,
@@ -81,14 +81,19 @@ export async function rows(sql, limit = 1000, signal = undefined, database = und
   };
 }
 
-/** Runs a query and returns its rows as objects keyed by column name. */
-export async function table(sql, limit = 1000, signal = undefined) {
-  const { names, columns, more } = await rows(sql, limit, signal);
-  const records = (columns[0] ?? []).map((_, row) =>
-    Object.fromEntries(names.map((name, column) => [name, columns[column][row]])),
-  );
-  return Object.assign(records, { more });
+const transpose = (columns) => (columns[0] ?? []).map((_, row) => columns.map((column) => column[row]));
+
+/** Runs a query like `rows`, and returns each row as an array. */
+export const tuples = async (...query) => transpose((await rows(...query)).columns);
+
+/** Runs a query like `rows`, and returns each row as an object keyed by column name. */
+export async function records(...query) {
+  const { names, columns } = await rows(...query);
+  return transpose(columns).map((cells) => Object.fromEntries(names.map((name, index) => [name, cells[index]])));
 }
+
+/** Runs a query and returns its first cell. */
+export const scalar = async (sql, signal, database) => (await rows(sql, 1, signal, database)).columns[0]?.[0];
 
 export const executeUpdate = (sql, database = undefined) =>
   call(database === undefined ? "rest/v2/nonQuery" : "rest/table/v1/nonQuery", { sql, database });
@@ -97,7 +102,7 @@ let precision;
 
 /** Returns the number of timestamp units per millisecond. */
 export async function perMs() {
-  precision ??= table("SHOW VARIABLES").then((variables) => {
+  precision ??= records("SHOW VARIABLES").then((variables) => {
     const unit = variables.find((variable) => variable.Variable === "TimestampPrecision")?.Value;
     return { us: 1000, ns: 1_000_000 }[unit] ?? 1;
   });
@@ -112,7 +117,8 @@ export async function perMs() {
 /** Converts fractional milliseconds to a timestamp literal. */
 export function toTimestamp(ms, unitsPerMs) {
   const full = Math.floor(ms);
-  return String(BigInt(full) * BigInt(unitsPerMs) + BigInt(Math.round((ms - full) * unitsPerMs)));
+  const timestamp = BigInt(full) * BigInt(unitsPerMs) + BigInt(Math.round((ms - full) * unitsPerMs));
+  return String(timestamp > TIMESTAMP_MAX ? TIMESTAMP_MAX : timestamp < -TIMESTAMP_MAX ? -TIMESTAMP_MAX : timestamp);
 }
 
 /** Converts a timestamp to fractional milliseconds. */

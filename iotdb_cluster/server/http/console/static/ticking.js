@@ -1,4 +1,4 @@
-// Polling that pauses while the page is hidden.
+// Timers for polling and for reacting to input.
 
 /**
  * Runs `work(signal)` now, and again `pause()` ms after each run, but never while the page is hidden.
@@ -20,4 +20,17 @@ export function repeat(work, pause) {
     controller.abort();
     clearTimeout(timer);
   };
+}
+
+const DEBOUNCE_MS = 200;
+
+/** Returns a function that runs `work` once its calls have paused. Its `cancel()` discards a pending run. */
+export function debounce(work) {
+  let timer;
+  const cancel = () => clearTimeout(timer);
+  const schedule = (...parameters) => {
+    cancel();
+    timer = setTimeout(work, DEBOUNCE_MS, ...parameters);
+  };
+  return Object.assign(schedule, { cancel });
 }

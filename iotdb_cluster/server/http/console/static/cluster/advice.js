@@ -95,8 +95,17 @@ function* activityAdvice({ migration, warnings, queries }) {
   }
 }
 
+function* rollupAdvice({ rollups }) {
+  const failing = rollups
+    .filter(({ state }) => state === "FAILING")
+    .map((view) => `${view.database}.${view.table_name}`);
+  if (failing.length) yield { what: `${listNames(failing)} cannot be refreshed`, todo: "See the error under Rollups." };
+}
+
 /** Returns advice about the cluster as [{ what, todo, bad }], the most severe first. */
 export function adviceOn(cluster) {
-  const advice = [nodeAdvice, groupAdvice, diskAdvice, activityAdvice].flatMap((part) => [...part(cluster)]);
+  const advice = [nodeAdvice, groupAdvice, diskAdvice, activityAdvice, rollupAdvice].flatMap((part) => [
+    ...part(cluster),
+  ]);
   return advice.sort((a, b) => Boolean(b.bad) - Boolean(a.bad));
 }

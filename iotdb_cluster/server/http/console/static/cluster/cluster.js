@@ -1,10 +1,11 @@
 // The Cluster view: the health of the cluster and the load on each node.
 
 import { button, empty, fill, make, makeSvg } from "../dom.js";
-import { bytes, countOf, short, span } from "../formats.js";
-import { NodeUnreachable, RequestError, call, user } from "../server.js";
+import { age, bytes, countOf, formatTime, short, span } from "../formats.js";
+import { DENIED, NodeUnreachable, RequestError, call, user } from "../server.js";
 import { repeat } from "../ticking.js";
 import { adviceOn, fromDoctor } from "./advice.js";
+import { listRollups, showRejected, showRollups, showStorage } from "./data.js";
 import { showMoves } from "./moves.js";
 import { showGroups, showNodes } from "./nodes.js";
 import { runningQueries, showQueries } from "./queries.js";
@@ -12,8 +13,8 @@ import { Rates, secondsUntilFull } from "./rates.js";
 import { showSlots } from "./slots.js";
 
 const POLL_MS = 5_000;
+const FORECAST_S_MAX = 365 * 86_400;
 const FIRST_POLL_MS = 1_000; // delay before the second poll, which gives the first rates
-const DENIED = 803; // the code of a missing privilege
 
 /** Names each node, by its host if that is unique, and sets `address` to its client address. */
 function nameNodes(nodes) {
@@ -65,6 +66,9 @@ function clusterOf(overview, queries, rates) {
     lasting: secondsUntilFull(nodes),
     groups: [...groups.values()].sort((a, b) => a.id - b.id),
     findings: overview.findings,
+    storage: overview.load.storage ?? [],
+    rejected: overview.load.rejected_writes ?? [],
+    backup: overview.load.last_backup,
     busiest: overview.hottest.devices ?? [],
     migration: overview.migration,
     snapshots: overview.snapshots.snapshots ?? [],
@@ -131,14 +135,24 @@ const tile = (title, value, detail, values) =>
 export function showCluster(view) {
   const rates = new Rates();
   const parts = Object.fromEntries(
-    ["verdict", "checkup", "tiles", "moves", "nodes", "slots", "queries", "busiest"].map((name) => [
-      name,
-      make("section", { class: `${name} card` }),
-    ]),
+    [
+      "verdict",
+      "checkup",
+      "tiles",
+      "moves",
+      "nodes",
+      "slots",
+      "queries",
+      "busiest",
+      "storage",
+      "rejected",
+      "rollups",
+    ].map((name) => [name, make("section", { class: `${name} card` })]),
   );
   parts.tiles.className = "tiles";
   parts.moves.hidden = parts.checkup.hidden = true;
   let nodes = [];
+  let rollups = [];
   const groups = make("div");
   const details = make("details", { class: "card groups" }, make("summary", {}, "Groups and their leaders"), groups);
   fill(
@@ -148,13 +162,14 @@ export function showCluster(view) {
     parts.tiles,
     parts.moves,
     parts.nodes,
+    make("div", { class: "pair" }, parts.storage, make("div", { class: "stack" }, parts.rejected, parts.rollups)),
     make("div", { class: "pair" }, parts.slots, make("div", { class: "stack" }, parts.queries, parts.busiest)),
     details,
   );
   fill(parts.verdict, make("p", { class: "soft" }, "contacting the nodes ..."));
 
   function showVerdict(cluster) {
-    const advice = adviceOn(cluster);
+    const advice = adviceOn({ ...cluster, rollups });
     const worst = advice.some((item) => item.bad) ? "bad" : advice.length ? "warn" : "good";
     const title = advice.length ? `${countOf(advice.length, "issue")} to review` : "The cluster is healthy";
     const facts = `${countOf(cluster.nodes.length, "node")}, ${countOf(cluster.replication, "replica")} of all data`;
@@ -189,11 +204,12 @@ export function showCluster(view) {
     }
   }
 
-  function showTiles({ nodes, all, lasting }) {
+  function showTiles({ nodes, all, lasting, backup }) {
     const free = nodes.filter((node) => node.figures.disk_free_bytes !== undefined);
     const fullest = free.reduce((a, b) => (a && a.figures.disk_free_bytes <= b.figures.disk_free_bytes ? a : b), null);
     const secondsLeft = Math.min(...lasting.values());
-    const forecast = secondsLeft < Infinity ? `the first disk will be full in ${span(secondsLeft)}` : "of all nodes";
+    const forecast =
+      secondsLeft < FORECAST_S_MAX ? `the first disk will be full in ${span(secondsLeft)}` : "of all nodes";
     const value = (rate) => (rate === null ? "–" : short(rate < 10 ? Math.round(rate * 10) / 10 : Math.round(rate)));
     fill(
       parts.tiles,
@@ -206,6 +222,13 @@ export function showCluster(view) {
         rates.curves.cpu,
       ),
       tile("Least free disk", fullest ? bytes(fullest.figures.disk_free_bytes) : "–", forecast),
+      backup
+        ? tile(
+            "Last backup",
+            age(backup.taken_ms),
+            `${formatTime(backup.taken_ms).slice(0, 16)}, ${bytes(backup.bytes)}`,
+          )
+        : tile("Last backup", "none", "see docs/backup.md"),
     );
   }
 
@@ -219,11 +242,23 @@ export function showCluster(view) {
     showSlots(parts.slots, cluster);
     showGroups(groups, cluster);
     showBusiest(parts.busiest, cluster.busiest);
+    showStorage(parts.storage, cluster.storage);
+    showRejected(parts.rejected, cluster.rejected);
+  }
+
+  /** Updates the rollups apart from the overview, because their query can wait for a group without a leader. */
+  async function refreshRollups(signal) {
+    try {
+      rollups = await listRollups(signal);
+      showRollups(parts.rollups, rollups);
+    } catch (error) {
+      showRollups(parts.rollups, [], error);
+    }
   }
 
   function showDenied() {
     const grant = `GRANT MAINTAIN ON root.** TO USER ${user()}`;
-    for (const part of [parts.tiles, parts.moves, parts.nodes, parts.slots, parts.busiest, details]) part.hidden = true;
+    for (const part of [...Object.values(parts), details]) part.hidden = part !== parts.verdict;
     fill(
       parts.verdict,
       empty(
@@ -258,5 +293,6 @@ export function showCluster(view) {
   }
 
   const end = repeat(refresh, () => (rates.curves.cpu.length ? POLL_MS : FIRST_POLL_MS));
-  return { leave: end };
+  const endRollups = repeat(refreshRollups, () => POLL_MS);
+  return { leave: () => (end(), endRollups()) };
 }

@@ -45,10 +45,11 @@ export function showMoves(parent, { migration, snapshots, nodes }) {
     ? `Change ${change.id}: ${change.kind} of ${nameById(change.node)}${change.paused ? ", paused" : ""}`
     : "In progress";
   const steps = (migration.steps ?? []).slice(0, 5).map((step) => make("li", { class: "soft" }, `next: ${step}`));
+  const timeLeft = migration.left_s > 0 ? `, about ${span(migration.left_s)} remaining` : "";
   fill(
     parent,
     make("h2", {}, title),
-    change && make("p", { class: "soft" }, `${countOf(migration.slots_left, "slot")} left to move`),
+    change && make("p", { class: "soft" }, `${countOf(migration.slots_left, "slot")} left to move${timeLeft}`),
     make("ul", { class: "moves" }, moves, copies, steps),
   );
 }

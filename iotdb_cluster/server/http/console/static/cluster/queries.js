@@ -2,14 +2,14 @@
 
 import { button, fill, make, note } from "../dom.js";
 import { span } from "../formats.js";
-import { executeUpdate, table } from "../server.js";
+import { executeUpdate, records } from "../server.js";
 
 const SLOW_S = 5;
 const LIST_QUERIES = "show query processlist";
 
 /** Returns the running queries as [{ id, node, seconds, sql }]. */
 export async function runningQueries(signal) {
-  const running = await table(LIST_QUERIES, 200, signal);
+  const running = await records(LIST_QUERIES, 200, signal);
   return running
     .map((query) => ({
       id: String(query.QueryId),

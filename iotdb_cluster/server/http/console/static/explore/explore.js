@@ -1,285 +1,362 @@
-// The Explore view, for finding series and charting them.
+// The Explore view, which charts fields and series without SQL.
 
-import { button, empty, fill, make, note } from "../dom.js";
-import { age, formatTime, isoTimestamp } from "../formats.js";
-import { csv, fileName, save } from "../save.js";
-import { table } from "../server.js";
+import { linkTo } from "../address.js";
+import { Chart } from "../chart/chart.js";
+import { markOf } from "../chart/colors.js";
+import { TIME_MAX, TIME_MIN, labelOf, rangeAround } from "../chart/picture.js";
+import { button, fill, make } from "../dom.js";
+import { age, formatTime } from "../formats.js";
+import { Sidebar } from "../schema/sidebar.js";
+import { databaseRowId, tableRowId } from "../schema/table_nodes.js";
 import { repeat } from "../ticking.js";
-import { Chart } from "./chart.js";
-import { Legend, markOf } from "./legend.js";
-import { extent, load, loadNew } from "./points.js";
-import { HOUR, RECENT_RANGES, rangeOf, writeRange } from "./ranges.js";
-import { makeSearch } from "./search.js";
-import { cachedNewest, newestOf, resolve } from "./series.js";
+import { modeOf, showBuilder } from "./builder.js";
+import { load, loadNew, loadOutline } from "./points.js";
+import { firstRange, rangeOf, recentBounds, writeRange } from "./ranges.js";
+import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
+import { showSilent } from "./silent.js";
+import { TableSource } from "./table_source.js";
 import { makeToolbar } from "./toolbar.js";
+import { TreeSource } from "./tree_source.js";
+import { welcome } from "./welcome.js";
 
-const LIVE_MS_MIN = 2_000;
-const LIVE_MS_MAX = 60_000;
-const NEWEST_MS = 5_000;
-const FULL_RELOAD_MS = 300_000; // interval between full reloads, because points may arrive late
+const [LIVE_MS_MIN, LIVE_MS_MAX] = [2_000, 60_000];
+// A live chart is reloaded for late points and new devices, after a pause of RELOAD_FACTOR times the last load.
+const [RELOAD_MS_MIN, RELOAD_MS_MAX, RELOAD_FACTOR] = [15_000, 300_000, 100];
+const PICTURES_MAX = 20;
 
-const spanOf = (range) => RECENT_RANGES.find(([name]) => name === range.last)[2];
+const subjectOf = ({ paths, table, fields, filters }) => JSON.stringify([paths, table, fields, filters]);
+const notice = (text) => make("p", { class: "soft" }, text);
 
 export function showExplore(view, params, updateUrl) {
-  let picked = params.getAll("s");
-  let range = rangeOf(params);
-  let picture = null;
-  let reloadedAt = 0;
-  let newestAt = 0;
-  let controller = new AbortController();
-  let stopLive = () => {};
-  let steps = 0; // range changes since this view was opened, which limit how far "back" goes
+  const explorer = new Explorer(view, params, updateUrl);
+  return { follow: (newParams) => explorer.follow(newParams), leave: () => explorer.close() };
+}
 
-  const side = make("aside", { class: "side card", id: "series" });
-  const tools = make("div", { class: "tools" });
-  const message = make("div", { class: "message" });
-  const plot = make("div", {
-    class: "plot",
-    tabIndex: 0,
-    role: "img",
-    "aria-label": "Chart. Arrows move in time, + and - zoom, Backspace goes back.",
-    on: { keydown: onKeyDown },
-  });
-  const list = make("div", { class: "legend" });
-  const stage = make("section", { class: "stage card" }, tools, message, plot, list);
-  const opener = button("Series", () => view.classList.toggle("picking"), { symbol: "tree", class: "opener" });
-  fill(view, opener, side, stage);
+class Explorer {
+  source = null;
+  picture = null; // of the current selection, possibly for another range
+  pictures = new Map(); // URL parameters -> picture, shown while a view that the user returns to is loading
+  steps = 0; // history entries since this view was opened, which limit how far "Back" goes
 
-  const legend = new Legend(list, {
-    toggle: (path) => (chart.toggle(path), legend.show(picture, chart.hidden)),
-    drop: pick,
-  });
-  const chart = new Chart(plot, {
-    zoomed: (from, to) => choose({ from: Math.floor(from), to: Math.ceil(to) }),
-    pointed: (index) => legend.point(index),
-  });
-  const toolbar = makeToolbar(tools, { chosen: choose, back: () => history.back(), csv: saveCsv, png: savePng, share });
-  const search = makeSearch(side, pick);
-
-  function saveState(push) {
-    const newParams = new URLSearchParams(picked.map((path) => ["s", path]));
-    writeRange(newParams, range);
-    updateUrl(newParams, push);
+  constructor(view, params, updateUrl) {
+    Object.assign(this, { updateUrl, selection: selectionOf(params), range: rangeOf(params) });
+    for (const name of ["builder", "message", "silent"]) this[name] = make("div", { class: name });
+    const back = () => this.steps > 0 && history.back();
+    const chosen = (range) => this.navigate(this.selection, range);
+    this.chart = new Chart({ zoomed: chosen, actionOf: (series) => this.actionOf(series) });
+    this.chart.parent.addEventListener("keydown", ({ key }) => key === "Backspace" && back());
+    const [side, tools] = [make("aside", { class: "side card" }), make("div", { class: "tools range" })];
+    this.toolbar = makeToolbar(tools, this.chart, { chosen, back });
+    this.stage = make(
+      "section",
+      { class: "stage card", data: { shows: "message" } },
+      this.builder,
+      tools,
+      this.message,
+      this.chart.elements,
+      this.silent,
+    );
+    const opener = button("Browse", () => view.classList.toggle("picking"), { symbol: "tree", class: "opener" });
+    fill(view, opener, side, this.stage);
+    this.sidebar = new Sidebar(side, {
+      onSeries: (path) => this.togglePath(path),
+      onField: (table, field) => this.toggleInTable(table, "fields", field),
+      onValue: (table, column, value) => this.toggleInTable(table, "filters", [column, value]),
+      onPreview: (table) => location.assign(linkTo("query", { database: table.database, preview: table.name })),
+      isOpen: (id) => this.contains(id),
+    });
+    this.draw();
   }
 
-  function pick(path) {
-    const drawn = picked.length && picture ? picture.lines.map((line) => line.series.path) : [];
-    if (picked.includes(path)) picked = picked.filter((other) => other !== path);
-    else if (drawn.includes(path))
-      picked = drawn.filter((other) => other !== path); // expand the pattern, without this series
-    else picked = [...picked, path];
-    saveState(false);
-    draw();
+  close() {
+    this.stop();
+    this.sidebar.close();
+    this.chart.close();
   }
 
-  function choose(next) {
-    range = next;
-    steps += 1;
-    saveState(true);
-    draw();
+  stop() {
+    this.stopPolling?.();
+    this.controller?.abort();
   }
 
-  /** Resolves the selected range to { from, to } in ms. */
-  async function bounds(series, signal) {
-    if (range.last) return { from: Date.now() - spanOf(range), to: Date.now() };
-    return range.all ? extent(series, signal) : range;
+  /** Returns whether a branch of the sidebar leads to something that is selected. */
+  contains(id) {
+    const { paths, table, filters } = this.selection;
+    if (!table) return paths.some((path) => path.startsWith(`${id}.`));
+    return [
+      databaseRowId(table.database),
+      tableRowId(table),
+      ...filters.map(([column]) => tableRowId(table, column)),
+    ].includes(id);
   }
 
-  async function draw() {
-    stopLive();
-    controller.abort();
-    controller = new AbortController();
-    const { signal } = controller;
-    stage.classList.toggle("blank", !picked.length);
-    if (!picked.length) {
-      search.mark(new Map());
-      const hint = "Choose one or more on the left, or type a pattern such as root.**.temperature and press Enter.";
-      const devices = make("div", { class: "devices" });
-      fill(message, empty("Pick a series", make("p", { class: "soft" }, hint), devices));
-      offerDevices(devices);
-      return;
-    }
-    stage.classList.add("busy");
-    try {
-      const { series, missing, more } = await resolve(picked, signal);
-      if (!series.length) throw new Error(`series not found or not readable: ${missing.join(", ")}`);
-      range ??= await firstRange(series, signal);
-      const timeBounds = await bounds(series, signal);
-      if (timeBounds === null) throw new Error("there are no points yet");
-      show(await load(series, timeBounds, plot.clientWidth, signal));
-      reloadedAt = Date.now();
-      fill(
-        message,
-        more &&
-          make(
-            "p",
-            { class: "soft" },
-            `Only the first ${series.length} series are shown: remove some, or use a narrower pattern.`,
-          ),
+  togglePath(path) {
+    const { paths, table } = this.selection;
+    if (table) return this.navigate({ ...NOTHING, paths: [path] }, null);
+    // Removing one series of a pattern replaces the pattern with the other charted series.
+    const drawn = this.picture?.lines.map(({ series }) => series.id) ?? [];
+    this.change({ paths: toggled(!paths.includes(path) && drawn.includes(path) ? drawn : paths, path) });
+  }
+
+  toggleInTable(table, list, item) {
+    const current = this.selection.table;
+    if (!current || tableRowId(current) !== tableRowId(table))
+      return this.navigate({ ...NOTHING, table, [list]: [item] }, null);
+    const items = toggled(this.selection[list], item);
+    this.change(list === "fields" && !items.length ? NOTHING : { [list]: items });
+  }
+
+  /** Returns the legend's button for a series. */
+  actionOf(series) {
+    if (!series.filters)
+      return (
+        !this.picture.plan.isMean && {
+          label: `Remove ${series.id}`,
+          symbol: "close",
+          run: () => this.togglePath(series.id),
+        }
       );
-      if (!picture.times.length) await suggestLatest(series, signal);
-      if (range.last) stopLive = repeat(refreshLive, pause);
-    } catch (error) {
-      if (error.name !== "AbortError")
-        fill(message, make("p", { class: "wrong" }, error.message), button("Try again", draw));
-    }
-    if (!signal.aborted) stage.classList.remove("busy");
-  }
-
-  /** Suggests a few devices on the empty view. Choosing one charts all its series. */
-  async function offerDevices(container) {
-    const devices = await table("SHOW DEVICES root.** LIMIT 5").catch(() => []);
-    const deviceButton = ({ Device: device }) => button(device.replace(/^root\./, ""), () => pick(`${device}.*`));
-    if (devices.length)
-      fill(container, make("span", { class: "soft" }, "Or a whole device:"), devices.map(deviceButton));
-  }
-
-  function show(next) {
-    picture = next;
-    chart.show(picture);
-    legend.show(picture, chart.hidden);
-    toolbar.show(range, picture, { canBack: steps > 0 });
-    refreshNewest();
-    search.mark(new Map(picture.lines.map((line, index) => [line.series.path, markOf(line, index)])));
-  }
-
-  async function refreshNewest() {
-    const isCached = picture.lines.every((line) => cachedNewest(line.series.path));
-    if (isCached && Date.now() - newestAt < NEWEST_MS) return legend.point(null);
-    newestAt = Date.now();
-    await newestOf(picture.lines.map((line) => line.series.path)).catch(() => {}); // keep the cached points
-    legend.point(null);
-  }
-
-  /** Chooses the initial range: up to the last hour if that has points, or else all time. */
-  async function firstRange(series, signal) {
-    const dataRange = await extent(series, signal);
-    const now = Date.now();
-    if (!dataRange || dataRange.to < now - HOUR || dataRange.to > now + HOUR) return { all: true };
-    const [name] = RECENT_RANGES.find(([, , span]) => span >= Math.min(HOUR, now - dataRange.from));
-    return { last: name };
-  }
-
-  /** Shows where the series do have points when the selected range is empty. */
-  async function suggestLatest(series, signal) {
-    const points = [
-      ...(
-        await newestOf(
-          series.map((item) => item.path),
-          signal,
-        )
-      ).values(),
-    ];
-    if (!points.length) return;
-    const newest = Math.max(...points.map((item) => item.time));
-    const around = Math.max(60_000, (picture.to - picture.from) / 2);
-    fill(
-      message,
-      make("p", {}, `No points in this range. The latest is at ${formatTime(newest)}, ${age(newest)}.`),
-      button("Go to latest", () => choose({ from: Math.floor(newest - around), to: Math.ceil(newest + around / 10) })),
+    const others = this.selection.filters.filter(([column]) => !series.filters.some(([key]) => key === column));
+    const run = () => this.change({ filters: [...others, ...series.filters], mode: null, by: null });
+    return (
+      series.filters.length > 0 &&
+      this.source?.deviceCount > 1 && { label: `Show only ${labelOf(series)}`, symbol: "filter", run }
     );
   }
 
-  const pause = () => Math.min(LIVE_MS_MAX, Math.max(LIVE_MS_MIN, picture.step || spanOf(range) / plot.clientWidth));
-
-  async function refreshLive(signal) {
-    if (
-      !picture.times.length ||
-      Date.now() - reloadedAt > FULL_RELOAD_MS ||
-      (picture.raw && picture.times.length > 4 * plot.clientWidth)
-    ) {
-      if (Date.now() - reloadedAt > LIVE_MS_MIN) await reload(signal);
-      return;
-    }
-    if (Date.now() - picture.to < LIVE_MS_MIN / 2) return;
-    await tryRefresh(async () => {
-      const next = await loadNew(picture, await bounds(), signal);
-      if (!signal.aborted) show(next);
-    });
+  change(part, range = this.range) {
+    const selection = { ...this.selection, page: 0, ...part };
+    if (selection.table || selection.paths.length) this.navigate(selection, range);
+    else this.navigate(NOTHING, null);
   }
 
-  const reload = (signal) =>
-    tryRefresh(async () => {
-      const next = await load(
-        picture.lines.map((line) => line.series),
-        await bounds(),
-        plot.clientWidth,
+  navigate(selection, range) {
+    const before = location.hash;
+    this.select(selection, range);
+    this.updateUrl(this.params(), true);
+    if (location.hash !== before) this.steps += 1;
+    this.draw();
+  }
+
+  follow(params) {
+    this.steps = Math.max(0, this.steps - 1);
+    this.select(selectionOf(params), rangeOf(params));
+    if (!this.source) this.sidebar.reload(); // opens the branches of the new selection
+    this.draw();
+  }
+
+  select(selection, range) {
+    if (String(paramsOf(selection)) !== String(paramsOf(this.selection))) this.picture = null;
+    if (subjectOf(selection) !== subjectOf(this.selection)) this.source = null;
+    Object.assign(this, { selection, range });
+  }
+
+  params() {
+    const params = paramsOf(this.selection);
+    writeRange(params, this.range);
+    return params;
+  }
+
+  async draw() {
+    this.stop();
+    this.controller = new AbortController();
+    const { signal } = this.controller;
+    this.stage.classList.add("busy");
+    this.markSidebar();
+    try {
+      if (this.selection.table || this.selection.paths.length) await this.drawSelection(signal);
+      else await this.drawWelcome(signal);
+    } catch (error) {
+      if (signal.aborted) return;
+      if (!this.picture) this.stage.dataset.shows = this.source ? "range" : "message";
+      this.showControls();
+      this.openedAt = 0;
+      fill(
+        this.message,
+        make("p", { class: "wrong", role: "alert" }, error.message),
+        button("Try again", () => this.draw()),
+      );
+    }
+    if (!signal.aborted) this.stage.classList.remove("busy");
+  }
+
+  async drawWelcome(signal) {
+    const suggest = async () => {
+      const choose = (part) => (this.change(part), this.sidebar.reload());
+      const page = await welcome(choose, signal);
+      signal.throwIfAborted();
+      return page;
+    };
+    this.updateUrl(this.params(), false);
+    const { isEmpty, content } = await suggest();
+    this.stage.dataset.shows = "welcome";
+    fill(this.message, content);
+    const awaitData = async () => {
+      if ((await suggest()).isEmpty) return;
+      this.sidebar.reload();
+      this.draw();
+    };
+    if (isEmpty) this.poll(awaitData, () => 2 * LIVE_MS_MIN);
+  }
+
+  async drawSelection(signal) {
+    if (!this.source) await this.openSource(signal);
+    this.updateUrl(this.params(), false);
+    this.showControls();
+    fill(this.message);
+    if (modeOf(this.selection, this.source) === "silent") {
+      await showSilent(
+        this.silent,
+        this.source,
+        this.selection,
+        (part) => this.change({ ...part, mode: null }, null),
         signal,
       );
-      if (signal.aborted) return;
-      reloadedAt = Date.now();
-      if (next.times.length && !picture.times.length) fill(message);
-      show(next);
-    });
-
-  /** Runs a refresh. If the node is briefly unreachable, it keeps the chart and shows a notice. */
-  async function tryRefresh(work) {
-    try {
-      await work();
-      if (message.dataset.away) fill(message);
-      delete message.dataset.away;
-    } catch (error) {
-      if (error.name === "AbortError") return;
-      message.dataset.away = "yes";
-      fill(message, make("p", { class: "wrong" }, `${error.message}: the chart will resume automatically`));
+      this.stage.dataset.shows = "silent";
+      return;
     }
-  }
-
-  function onKeyDown(event) {
-    if (!picture || event.target !== plot) return;
-    const { from, to } = picture;
-    const part = (to - from) / 4;
-    const moved = {
-      ArrowLeft: [-part, -part],
-      ArrowRight: [part, part],
-      "+": [part, -part],
-      "=": [part, -part],
-      "-": [-2 * part, 2 * part],
-    }[event.key];
-    if (moved) choose({ from: Math.floor(from + moved[0]), to: Math.ceil(to + moved[1]) });
-    else if (event.key === "Backspace" && steps > 0) history.back();
-    else return;
-    event.preventDefault();
-  }
-
-  function saveCsv() {
-    if (!picture) return;
-    const names = ["time"];
-    const columns = [picture.times.map((time) => isoTimestamp(Math.round((time - picture.step / 2) * 1000), 1000))];
-    for (const { series, values, lows, highs } of picture.lines) {
-      names.push(series.path, ...(lows ? [`lowest ${series.path}`, `highest ${series.path}`] : []));
-      columns.push(values, ...(lows ? [lows, highs] : []));
+    if (!this.range) {
+      const extent = await this.source.extent(signal);
+      signal.throwIfAborted();
+      this.range = firstRange(extent);
     }
-    save(fileName("chart", "csv"), csv(names, columns), "text/csv");
+    this.toolbar.showRange(this.range, this.steps > 0);
+    const earlier = this.pictures.get(String(this.params()));
+    if (earlier) this.show(earlier);
+    await this.reload(signal, !earlier);
+    if (this.range.last)
+      this.poll(
+        () => this.refresh(signal),
+        () => this.livePause(),
+      );
   }
 
-  async function savePng() {
-    if (picture) save(fileName("chart", "png"), await chart.png());
+  async openSource(signal) {
+    const source = await (this.selection.table ? TableSource : TreeSource).open(this.selection, signal);
+    signal.throwIfAborted();
+    Object.assign(this, { source, openedAt: Date.now() });
+    if (source.fields) this.selection = { ...this.selection, fields: source.fields.map(({ name }) => name) };
   }
 
-  async function share() {
-    try {
-      await navigator.clipboard.writeText(location.href);
-      note("Link copied.");
-    } catch {
-      note("The browser denied clipboard access. Copy the link from the address bar.", true);
-    }
+  /** Loads and shows the whole picture. `mayOutline` allows a coarse one to appear first. */
+  async reload(signal, mayOutline) {
+    const startedAt = Date.now();
+    if (startedAt - this.openedAt > RELOAD_MS_MIN) await this.openSource(signal);
+    const { source, range } = this;
+    const extent = range.all ? await source.extent(signal) : [];
+    const bounds = extent.length
+      ? rangeAround(Math.min(...extent), Math.max(...extent))
+      : range.all || range.last
+        ? recentBounds(range.last ?? "1h")
+        : range;
+    const plan = await this.plan(bounds, signal);
+    const isCovered = this.picture && this.picture.from <= bounds.from && bounds.to <= this.picture.to;
+    const outline = mayOutline && !isCovered && plan.isMean && (await loadOutline(source, plan, bounds, signal));
+    signal.throwIfAborted();
+    if (outline) this.show(outline);
+    const [picture, newest] = await Promise.all([
+      load(source, plan, bounds, this.stage.clientWidth, signal),
+      this.newest(plan, signal),
+    ]);
+    const hint = !picture.times.length && !picture.hasNonFinite && (await this.suggestLatest(bounds, signal));
+    signal.throwIfAborted();
+    this.show({ ...picture, newest });
+    this.showControls();
+    fill(
+      this.message,
+      hint,
+      picture.hasNonFinite && notice("Values and means that are NaN or infinite are not drawn."),
+      extent.some((time) => time < TIME_MIN || time > TIME_MAX) &&
+        notice("Points outside the years 1000 to 9999 are not drawn. Check the unit of the sender's timestamps."),
+    );
+    this.pictures.set(String(this.params()), this.picture);
+    if (this.pictures.size > PICTURES_MAX) this.pictures.delete(this.pictures.keys().next().value);
+    this.reloadAt =
+      Date.now() + Math.min(RELOAD_MS_MAX, Math.max(RELOAD_MS_MIN, RELOAD_FACTOR * (Date.now() - startedAt)));
   }
 
-  draw();
-  return {
-    follow(newParams) {
-      const next = rangeOf(newParams);
-      if (steps > 0) steps -= 1;
-      picked = newParams.getAll("s");
-      range = next;
-      draw();
-    },
-    leave() {
-      stopLive();
-      controller.abort();
-      search.end();
-      chart.close();
-    },
-  };
+  plan(bounds, signal) {
+    signal.throwIfAborted();
+    const { page, by, count, ranking } = this.selection;
+    const mode = modeOf(this.selection, this.source);
+    if (mode === "top") return this.source.planTop(bounds, count, RANKINGS[ranking], signal);
+    return mode === "mean" ? this.source.planMean(page, by, signal) : this.source.planDevices(page);
+  }
+
+  newest(plan, signal) {
+    return plan.isMean || !plan.series.length ? null : this.source.newest(plan, signal);
+  }
+
+  /** Returns a message that says where there are points, for a range that has none. */
+  async suggestLatest({ from, to }, signal) {
+    if (!this.source.deviceCount && this.selection.filters.length) return notice("No device matches all filters.");
+    const latest = Math.max(...(await this.source.extent(signal)));
+    if (latest === -Infinity) return notice("There are no points yet.");
+    if (latest > TIME_MAX || (from <= latest && latest < to))
+      return notice("The charted series have no values in this range.");
+    return [
+      make("p", {}, `No points in this range. The latest is at ${formatTime(latest)}, ${age(latest)}.`),
+      button("Go to latest", () => this.navigate(this.selection, rangeAround(latest - (to - from), latest))),
+    ];
+  }
+
+  livePause() {
+    const { step, from, to } = this.picture;
+    return Math.min(LIVE_MS_MAX, Math.max(LIVE_MS_MIN, step || (to - from) / this.stage.clientWidth));
+  }
+
+  async refresh(signal) {
+    const { picture } = this;
+    if (Date.now() - picture.to < LIVE_MS_MIN / 2) return;
+    if (!picture.times.length || Date.now() > this.reloadAt) return this.reload(signal, false);
+    const [next, newest] = await Promise.all([
+      loadNew(this.source, picture, recentBounds(this.range.last), signal),
+      this.newest(picture.plan, signal),
+    ]);
+    const isZooming = this.chart.picture.to !== picture.to;
+    if (!signal.aborted && !isZooming) this.show({ ...next, newest });
+  }
+
+  /** Repeats a refresh. If one fails, the page stays and shows a notice until another succeeds. */
+  poll(work, pause) {
+    const failure = make("p", { class: "wrong" });
+    const report = (error, signal) =>
+      signal.aborted || this.message.append(fill(failure, `${error.message}: the page will resume automatically`));
+    this.stopPolling = repeat(
+      (signal) =>
+        work().then(
+          () => failure.remove(),
+          (error) => report(error, signal),
+        ),
+      pause,
+    );
+  }
+
+  show(picture) {
+    this.picture = picture;
+    this.stage.dataset.shows = "chart";
+    this.chart.show(picture);
+    this.toolbar.showPicture(picture, this.source.database);
+    this.markSidebar();
+  }
+
+  showControls() {
+    const state = { selection: this.selection, source: this.source, paging: this.picture?.plan.paging };
+    const subject = JSON.stringify({ ...this.selection, page: 0 });
+    if (subject === this.controls?.subject) state.paging ??= this.controls.paging; // the pager keeps the focus
+    const hasPages = state.paging?.total > state.paging?.size;
+    const signature = JSON.stringify([state.selection, state.source?.deviceCount, hasPages && state.paging]);
+    // Replacing unchanged controls would close an open drop-down list.
+    if (signature !== this.controls?.signature) showBuilder(this.builder, state, (part) => this.change(part));
+    this.controls = { signature, subject, paging: state.paging };
+  }
+
+  markSidebar() {
+    const { paths, table, fields, filters } = this.selection;
+    const ids = table
+      ? [...fields.map((field) => tableRowId(table, field)), ...filters.map((filter) => tableRowId(table, ...filter))]
+      : paths;
+    const lines = this.picture?.lines.map((line, index) => [line.series.id, markOf(line, index)]) ?? [];
+    this.sidebar.mark(new Map([...ids.map((id) => [id, "var(--accent)"]), ...lines]));
+  }
 }

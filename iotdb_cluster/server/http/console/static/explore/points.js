@@ -1,95 +1,101 @@
-// Loads the data of a chart: the minimum, maximum and mean of windows about one pixel wide, or the raw points if
-// there are few.
+// Loads a picture from a source: the mean and range of windows about one pixel wide, or the points if there are few.
 //
-// A picture is { from, to, step, raw, times, lines }, all times in ms; step is 0 if `raw`. A line belongs to one
-// series: { series, values, lows, highs, counts }, each as long as `times`, with null or undefined for no value.
+// A source hides the data model. It has `deviceCount`, the fields that can be `averaged`, the `labels` by which devices
+// can be grouped, and these methods:
+//   extent()                            some times, among them the first and the last
+//   planDevices(), planMean(), planTop() a plan, which is { series, isMean, paging }
+//   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
+//   newest(plan)                        the id of each series -> its newest value
+//   lastSeen()                          { devices: [{ name, time, selection }], isComplete }
 
-import { belowRoot } from "./paths.js";
-import { stepOf } from "./ranges.js";
-import { perMs, rows, toMs, toTimestamp } from "../server.js";
+import { assemble } from "../chart/picture.js";
+import { isNumeric } from "../formats.js";
+import { DAY, HOUR, MINUTE, SECOND, stepOf } from "./ranges.js";
 
+export const LINES_PER_PAGE = 20;
+export const ROWS_MAX = 200_000;
 const RAW_PER_PIXEL = 2; // up to this many points per pixel are drawn without aggregation
-const ROWS_MAX = 100_000;
-// NaN and Infinity arrive as strings.
-const numbers = (column) => column.map((value) => (value === null ? null : Number(value)));
+const [WINDOWS_MIN, WINDOWS_MAX] = [100, 2_000];
+const SAMPLES_MAX = 12_000; // windows of all lines together
+const MEAN_WINDOWS_MIN = 30;
+const WEEK = 7 * DAY;
+const OUTLINE_SPAN_MIN = 12 * WEEK;
 
-/** Returns the first and last time of the series, or null if they have no points. */
-export async function extent(series, signal) {
-  const unitsPerMs = await perMs();
-  const ends = series.map(({ path }) => `min_time(${belowRoot(path)}), max_time(${belowRoot(path)})`);
-  const { columns } = await rows(`SELECT ${ends.join(", ")} FROM root`, 1, signal);
-  const times = columns.map((column) => column[0]).filter((time) => time !== null && time !== undefined);
-  if (!times.length) return null;
-  const timesMs = times.map((time) => toMs(time, unitsPerMs));
-  return { from: Math.min(...timesMs), to: Math.max(...timesMs) + 1 };
+export const canAverage = ({ type }) => isNumeric(type) || type === "BOOLEAN";
+
+/** Writes whole milliseconds as a duration literal. */
+export function durationOf(ms) {
+  const [unit, size] = Object.entries({ d: DAY, h: HOUR, m: MINUTE, s: SECOND, ms: 1 }).find(
+    ([, size]) => ms % size === 0,
+  );
+  return `${ms / size}${unit}`;
 }
 
-async function loadWindows(series, from, to, step, signal) {
-  const unitsPerMs = await perMs();
-  const selected = series.flatMap(({ path, isNumber }) => {
-    const operand = belowRoot(path);
-    return (isNumber ? ["count", "min_value", "max_value", "avg"] : ["count", "last_value"]).map(
-      (name) => `${name}(${operand})`,
-    );
-  });
-  const unit = { 1: "ms", 1000: "us", 1_000_000: "ns" }[unitsPerMs];
-  const [first, end] = [Math.floor(from / step) * step, Math.ceil(to / step) * step];
-  const width = `${toTimestamp(step, unitsPerMs)}${unit}`;
-  const interval = `[${toTimestamp(first, unitsPerMs)}, ${toTimestamp(end, unitsPerMs)})`;
-  const sql = `SELECT ${selected.join(", ")} FROM root GROUP BY (${interval}, ${width})`;
-  const { times, columns } = await rows(sql, ROWS_MAX, signal);
-  let index = 0;
-  const lines = series.map((entry) => {
-    const counts = columns[index++] ?? [];
-    if (!entry.isNumber) return { series: entry, counts, values: columns[index++] ?? [] };
-    const [lows, highs, values] = [columns[index++], columns[index++], columns[index++]].map((column) =>
-      numbers(column ?? []),
-    );
-    return { series: entry, counts, lows, highs, values };
-  });
-  return { step, raw: false, times: times.map((time) => toMs(time, unitsPerMs) + step / 2), lines };
+/** Returns the items of a page of a listing, or of its last page if there are fewer. */
+export async function pageOf(listing, wanted, size) {
+  const page = Math.max(0, Math.min(wanted, Math.ceil(listing.total / size) - 1));
+  return { items: await listing.page(page * size, size), paging: { page, size, total: listing.total } };
 }
 
-async function loadPoints(series, from, to, signal) {
-  const unitsPerMs = await perMs();
-  const selected = series.map(({ path }) => belowRoot(path)).join(", ");
-  const condition = `time >= ${toTimestamp(from, unitsPerMs)} AND time < ${toTimestamp(to, unitsPerMs)}`;
-  const sql = `SELECT ${selected} FROM root WHERE ${condition}`;
-  const { times, columns } = await rows(sql, ROWS_MAX, signal);
-  const lines = series.map((entry, index) => {
-    const column = columns[index] ?? [];
-    // A value that is missing at another series' time becomes undefined, because null would draw a gap.
-    const values = (entry.isNumber ? numbers(column) : column).map((value) => value ?? undefined);
-    return { series: entry, values };
-  });
-  return { step: 0, raw: true, times: times.map((time) => toMs(time, unitsPerMs)), lines };
+/** Loads windows of `step` ms, or points if that is 0. */
+async function loadStep(source, plan, { from, to }, step, signal) {
+  if (!plan.series.length) return { plan, from, to, step, times: [], lines: [] };
+  const { samples, sql } = step
+    ? await source.windows(
+        plan,
+        { from: Math.floor(from / step) * step, to: Math.ceil(to / step) * step },
+        step,
+        signal,
+      )
+    : await source.points(plan, { from, to }, signal);
+  const data = assemble(plan.series, samples);
+  return { ...data, times: data.times.map((time) => time + step / 2), plan, sql, from, to, step };
 }
 
-const countPoints = (picture) =>
-  picture.lines.reduce((sum, line) => sum + line.counts.reduce((total, count) => total + Number(count), 0), 0);
+const countPoints = ({ counts }) => counts.reduce((sum, count) => sum + (count ?? 0), 0);
 
-/** Loads the chart data for a range in ms that is drawn `width` pixels wide. */
-export async function load(series, { from, to }, width, signal) {
-  const count = Math.max(100, Math.min(2000, Math.floor(width)));
-  const step = stepOf(to - from, count);
-  const windowed = await loadWindows(series, from, to, step, signal);
-  const isSparse = countPoints(windowed) <= count * RAW_PER_PIXEL * Math.min(series.length, 4);
-  return { ...(isSparse ? await loadPoints(series, from, to, signal) : windowed), from, to };
+/** Loads the picture of a range that is drawn `width` pixels wide. */
+export async function load(source, plan, bounds, width, signal) {
+  const span = bounds.to - bounds.from;
+  const windows = Math.max(WINDOWS_MIN, Math.min(WINDOWS_MAX, width / 1.5, SAMPLES_MAX / plan.series.length));
+  const picture = await loadStep(source, plan, bounds, stepOf(span, windows), signal);
+  const { times, lines } = picture;
+  if (!plan.isMean) {
+    const isSparse = picture.pointCount <= width * RAW_PER_PIXEL * Math.min(lines.length, 4);
+    return isSparse ? loadStep(source, plan, bounds, 0, signal) : picture;
+  }
+  // In windows shorter than the reporting interval, each mean would be of different devices.
+  const reports = Math.max(MEAN_WINDOWS_MIN, ...lines.map((line) => countPoints(line) / line.series.deviceCount));
+  return times.length > 1.5 * reports
+    ? loadStep(source, plan, bounds, stepOf(times.at(-1) - times[0], reports), signal)
+    : picture;
 }
 
-/** Advances the chart data to a later range, requesting only the new part. */
-export async function loadNew(picture, { from, to }, signal) {
-  const series = picture.lines.map((line) => line.series);
-  const { raw, step, times } = picture;
-  const since = raw ? Math.max((times.at(-1) ?? from) + 1e-3, from) : Math.max(picture.to - step, from);
-  const newer = raw ? await loadPoints(series, since, to, signal) : await loadWindows(series, since, to, step, signal);
-  const begin = times.findIndex((time) => time >= from - step);
-  const end = newer.times.length ? times.findLastIndex((time) => time < newer.times[0]) + 1 : times.length;
-  const splice = (old, more) => old && [...old.slice(begin < 0 ? old.length : begin, end), ...more];
+/**
+ * Loads a long range in weeks, or returns null for a short one. A week is the default time partition, so the nodes
+ * answer from stored totals without reading points.
+ */
+export function loadOutline(source, plan, bounds, signal) {
+  const span = bounds.to - bounds.from;
+  return span >= OUTLINE_SPAN_MIN && span < WEEK * WINDOWS_MIN * 4
+    ? loadStep(source, plan, bounds, WEEK, signal)
+    : null;
+}
+
+/** Advances a picture to a later range, requesting only its end again. */
+export async function loadNew(source, picture, { from, to }, signal) {
+  const { step, times, plan } = picture;
+  const since = Math.max(from, Math.floor(picture.to - Math.max(step, 15 * SECOND))); // collectors send in batches
+  const newer = await loadStep(source, plan, { from: since, to }, step, signal);
+  const end = step ? Math.floor(since / step) * step : since;
+  const splice = (old, added) =>
+    old && [...old.filter((_, index) => times[index] >= from - step && times[index] < end), ...added];
   const lines = picture.lines.map((line, index) => {
-    const more = newer.lines[index];
-    const parts = ["values", "lows", "highs", "counts"].map((part) => [part, splice(line[part], more[part])]);
+    const parts = ["values", "lows", "highs", "counts"].map((part) => [
+      part,
+      splice(line[part], newer.lines[index][part]),
+    ]);
     return { series: line.series, ...Object.fromEntries(parts) };
   });
-  return { raw, step, times: splice(times, newer.times), lines, from, to };
+  return { ...picture, times: splice(times, newer.times), lines, from, to };
 }

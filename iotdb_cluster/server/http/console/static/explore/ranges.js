@@ -1,18 +1,24 @@
 // The selectable time ranges and their aggregation windows.
 
-const SECOND = 1000;
-const MINUTE = 60 * SECOND;
+import { clampRange } from "../chart/picture.js";
+
+export const SECOND = 1000;
+export const MINUTE = 60 * SECOND;
 export const HOUR = 60 * MINUTE;
-const DAY = 24 * HOUR;
+export const DAY = 24 * HOUR;
 
 export const RECENT_RANGES = [
   ["5m", "5 min", 5 * MINUTE],
   ["15m", "15 min", 15 * MINUTE],
+  ["30m", "30 min", 30 * MINUTE],
   ["1h", "1 hour", HOUR],
+  ["2h", "2 hours", 2 * HOUR],
   ["6h", "6 hours", 6 * HOUR],
+  ["12h", "12 hours", 12 * HOUR],
   ["1d", "1 day", DAY],
   ["7d", "7 days", 7 * DAY],
   ["30d", "30 days", 30 * DAY],
+  ["90d", "90 days", 90 * DAY],
   ["1y", "1 year", 365 * DAY],
 ];
 
@@ -28,11 +34,25 @@ const STEPS = [
 export const stepOf = (span, count) =>
   STEPS.find((step) => step * count >= span) ?? Math.ceil(span / count / DAY) * DAY;
 
+/** Returns { from, to } of the range in RECENT_RANGES with this name. */
+export function recentBounds(last) {
+  const to = Date.now();
+  return { from: to - RECENT_RANGES.find(([name]) => name === last)[2], to };
+}
+
+/** Chooses the initial range from the first and last times: up to a day if the data is current, or else all of it. */
+export function firstRange(times) {
+  if (!times.length) return { last: "1h" };
+  const [first, last, now] = [Math.min(...times), Math.max(...times), Date.now()];
+  if (last < now - HOUR || last > now + MINUTE || first > now) return { all: true };
+  return { last: RECENT_RANGES.find(([, , span]) => span >= Math.min(DAY, now - first))[0] };
+}
+
 /** Reads the range from the URL: { last: "1h" }, { from, to } in ms, { all: true }, or null if there is none. */
 export function rangeOf(params) {
   if (params.has("all")) return { all: true };
   const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
-  if (from < to) return { from, to };
+  if (from < to) return clampRange({ from, to });
   return RECENT_RANGES.some(([name]) => name === params.get("last")) ? { last: params.get("last") } : null;
 }
 

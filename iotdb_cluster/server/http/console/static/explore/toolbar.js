@@ -1,19 +1,43 @@
 // The toolbar above the chart, for choosing the time range, exporting and sharing.
 
-import { button, fill, make } from "../dom.js";
-import { formatTime } from "../formats.js";
+import { linkTo } from "../address.js";
+import { zoomedOut } from "../chart/navigation.js";
+import { clampRange, labelOf } from "../chart/picture.js";
+import { button, fill, make, note } from "../dom.js";
+import { formatTime, isoTimestamp, span } from "../formats.js";
+import { csv, fileName, save } from "../save.js";
 import { RECENT_RANGES } from "./ranges.js";
 
 const local = (ms) => formatTime(Math.floor(ms / 1000) * 1000).replace(" ", "T");
 
-/** Creates the toolbar, with the callbacks `chosen(range)`, `back()`, `csv()`, `png()` and `share()`. */
-export function makeToolbar(parent, { chosen, back, csv, png, share }) {
+function saveCsv({ times, step, lines }) {
+  const names = ["time"];
+  const columns = [times.map((time) => isoTimestamp(Math.round((time - step / 2) * 1000), 1000))];
+  for (const { series, values, lows, highs } of lines) {
+    const [label, hasBand] = [labelOf(series), step > 0 && series.isNumber];
+    names.push(label, ...(hasBand ? [`lowest ${label}`, `highest ${label}`] : []));
+    columns.push(values, ...(hasBand ? [lows, highs] : []));
+  }
+  save(fileName("chart", "csv"), csv(names, columns), "text/csv");
+}
+
+async function share() {
+  try {
+    await navigator.clipboard.writeText(location.href);
+    note("Link copied.");
+  } catch {
+    note("The browser denied clipboard access. Copy the link from the address bar.", true);
+  }
+}
+
+/** Creates the toolbar of a chart, with the callbacks `chosen(range)` and `back()`. */
+export function makeToolbar(parent, chart, { chosen, back }) {
   const select = make(
     "select",
     { "aria-label": "Time range", on: { change: onSelect } },
     ...RECENT_RANGES.map(([name, text]) => make("option", { value: name }, `last ${text}`)),
     make("option", { value: "all" }, "all data"),
-    make("option", { value: "own" }, "from ... to ..."),
+    make("option", { value: "own" }, "custom"),
   );
   const times = ["from", "to"].map((name) =>
     make("input", { type: "datetime-local", step: 1, name, "aria-label": name, required: true }),
@@ -25,8 +49,10 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     "–",
     times[1],
   );
-  const backward = button("Back", back, { symbol: "back", title: "previous range (Backspace)" });
+  const backward = button("Back", back, { symbol: "back", bare: true });
   const live = make("span", { class: "live", title: "new points appear automatically" }, "live");
+  const resolution = make("span", { class: "soft resolution" });
+  const sqlLink = make("a", { class: "button", title: "open the chart's query in the editor" }, "SQL");
   let extent = null;
 
   function onSelect() {
@@ -44,30 +70,41 @@ export function makeToolbar(parent, { chosen, back, csv, png, share }) {
     event.preventDefault();
     const [from, to] = times.map((input) => new Date(input.value).getTime());
     times[1].setCustomValidity(from < to ? "" : "the end must be after the start");
-    if (from < to) chosen({ from, to });
+    if (from < to) chosen(clampRange({ from, to }));
     else if (from >= to) times[1].reportValidity();
   }
 
   fill(
     parent,
     backward,
+    button("Zoom out", () => extent && chosen(zoomedOut(chart.picture)), { symbol: "zoomOut", bare: true }),
     select,
     customRange,
     live,
-    make("span", { class: "gap" }),
-    button("Copy link", share, { symbol: "link", bare: true }),
-    button("CSV", csv, { title: "save the charted values as CSV" }),
-    button("PNG", png, { title: "save the chart as an image" }),
+    resolution,
+    make(
+      "span",
+      { class: "exports" },
+      button("Copy link", share, { symbol: "link", bare: true }),
+      sqlLink,
+      button("CSV", () => saveCsv(chart.picture), { title: "save the charted values as CSV" }),
+      button("PNG", async () => save(fileName("chart", "png"), await chart.png()), {
+        title: "save the chart as an image",
+      }),
+    ),
   );
 
   return {
-    /** Displays the selected range. `shown` has its current bounds as { from, to } in ms. */
-    show(range, shown, { canBack }) {
-      extent = shown;
+    showRange(range, canBack) {
       select.value = range.all ? "all" : (range.last ?? "own");
       customRange.hidden = select.value !== "own";
       live.hidden = !range.last;
       backward.disabled = !canBack;
+    },
+    showPicture(picture, database) {
+      extent = picture;
+      resolution.textContent = picture.step ? `${span(picture.step / 1000)} windows` : "every point";
+      sqlLink.href = linkTo("query", { sql: picture.sql, database });
       if (!customRange.contains(document.activeElement)) fillIn();
     },
   };

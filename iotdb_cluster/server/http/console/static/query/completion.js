@@ -1,29 +1,16 @@
-// Completes keywords, functions and path nodes at the caret.
+// Completes keywords, functions and names at the caret.
 
 import { fill, make } from "../dom.js";
-import { lastNode } from "../explore/paths.js";
-import { table } from "../server.js";
+import { tokens } from "./statements.js";
 
 const SHOWN_MAX = 12;
-const NODES_MAX = 300;
-const CACHE_MS = 30_000;
-const TYPED = /[\w.`*$@#%&+\u2e80-\u9fff-]*$/;
-const childCache = new Map(); // path -> [time of the request, promise of the child names]
-
-function childNames(path) {
-  const cached = childCache.get(path);
-  if (cached && Date.now() - cached[0] < CACHE_MS) return cached[1];
-  const request = table(`SHOW CHILD PATHS ${path} LIMIT ${NODES_MAX}`, NODES_MAX)
-    .then((rows) => rows.map((row) => lastNode(row.ChildPaths)))
-    .catch(() => []); // running the statement will report the error
-  childCache.set(path, [Date.now(), request]);
-  return request;
-}
+const TYPED_PATH = /[\p{L}\w.`*$@#%&+-]*$/u;
+const TYPED_NAME = /[\p{L}\w."]*$/u;
 
 export class Completion {
-  /** Attaches completion to an editor. `words` are [word, kind] pairs, such as ["SELECT", "keyword"]. */
-  constructor(editor, words) {
-    Object.assign(this, { editor, words, choices: [], at: 0, turn: 0 });
+  /** Attaches completion to an editor. `vocabulary()` returns a promise of the current vocabulary. */
+  constructor(editor, vocabulary) {
+    Object.assign(this, { editor, vocabulary, choices: [], at: 0, turn: 0 });
     this.list = make("ul", { class: "choices card", role: "listbox", hidden: true });
     editor.field.parentElement.append(this.list);
     editor.field.addEventListener("keydown", (event) => this.onKeyDown(event), { capture: true });
@@ -40,35 +27,32 @@ export class Completion {
     const turn = ++this.turn;
     const { field } = this.editor;
     const before = field.value.slice(0, field.selectionStart);
-    const typed = TYPED.exec(before)[0];
+    const typed = (this.editor.ofTables ? TYPED_NAME : TYPED_PATH).exec(before)[0];
     const dot = typed.lastIndexOf(".");
-    const prefix = typed.slice(dot + 1).toLowerCase();
-    if (!explicit && dot < 0 && prefix.length < 2) return this.close();
-    const candidates = dot >= 0 ? await this.nodes(typed.slice(0, dot)) : await this.names(before, prefix);
+    const prefix = typed
+      .slice(dot + 1)
+      .replace(/^["`]/, "")
+      .toLowerCase();
+    const isLiteral = ["text", "comment", "number"].includes(tokens(before, this.editor.ofTables).at(-1)?.kind);
+    this.list.hidden = true;
+    if (!explicit && (isLiteral || (dot < 0 && prefix.length < 2))) return;
+    const vocabulary = await this.vocabulary();
+    const candidates = await vocabulary.candidates({
+      statement: before.split(";").at(-1) + field.value.slice(before.length).split(";")[0],
+      before: before.slice(0, before.length - typed.length),
+      qualifier: dot < 0 ? null : typed.slice(0, dot),
+    });
     if (turn !== this.turn) return;
-    const matches = candidates.filter(([name]) => name.toLowerCase().startsWith(prefix) && name !== typed);
-    this.choices = matches.slice(0, SHOWN_MAX);
+    const matches = Map.groupBy(
+      candidates.filter(({ name }) => name.toLowerCase().startsWith(prefix)),
+      ({ name }) => name.toLowerCase(),
+    );
+    // After a complete word, Enter must start a new line.
+    if (!explicit && matches.has(prefix)) return;
+    this.choices = [...matches.values()].slice(0, SHOWN_MAX).map(([first]) => first);
     this.from = field.selectionStart - (typed.length - dot - 1);
     this.upper = prefix && typed !== typed.toLowerCase();
     this.show();
-  }
-
-  async nodes(path) {
-    const from = this.device();
-    const fullPath = path.startsWith("root") ? path : from && `${from}.${path}`;
-    return fullPath ? (await childNames(fullPath)).map((name) => [name, "path"]) : [];
-  }
-
-  /** Returns the candidates: series of the statement's device, then keywords and functions. */
-  async names(before, prefix) {
-    const device = /\b(from|into)\s+\S*$/i.test(before) ? null : this.device();
-    const series = device ? (await childNames(device)).map((name) => [name, "series"]) : [];
-    const root = "root".startsWith(prefix) ? [["root", "path"]] : [];
-    return [...series, ...root, ...this.words];
-  }
-
-  device() {
-    return /\bfrom\s+(root(?:\.[^\s,;()*]+)*)/i.exec(this.editor.text)?.[1].replace(/\.$/, "");
   }
 
   show() {
@@ -77,7 +61,7 @@ export class Completion {
     if (this.list.hidden) return;
     fill(
       this.list,
-      this.choices.map(([name, kind], index) =>
+      this.choices.map(({ name, kind }, index) =>
         make(
           "li",
           { role: "option", on: { pointerdown: (event) => (event.preventDefault(), this.take(index)) } },
@@ -101,8 +85,8 @@ export class Completion {
   }
 
   take(index) {
-    const [name, kind] = this.choices[index];
-    const word = kind === "keyword" && !this.upper ? name.toLowerCase() : name;
+    const { name, kind, text = name } = this.choices[index];
+    const word = kind === "keyword" && !this.upper ? name.toLowerCase() : text;
     this.editor.replace(this.from, this.editor.field.selectionStart, kind === "function" ? `${word}(` : word);
     this.close();
   }

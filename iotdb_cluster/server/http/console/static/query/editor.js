@@ -7,7 +7,7 @@ export class Editor {
   /** Creates the editor. `run()` is called for Ctrl-Enter, and `changed()` after each change. */
   constructor(parent, { run, changed }) {
     this.words = new Set();
-    this.wrong = null; // { from, to } of a syntax error
+    this.ofTables = false;
     this.colours = make("pre", { class: "colours", "aria-hidden": "true" });
     this.field = make("textarea", {
       class: "code",
@@ -16,7 +16,6 @@ export class Editor {
       autocapitalize: "off",
       "aria-label": "SQL",
       rows: 5,
-      placeholder: "SELECT * FROM root.factory.boiler1 ORDER BY TIME DESC LIMIT 100",
       on: { input: () => (this.paint(), changed()), keydown: (event) => this.onKeyDown(event, run) },
     });
     fill(parent, make("div", { class: "editor" }, this.colours, this.field));
@@ -51,8 +50,9 @@ export class Editor {
   }
 
   paint(errorRange = null) {
+    this.errorRange = errorRange;
     const marked = (offset) => errorRange && offset >= errorRange.from && offset < errorRange.to;
-    const parts = tokens(this.text).map(({ kind, text, at }) => {
+    const parts = tokens(this.text, this.ofTables).map(({ kind, text, at }) => {
       const style = kind === "word" && this.words.has(text.toUpperCase()) ? "keyword" : kind;
       return style === "other" && !marked(at) ? text : make("span", { class: marked(at) ? "mistake" : style }, text);
     });

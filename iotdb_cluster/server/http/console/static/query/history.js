@@ -6,12 +6,14 @@ import { hasPassword } from "./statements.js";
 const HISTORY_MAX = 100;
 const key = () => `iotdb.history.${user()}`;
 
-/** Returns the stored statements, newest first. */
-export const loadHistory = () => JSON.parse(localStorage.getItem(key()) ?? "[]");
+/** Returns the stored statements as { sql, database }, newest first. Earlier releases stored only the SQL. */
+export const loadHistory = () =>
+  JSON.parse(localStorage.getItem(key()) ?? "[]").map((entry) => (typeof entry === "string" ? { sql: entry } : entry));
 
-export function addToHistory(sql) {
+export function addToHistory({ sql, database }) {
   if (hasPassword(sql)) return;
-  const all = [sql, ...loadHistory().filter((entry) => entry !== sql)].slice(0, HISTORY_MAX);
+  const others = loadHistory().filter((entry) => entry.sql !== sql || entry.database !== database);
+  const all = [{ sql, database }, ...others].slice(0, HISTORY_MAX);
   localStorage.setItem(key(), JSON.stringify(all));
 }
 

@@ -1,38 +1,25 @@
 // The Query view, which runs statements and shows their results.
 
-import { button, empty, fill, make } from "../dom.js";
+import { button, dropDown, empty, fill, make, note, refill } from "../dom.js";
 import { countOf, span } from "../formats.js";
-import { RequestError, executeUpdate, rows, table } from "../server.js";
+import { Sidebar } from "../schema/sidebar.js";
+import { databaseRowId } from "../schema/table_nodes.js";
+import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
+import { lastNode, parentPath } from "../schema/paths.js";
+import { RequestError, executeUpdate, rows } from "../server.js";
 import { showResult } from "./result.js";
 import { Completion } from "./completion.js";
 import { Editor } from "./editor.js";
+import { examplesOf, latestRows } from "./examples.js";
 import { addToHistory, clearHistory, loadHistory } from "./history.js";
-import { hasPassword, isRepeatable, locateError, split } from "./statements.js";
+import { databaseAfter, hasPassword, isRepeatable, locateError, split } from "./statements.js";
+import { sqlName, vocabularyOf } from "./vocabulary.js";
 
 const ROWS = 1000;
 const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
-const EXAMPLES = [
-  ["List series", "SHOW TIMESERIES root.** LIMIT 100"],
-  ["Show the latest values", "SELECT LAST ** FROM root LIMIT 100"],
-  ["Count series per database", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
-  ["List running queries", "SHOW QUERY PROCESSLIST"],
-];
-
-/** Fetches the keywords and function names for completion. */
-async function loadWords() {
-  const [keywords, functions] = await Promise.all([
-    fetch("words.json").then((response) => response.json()),
-    table("SHOW FUNCTIONS").catch(() => []),
-  ]);
-  const names = functions.map((row) => row.FunctionName);
-  return [
-    ...keywords.map((word) => [word, "keyword"]),
-    ...names.filter((name) => !keywords.includes(name)).map((name) => [name.toLowerCase(), "function"]),
-  ];
-}
 
 /** Executes a statement and returns its rows, or null if it is not a query. */
-async function executeStatement(sql, limit, signal, database) {
+async function executeStatement({ sql, database }, limit, signal) {
   try {
     return await rows(sql, limit, signal, database);
   } catch (error) {
@@ -43,12 +30,17 @@ async function executeStatement(sql, limit, signal, database) {
 }
 
 export function showQuery(view, params, updateUrl) {
+  let database = params.get("database") || undefined; // undefined selects the tree
+  let databases = [];
+  let vocabulary;
   let running = null;
   let closeResult = () => {};
   const top = make("section", { class: "card ask" });
   const resultPanel = make("section", { class: "card answer", "aria-live": "polite" });
-  const side = make("aside", { class: "card past" });
-  fill(view, make("div", { class: "column" }, top, resultPanel), side);
+  const side = make("aside", { class: "card side" });
+  const [examples, history, databaseChoice] = [make("ul", { class: "examples" }), make("div"), make("span")];
+  const past = make("aside", { class: "card past" }, make("h2", {}, "Examples"), examples, history);
+  fill(view, make("div", { class: "column" }, top, resultPanel), make("div", { class: "aids" }, side, past));
 
   const editorBox = make("div");
   const runButton = button("Run", run, {
@@ -57,14 +49,7 @@ export function showQuery(view, params, updateUrl) {
     title: "Ctrl-Enter; runs only the selection if there is one",
   });
   const cancelButton = button("Cancel", () => running?.abort(), { symbol: "close", hidden: true });
-  const hint = "Database of tables (empty: tree)";
-  const databaseInput = make("input", {
-    placeholder: hint,
-    "aria-label": hint,
-    size: 28,
-    value: params.get("database") ?? "",
-  });
-  const editor = new Editor(editorBox, { run, changed: () => completion?.offer() });
+  const editor = new Editor(editorBox, { run, changed: () => completion.offer() });
   fill(
     top,
     editorBox,
@@ -73,56 +58,126 @@ export function showQuery(view, params, updateUrl) {
       { class: "tools" },
       runButton,
       cancelButton,
-      databaseInput,
+      databaseChoice,
       make("span", { class: "soft hint" }, "Ctrl-Enter runs, Ctrl-Space completes"),
     ),
   );
-  let completion = null;
-  loadWords()
-    .then((vocabulary) => {
-      completion = new Completion(editor, vocabulary);
-      editor.words = new Set(vocabulary.filter(([, kind]) => kind === "keyword").map(([word]) => word));
-      editor.paint();
-    })
-    .catch(() => {}); // the editor works without completion
+  const completion = new Completion(editor, () => vocabulary);
+  const sidebar = new Sidebar(side, {
+    onSeries: (path) =>
+      insert(
+        undefined,
+        /\bfrom\s+root/i.test(editor.text) ? lastNode(path) : path,
+        `SELECT ${lastNode(path)} FROM ${parentPath(path)} LIMIT ${ROWS}`,
+      ),
+    onField: (table, field) => (editor.text.trim() ? insert(table.database, sqlName(field)) : preview(table, field)),
+    onValue(table, column, value) {
+      const condition = `${sqlName(column)} ${value === null ? "IS NULL" : `= ${quoteString(value)}`}`;
+      insert(table.database, condition, `SELECT * FROM ${sqlName(table.name)} WHERE ${condition}`);
+    },
+    onPreview: preview,
+    isOpen: (id) => id === databaseRowId(database),
+  });
+
+  /** Inserts text at the caret. An empty editor gets a whole statement in `target`, its database. */
+  function insert(target, text, statement) {
+    if (editor.text.trim()) editor.replace(editor.field.selectionStart, editor.field.selectionEnd, text);
+    else take(statement, target);
+    completion.close();
+  }
+
+  /** Replaces the editor's text, which the user can undo, and selects its database. */
+  function take(sql, target) {
+    if (target !== database) selectDatabase(target);
+    editor.replace(0, editor.text.length, sql);
+    completion.close();
+  }
+
+  async function preview(table, field) {
+    try {
+      take(await latestRows(table, field), table.database);
+      run();
+    } catch (error) {
+      note(error.message, true);
+    }
+  }
+
+  function showDatabases() {
+    const names = new Set([undefined, ...databases, SYSTEM_DATABASE, database]);
+    const choices = [...names].map((name) => [name, name ?? "Tree (root)"]);
+    refill(
+      databaseChoice,
+      dropDown("Database", choices, database, (name) => (selectDatabase(name), saveState())),
+    );
+  }
+
+  /** Switches the editor, its completion and the examples to a database. */
+  async function selectDatabase(name) {
+    database = name;
+    vocabulary = vocabularyOf(name);
+    editor.ofTables = name !== undefined;
+    showDatabases();
+    fill(examples);
+    try {
+      const [{ keywords }, statements, names] = await Promise.all([vocabulary, examplesOf(name), listDatabases()]);
+      if (database !== name) return;
+      editor.words = keywords;
+      editor.field.placeholder = statements[0][1];
+      editor.paint(editor.errorRange);
+      fill(
+        examples,
+        statements.map(([title, sql]) =>
+          make(
+            "li",
+            {},
+            button(title, () => (take(sql, name), run())),
+          ),
+        ),
+      );
+      if (String(names) === String(databases)) return;
+      databases = names;
+      showDatabases();
+    } catch (error) {
+      fill(examples, make("li", { class: "wrong" }, error.message));
+    }
+  }
 
   function showHistory() {
-    const take = (sql) => () => {
-      editor.text = sql;
-      editor.field.focus();
-    };
-    const all = loadHistory();
-    const old = all.map((sql) =>
-      make("li", {}, make("button", { type: "button", class: "code", title: sql, on: { click: take(sql) } }, sql)),
+    const entries = loadHistory().map(({ sql, database: target }) =>
+      make(
+        "li",
+        {},
+        button(sql, () => take(sql, target), { class: "code", title: sql }),
+      ),
     );
-    const clear = all.length > 0 && button("Clear", () => (clearHistory(), showHistory()), { class: "link" });
-    const examples = EXAMPLES.map(([title, sql]) =>
-      make("li", {}, make("button", { type: "button", on: { click: () => (take(sql)(), run()) } }, title)),
-    );
+    const clear = entries.length > 0 && button("Clear", () => (clearHistory(), showHistory()), { class: "link" });
     fill(
-      side,
-      make("h2", {}, "Examples"),
-      make("ul", {}, examples),
+      history,
       make("h2", {}, "History ", clear),
-      all.length ? make("ul", {}, old) : make("p", { class: "soft" }, "Your query history is stored in this browser."),
+      entries.length
+        ? make("ul", {}, entries)
+        : make("p", { class: "soft" }, "Your query history is stored in this browser."),
     );
+  }
+
+  function saveState() {
+    const shared = !hasPassword(editor.text) && { sql: editor.text };
+    updateUrl(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
   }
 
   function run() {
     if (running) return;
-    completion?.close();
+    completion.close();
     const { selectionStart: from, selectionEnd: to } = editor.field;
     const offset = from < to ? from : 0;
-    const statements = split(from < to ? editor.text.slice(from, to) : editor.text);
+    const statements = split(from < to ? editor.text.slice(from, to) : editor.text, database, offset);
     if (!statements.length) return editor.field.focus();
-    const database = databaseInput.value.trim() || undefined;
-    const shared = !hasPassword(editor.text) && { sql: editor.text };
-    updateUrl(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
-    return execute(statements, database, ROWS, offset);
+    saveState();
+    return execute(statements, ROWS);
   }
 
-  /** Runs statements and shows the last result. `offset` is their position in the editor, or null for a rerun. */
-  async function execute(statements, database, limit, offset) {
+  /** Runs statements and shows the last result. The position `at` of a statement is null if it is run again. */
+  async function execute(statements, limit) {
     if (running) return;
     running = new AbortController();
     [runButton.disabled, cancelButton.hidden] = [true, false];
@@ -132,24 +187,39 @@ export function showQuery(view, params, updateUrl) {
     const elapsed = () => span((performance.now() - startedAt) / 1000);
     const clock = setInterval(() => (cancelButton.lastChild.textContent = `Cancel, ${elapsed()}`), 1000);
     let index = 0;
+    let hasChanges = false;
     try {
       let result = null;
       for (; index < statements.length; index++) {
-        addToHistory(statements[index].sql);
-        result = await executeStatement(statements[index].sql, limit, running.signal, database);
+        const statement = statements[index];
+        addToHistory(statement);
+        result = await executeStatement(statement, limit, running.signal);
+        if (!result) [hasChanges, database] = [true, databaseAfter(statement)];
       }
       closeResult();
       closeResult = () => {};
       const last = statements.at(-1);
-      const again = limit === ROWS && isRepeatable(last.sql) && ((more) => execute([last], database, more, null));
-      if (result) closeResult = await showResult(resultPanel, result, { took: elapsed(), again, database });
+      const again = limit === ROWS && isRepeatable(last) && ((more) => execute([{ ...last, at: null }], more));
+      const catalogColumns = async () =>
+        (await (hasChanges ? vocabularyOf(last.database) : vocabulary)).columnsOf(last.sql);
+      if (result)
+        closeResult = await showResult(resultPanel, result, {
+          took: elapsed(),
+          again,
+          database: last.database,
+          catalogColumns,
+        });
       else
         fill(
           resultPanel,
-          empty("Done", make("p", { class: "soft" }, `${countOf(statements.length, "statement")} in ${elapsed()}`)),
+          empty(
+            "Done",
+            make("p", { class: "soft" }, `${countOf(statements.length, "statement")} in ${elapsed()}`),
+            database && make("p", { class: "soft" }, `The current database is ${database}.`),
+          ),
         );
     } catch (error) {
-      showFailure(error, statements, index, offset, elapsed());
+      showFailure(error, statements, index, elapsed());
     }
     clearInterval(clock);
     running = null;
@@ -157,10 +227,14 @@ export function showQuery(view, params, updateUrl) {
     [runButton.disabled, cancelButton.hidden] = [false, true];
     resultPanel.classList.remove("busy");
     showHistory();
+    if (!hasChanges) return;
+    selectDatabase(database);
+    saveState();
+    sidebar.reload();
   }
 
-  function showFailure(error, statements, index, offset, elapsed) {
-    const { sql, at: begin } = statements[index];
+  function showFailure(error, statements, index, elapsed) {
+    const { at: start } = statements[index];
     const before =
       index > 0 &&
       make("p", { class: "soft" }, `${countOf(index, "statement")} before it ${index > 1 ? "were" : "was"} executed.`);
@@ -171,7 +245,7 @@ export function showQuery(view, params, updateUrl) {
       );
       return;
     }
-    const errorRange = locateError(error.message, sql);
+    const errorRange = locateError(error.message, statements[index]);
     fill(
       resultPanel,
       make(
@@ -182,27 +256,28 @@ export function showQuery(view, params, updateUrl) {
         before,
       ),
     );
-    if (!errorRange || offset === null) return;
-    const start = offset + begin;
+    if (!errorRange || start === null) return;
     editor.mark({ from: start + errorRange.from, to: start + errorRange.to });
     editor.field.focus();
   }
 
-  const start = () =>
-    fill(
-      resultPanel,
-      empty("Run a query", make("p", { class: "soft" }, "Enter SQL above, or choose an example from the list.")),
-    );
-  editor.text = params.get("sql") ?? "";
-  start();
+  function follow(newParams) {
+    editor.text = newParams.get("sql") ?? "";
+    selectDatabase(newParams.get("database") || undefined);
+    if (database && newParams.has("preview")) preview({ database, name: newParams.get("preview") });
+  }
+
+  fill(
+    resultPanel,
+    empty("Run a query", make("p", { class: "soft" }, "Enter SQL above, or choose an example from the list.")),
+  );
+  follow(params);
   showHistory();
   editor.field.focus();
   return {
-    follow(newParams) {
-      editor.text = newParams.get("sql") ?? "";
-      databaseInput.value = newParams.get("database") ?? "";
-    },
+    follow,
     leave() {
+      sidebar.close();
       running?.abort();
       closeResult();
     },

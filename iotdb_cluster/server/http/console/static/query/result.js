@@ -1,43 +1,43 @@
-// Shows a query result as a table that grows on scrolling, and as a chart if it has times and numbers.
+// Shows a query result as a table that grows on scrolling, and as a chart if it has a time column.
 
 import { button, fill, make } from "../dom.js";
-import { Chart } from "../explore/chart.js";
-import { Legend } from "../explore/legend.js";
-import { countOf, formatTimestamp, isoTimestamp } from "../formats.js";
+import { countOf, isNumeric, isoTimestamp, readable } from "../formats.js";
 import { csv, fileName, save } from "../save.js";
-import { perMs, toMs } from "../server.js";
+import { perMs } from "../server.js";
+import { isChartable, showChart } from "./result_chart.js";
 
 const ROWS_PER_STEP = 200; // rows that are added at a time
 const COLUMNS_MAX = 100;
-const NUMBERS = new Set(["INT32", "INT64", "FLOAT", "DOUBLE"]);
-const isNumber = (value) => typeof value === "number" || typeof value === "bigint";
 
-const cell = (value) =>
-  value === null || value === undefined
-    ? make("td", { class: "null" }, "null")
-    : make("td", { class: isNumber(value) ? "number" : "" }, String(value));
+/** Returns the columns of a result as { name, type, cells }, including the times of a tree query. */
+const columnsOf = ({ names, types, columns, times }) => [
+  ...(times ? [{ name: "Time", type: "TIMESTAMP", cells: times }] : []),
+  ...names.map((name, index) => ({ name, type: types?.[index] ?? "", cells: columns[index] ?? [] })),
+];
 
-function tableOf({ names, types, columns, times, ofTables }, unitsPerMs) {
-  const cellOf = (value, type) =>
-    ofTables && type === "TIMESTAMP" && isNumber(value)
-      ? make("td", { class: "time" }, formatTimestamp(value, unitsPerMs))
-      : cell(value);
-  const shown = names.slice(0, COLUMNS_MAX);
-  const heads = shown.map((name, index) =>
+const styleOf = ({ type }) => (isNumeric(type) ? "number" : type === "TIMESTAMP" ? "time" : "");
+
+function tableOf(columns, unitsPerMs) {
+  const shown = columns.slice(0, COLUMNS_MAX);
+  const cellOf = (column, row) =>
+    column.cells[row] === null
+      ? make("td", { class: `null ${styleOf(column)}` }, "null")
+      : make("td", { class: styleOf(column) }, String(readable(column.cells[row], column.type, unitsPerMs)));
+  const heads = shown.map((column) =>
     make(
       "th",
-      { class: NUMBERS.has(types?.[index]) ? "number" : "" },
-      name,
-      types?.[index] && make("small", {}, types[index].toLowerCase()),
+      { class: isNumeric(column.type) ? "number" : "" },
+      column.name,
+      make("small", {}, column.type.toLowerCase()),
     ),
   );
   const body = make("tbody");
-  const rows = times?.length ?? columns[0]?.length ?? 0;
+  const rows = columns[0].cells.length;
   const end = make("div", { class: "end" });
   const frame = make(
     "div",
     { class: "rows", tabIndex: 0 },
-    make("table", {}, make("thead", {}, make("tr", {}, times && make("th", {}, "Time"), heads)), body),
+    make("table", {}, make("thead", {}, make("tr", {}, heads)), body),
     end,
   );
   let index = 0;
@@ -48,8 +48,7 @@ function tableOf({ names, types, columns, times, ofTables }, unitsPerMs) {
         make(
           "tr",
           {},
-          times && make("td", { class: "time" }, formatTimestamp(times[index], unitsPerMs)),
-          shown.map((_, column) => cellOf(columns[column]?.[index], types?.[column])),
+          shown.map((column) => cellOf(column, index)),
         ),
       );
     }
@@ -65,36 +64,34 @@ function tableOf({ names, types, columns, times, ofTables }, unitsPerMs) {
   return frame;
 }
 
-function pictureOf({ names, types, columns }, times) {
-  const lines = names.map((name, index) => ({
-    series: { path: name, type: types?.[index] ?? "", isNumber: NUMBERS.has(types?.[index]), unit: "" },
-    values: columns[index].map((value) =>
-      value === null ? undefined : NUMBERS.has(types?.[index]) ? Number(value) : value,
-    ),
-  }));
-  const margin = (times.at(-1) - times[0]) / 100 || 1000;
-  return { from: times[0] - margin, to: times.at(-1) + margin, step: 0, raw: true, times, lines: lines.slice(0, 20) };
-}
-
-/** Shows a result. `again(limit)`, if given, repeats its query. Returns a function that closes the chart. */
-export async function showResult(parent, result, { took, again, database }) {
+/**
+ * Shows a result, and returns a function that closes its chart. `again(limit)`, if given, repeats the query.
+ * `catalogColumns()` returns the columns of the queried tables. The tab that the user chose is kept in `parent`.
+ */
+export async function showResult(parent, result, { took, again, database, catalogColumns }) {
   const unitsPerMs = await perMs();
-  const times = result.times?.map((time) => toMs(time, unitsPerMs)) ?? null;
-  const rows = times?.length ?? result.columns[0]?.length ?? 0;
+  const columns = columnsOf(result);
+  const rows = columns[0]?.cells.length ?? 0;
+  const hasChart = isChartable(columns);
+  const fields = new Set(
+    (hasChart ? await catalogColumns() : []).filter(({ category }) => category === "FIELD").map(({ name }) => name),
+  );
   const container = make("div", { class: "place" });
   let chart = null;
-  const asTable = button("Table", () => choose(false), { role: "tab" });
-  const asChart = button("Chart", () => choose(true), { role: "tab" });
-  const isChartable = times?.length > 1 && times[0] < times.at(-1) && result.types?.some((type) => NUMBERS.has(type));
-  const asCsv = () =>
+  const [asTable, asChart] = ["Table", "Chart"].map((tab) =>
+    button(tab, () => ((parent.dataset.tab = tab), draw()), { role: "tab" }),
+  );
+  const asCsv = () => {
+    const cells = columns.map(({ type, cells }) => cells.map((cell) => readable(cell, type, unitsPerMs, isoTimestamp)));
     save(
       fileName("query", "csv"),
       csv(
-        [...(times ? ["Time"] : []), ...result.names],
-        [...(times ? [result.times.map((time) => isoTimestamp(time, unitsPerMs))] : []), ...result.columns],
+        columns.map(({ name }) => name),
+        cells,
       ),
       "text/csv",
     );
+  };
   const more =
     result.more &&
     make(
@@ -106,30 +103,16 @@ export async function showResult(parent, result, { took, again, database }) {
       make("code", {}, `iotdb export ${database ? `--database ${database}` : "--dialect current"}`),
     );
   const wide =
-    result.names.length > COLUMNS_MAX &&
-    make("span", { class: "soft" }, `${COLUMNS_MAX} of ${countOf(result.names.length, "column")}; the CSV has all`);
-
-  function choose(showChart) {
-    asTable.setAttribute("aria-selected", String(!showChart));
-    asChart.setAttribute("aria-selected", String(showChart));
-    chart?.close();
-    chart = null;
-    if (showChart) draw();
-    else fill(container, rows ? tableOf(result, unitsPerMs) : make("p", { class: "none soft" }, "No rows."));
-  }
+    columns.length > COLUMNS_MAX &&
+    make("span", { class: "soft" }, `${COLUMNS_MAX} of ${countOf(columns.length, "column")}; the CSV has all`);
 
   function draw() {
-    const picture = pictureOf(result, times);
-    const [plot, list] = [make("div", { class: "plot" }), make("div", { class: "legend" })];
-    fill(container, plot, list);
-    const legend = new Legend(list, { toggle: (path) => (chart.toggle(path), legend.show(picture, chart.hidden)) });
-    chart = new Chart(plot, {
-      zoomed: (from, to) => chart.show({ ...picture, from, to }),
-      pointed: (index) => legend.point(index),
-    });
-    plot.addEventListener("dblclick", () => chart.show(picture));
-    chart.show(picture);
-    legend.show(picture, chart.hidden);
+    const isChart = hasChart && parent.dataset.tab === "Chart";
+    asTable.setAttribute("aria-selected", String(!isChart));
+    asChart.setAttribute("aria-selected", String(isChart));
+    chart?.close();
+    chart = isChart ? showChart(container, columns, fields, unitsPerMs) : null;
+    if (!isChart) fill(container, rows ? tableOf(columns, unitsPerMs) : make("p", { class: "none soft" }, "No rows."));
   }
 
   fill(
@@ -137,7 +120,7 @@ export async function showResult(parent, result, { took, again, database }) {
     make(
       "div",
       { class: "tools" },
-      make("span", { class: "tabs", role: "tablist" }, asTable, isChartable && asChart),
+      make("span", { class: "tabs", role: "tablist" }, asTable, hasChart && asChart),
       make("b", {}, countOf(rows, "row")),
       make("span", { class: "soft" }, took),
       more,
@@ -147,6 +130,6 @@ export async function showResult(parent, result, { took, again, database }) {
     ),
     container,
   );
-  choose(false);
+  draw();
   return () => chart?.close();
 }

@@ -1,5 +1,8 @@
 // Splits SQL into tokens and statements, and locates the position that an error message names.
 
+import { SYSTEM_DATABASE } from "../schema/tables.js";
+
+const USE = /^use\s+"?([^\s"]+)"?$/i;
 const KINDS = {
   comment: /--[^\n]*|\/\*[^]*?(?:\*\/|$)/,
   text: /'(?:\\[^]|[^'\\])*'?|"(?:\\[^]|[^"\\])*"?/,
@@ -8,26 +11,33 @@ const KINDS = {
   word: /[A-Za-z_]\w*/,
   other: /[^]/,
 };
-const TOKEN = new RegExp(
-  Object.entries(KINDS)
-    .map(([kind, { source }]) => `(?<${kind}>${source})`)
-    .join("|"),
-  "g",
+// Strings of the table model have no backslash escapes, and its names are in double quotes.
+const TABLE_KINDS = { ...KINDS, text: /'(?:''|[^'])*'?/, name: /"(?:""|[^"])*"?/, word: /[\p{L}_][\p{L}\d_]*/u };
+const [TREE_TOKEN, TABLE_TOKEN] = [KINDS, TABLE_KINDS].map(
+  (kinds) =>
+    new RegExp(
+      Object.entries(kinds)
+        .map(([kind, { source }]) => `(?<${kind}>${source})`)
+        .join("|"),
+      "gu",
+    ),
 );
 
-/** Splits SQL into [{ kind, text, at }]. Keywords have the kind "word". */
-export function tokens(sql) {
-  return [...sql.matchAll(TOKEN)].map((match) => ({
+/** Splits SQL of the tree or of tables into [{ kind, text, at }]. Keywords have the kind "word". */
+export function tokens(sql, ofTables = false) {
+  return [...sql.matchAll(ofTables ? TABLE_TOKEN : TREE_TOKEN)].map((match) => ({
     kind: Object.keys(KINDS).find((kind) => match.groups[kind] !== undefined),
     text: match[0],
     at: match.index,
   }));
 }
 
-/** Replaces comments, which the node does not accept, with spaces so that offsets are preserved. */
-const withoutComments = (text) =>
-  tokens(text)
-    .map((token) => (token.kind === "comment" ? token.text.replace(/[^\n]/g, " ") : token.text))
+/** Replaces comments, except the hints of table queries, with spaces so that offsets are preserved. */
+const withoutComments = (sql, ofTables) =>
+  tokens(sql, ofTables)
+    .map(({ kind, text }) =>
+      kind === "comment" && !(ofTables && text.startsWith("/*+")) ? text.replace(/[^\n]/g, " ") : text,
+    )
     .join("");
 
 // Also matches mistyped statements, whose passwords are just as real.
@@ -37,13 +47,25 @@ const PASSWORD = /\b(?:(?:create|alter)\s+user\b|password\b|user\s+(?!like\b)[\w
 export const hasPassword = (text) => PASSWORD.test(text) || PASSWORD.test(withoutComments(text));
 
 /** Returns whether a statement that returned rows can run again without changing data. */
-export const isRepeatable = (sql) =>
-  !tokens(sql).some(({ kind, text }) => kind === "word" && /^(?:into|delete|update)$/i.test(text));
+export const isRepeatable = ({ sql, database }) =>
+  !tokens(sql, database !== undefined).some(
+    ({ kind, text }) => kind === "word" && /^(?:into|delete|update)$/i.test(text),
+  );
 
-/** Splits text at semicolons into [{ sql, at }], without comments and empty statements. */
-export function split(script) {
-  const text = withoutComments(script);
-  const ends = tokens(text)
+/** Returns the database that is selected after a statement. Undefined selects the tree. */
+export function databaseAfter({ sql, database }) {
+  const model = /^set\s+sql_dialect\s*=\s*(tree|table)$/i.exec(sql)?.[1].toLowerCase();
+  if (model) return model === "tree" ? undefined : (database ?? SYSTEM_DATABASE);
+  return USE.exec(sql)?.[1].toLowerCase() ?? database;
+}
+
+/**
+ * Splits a script at semicolons into [{ sql, at, database }], without comments and empty statements. The script starts
+ * in `database`, at the position `offset` of the editor.
+ */
+export function split(script, database, offset) {
+  const text = withoutComments(script, database !== undefined);
+  const ends = tokens(text, database !== undefined)
     .filter((token) => token.text === ";")
     .map((token) => token.at);
   const statements = [];
@@ -51,14 +73,17 @@ export function split(script) {
   for (const end of [...ends, text.length]) {
     const sql = text.slice(begin, end);
     const lead = sql.length - sql.trimStart().length;
-    if (sql.trim()) statements.push({ sql: sql.trim(), at: begin + lead });
+    const next = databaseAfter({ sql: sql.trim(), database });
+    if (sql.trim())
+      statements.push({ sql: sql.trim(), at: offset + begin + lead, database: USE.test(sql.trim()) ? next : database });
     begin = end + 1;
+    if (next !== database) return [...statements, ...split(script.slice(begin), next, offset + begin)];
   }
   return statements;
 }
 
 /** Returns { from, to } of the token that a message such as "line 1:14 mismatched input" refers to, or null. */
-export function locateError(message, sql) {
+export function locateError(message, { sql, database }) {
   const match = /\bline (\d+):(\d+)/.exec(message);
   if (!match) return null;
   const before = sql
@@ -66,7 +91,9 @@ export function locateError(message, sql) {
     .slice(0, Number(match[1]) - 1)
     .reduce((sum, line) => sum + line.length + 1, 0);
   const from = Math.min(before + Number(match[2]), sql.length);
-  const token = tokens(sql).find((candidate) => candidate.at <= from && from < candidate.at + candidate.text.length);
+  const token = tokens(sql, database !== undefined).find(
+    (candidate) => candidate.at <= from && from < candidate.at + candidate.text.length,
+  );
   return token
     ? { from: token.at, to: token.at + token.text.length }
     : { from: Math.max(0, sql.trimEnd().length - 1), to: sql.length };

@@ -1,0 +1,1 @@
+"""Checks backup repositories and restores on real processes, and measures their cost."""

@@ -1,0 +1,10 @@
+"""Backups, backup repositories and restores; see docs/design/backup.md.
+
+`capture` pins a consistent set of files. `full_copy` writes it to a plain directory, and `repository` adds it to a
+repository. Both read it back as an `archive.Archive`, which `restore` loads into a cluster. `commands` runs the jobs.
+"""
+
+from iotdb_cluster.cluster.backup.commands import BackupCommands
+from iotdb_cluster.cluster.backup.repository.stores import redact_location
+
+__all__ = ["BackupCommands", "redact_location"]

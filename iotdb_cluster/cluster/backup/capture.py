@@ -1,0 +1,182 @@
+"""Pins what a backup copies: the meta state, and a fresh checkpoint of each data group on its leader.
+
+A capture has every write that was acknowledged before it began. Writes, compaction and slot moves continue while its
+files are copied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import dataclass
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.backup.archive import ArchivedFile
+from iotdb_cluster.cluster.backup.jobs import Job
+from iotdb_cluster.cluster.backup.workers import blocking
+from iotdb_cluster.cluster.maintenance import corrupt_replica_error
+from iotdb_cluster.cluster.membership import pending_slot_decisions
+from iotdb_cluster.cluster.multiraft import Channel
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
+from iotdb_cluster.cluster.slot_moves import CopyServer, FileFetcher
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import (
+    BACKUP_OPEN,
+    COPY_PIECE,
+    BackedUpGroup,
+    FileRangeRequest,
+    OpenBackup,
+)
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
+from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.data.copies import GroupCopy
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.raft import RaftSnapshot
+from iotdb_cluster.runtime.tasks import gather_all
+
+OPEN_MS = 600_000  # includes flushing the group
+BARRIER_MS = 30_000
+READ_MS = 120_000
+POLL_MS = 100  # interval of the check whether a group has applied meta's decisions
+COPY_IDLE_MS_MAX = 600_000  # an unused copy is released after this; long, because the target's disk may be slow
+COPIES_MAX = 32  # copies that a node provides at the same time
+PIECE_BYTES = 8 * MIB  # files are copied in pieces of this size, each of which is one object of a repository
+
+
+@dataclass(frozen=True, slots=True)
+class PinnedCopy:
+    """The files of a data group that are pinned on `node`."""
+
+    group: int
+    node: int
+    listing: BackedUpGroup
+
+    def files(self) -> dict[str, ArchivedFile]:
+        """Return the files by path. The only part of each is that path."""
+        return {path: ArchivedFile(size, crc, (path,)) for _, path, size, crc in self.listing.files}
+
+    def pieces(self, file: ArchivedFile) -> Iterator[FileRangeRequest]:
+        for offset in range(0, file.size, PIECE_BYTES):
+            yield FileRangeRequest(
+                self.listing.copy, 0, file.parts[0], offset, min(PIECE_BYTES, file.size - offset), True
+            )
+
+    def check(self, file: ArchivedFile, crc: int) -> None:
+        """Raise CorruptData unless `crc` is the listed checksum of a file."""
+        if crc != file.crc32c:
+            raise CorruptData(f"node {self.node}, group {self.group}: {file.parts[0]} does not match its checksum")
+
+
+@dataclass(frozen=True, slots=True)
+class Capture:
+    """A private copy of the meta state, and the pinned data groups."""
+
+    taken_ms: int
+    meta: MetaState
+    copies: list[PinnedCopy]
+
+
+async def read_piece(node: NodeContext, source: int, piece: FileRangeRequest) -> bytes:
+    """Read a range of a file that is pinned on the node `source`."""
+    buffers, end = [], piece.offset + piece.length
+    for offset in range(piece.offset, end, SNAPSHOT_PIECE_BYTES):
+        request = structs.replace(piece, offset=offset, length=min(SNAPSHOT_PIECE_BYTES, end - offset))
+        buffers.append(unpack(await node.send(source, COPY_PIECE, request, READ_MS, Channel.SNAPSHOT))[1][0])
+    return b"".join(buffers)
+
+
+class Capturer:
+    """Captures the cluster, and pins the groups that this node leads for the captures of any node.
+
+    `take_checkpoint(group)` checkpoints everything that is applied and pins the files.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
+        shared_copies: CopyServer,
+        fetcher: FileFetcher,
+    ) -> None:
+        self._node = node
+        self._take_checkpoint = take_checkpoint
+        self._shared = shared_copies
+        self._fetcher = fetcher
+        self._open_copies = 0
+        self._last_copies: dict[OpenBackup, int] = {}
+        node.calls.serve(BACKUP_OPEN, self._open)
+
+    @asynccontextmanager
+    async def capture(self, job: Job) -> AsyncIterator[Capture]:
+        """Keep a capture of the cluster pinned for the duration of the block."""
+        node, taken_ms = self._node, self._node.world.clock.wall_ms()
+        state = await self._state_at_rest()
+        dump, slots, groups = state.dump(), state.table.dump(), state.groups
+        job.begin_phase("flushing", len(groups), "groups")
+        async with AsyncExitStack() as pinned:
+            copies = await gather_all(self._pin(group.id, pinned, job) for group in groups)
+            meta = await blocking(node.world, MetaState.load, dump)
+            state = await self._state_at_rest()
+            if state.table.dump() != slots:
+                raise CallerError(Status.QUERY_PROCESS_ERROR, "slots were moved during the backup: start it again")
+            meta.reconcile_backup(state)
+            yield Capture(taken_ms, meta, copies)
+
+    async def _state_at_rest(self) -> MetaState:
+        """Return the current meta state. Raises while slots are moving: they would be in two copies or in none."""
+        await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
+        state = self._node.meta.state
+        if state.restoring:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "a restore into this cluster is incomplete: finish it first")
+        if state.moves:
+            text = "slots are being moved: wait until the membership change is complete"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+        return state
+
+    async def _pin(self, group: int, pinned: AsyncExitStack, job: Job) -> PinnedCopy:
+        node = self._node
+
+        async def attempt(leader: int, deadline: Deadline) -> PinnedCopy:
+            return PinnedCopy(
+                group, leader, await node.calls.call(leader, BACKUP_OPEN, OpenBackup(group, node.id), deadline)
+            )
+
+        copy = await node.leaders.run(group, attempt, node.deadline(OPEN_MS), repeatable=False, search_ms=BARRIER_MS)
+        pinned.push_async_callback(self._fetcher.end, copy.node, copy.listing.copy)
+        job.done += 1
+        return copy
+
+    async def _open(self, request: OpenBackup, deadline: Deadline) -> BackedUpGroup:
+        """Pin and share a copy of a group that this node leads, with all writes acknowledged before the call."""
+        await self._node.meta.barrier(deadline)
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        while pending_slot_decisions(self._node.meta.state, self._node.meta.index, self._node.machines[group.id].data):
+            # Until these are applied, slots that have moved would be in two copies or in none.
+            if not group.leads:
+                raise group.not_leader()
+            deadline.check(f"group {group.id} applied the latest moves of its slots")
+            await asyncio.sleep(POLL_MS / 1000)
+        if request.coordinator and request in self._last_copies:  # still pinned if the coordinator crashed
+            await self._fetcher.end(self._node.id, self._last_copies.pop(request))
+        if self._open_copies >= COPIES_MAX:
+            raise CallerError(
+                Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
+            )
+        with ExitStack() as until_released:
+            self._open_copies += 1
+            until_released.callback(self._on_release)
+            try:
+                _, copy = await self._take_checkpoint(group.id)
+            except CorruptData as error:
+                raise corrupt_replica_error(self._node.id, group.id, error) from None
+            until_released.callback(copy.release)
+            files, release = [(0, file) for file in copy.files], until_released.pop_all().close
+        shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
+        self._last_copies[request] = shared.copy
+        return BackedUpGroup(copy=shared.copy, files=shared.files, index=copy.index, term=copy.term)
+
+    def _on_release(self) -> None:
+        self._open_copies -= 1

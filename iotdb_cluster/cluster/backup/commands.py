@@ -1,0 +1,205 @@
+"""The commands of the nodetool port for backups, repositories and restores."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
+
+from iotdb_cluster.cluster.backup.archive import Archive
+from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capturer
+from iotdb_cluster.cluster.backup.full_copy import FullCopy, FullCopyWriter
+from iotdb_cluster.cluster.backup.jobs import Job, JobRunner
+from iotdb_cluster.cluster.backup.repository.layout import Repository
+from iotdb_cluster.cluster.backup.repository.locks import locked
+from iotdb_cluster.cluster.backup.repository.pruning import Pruning, Retention
+from iotdb_cluster.cluster.backup.repository.reader import SnapshotArchive, choose_snapshot
+from iotdb_cluster.cluster.backup.repository.stores import parse_location, redact_location
+from iotdb_cluster.cluster.backup.repository.uploads import Uploader
+from iotdb_cluster.cluster.backup.repository.verification import RepositoryVerification
+from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
+from iotdb_cluster.cluster.backup.restore.checksums import StoredChecksums
+from iotdb_cluster.cluster.backup.restore.data import DataRestore
+from iotdb_cluster.cluster.backup.restore.full import restore_cluster
+from iotdb_cluster.cluster.backup.restore.metadata import INCOMPLETE
+from iotdb_cluster.cluster.backup.restore.scratch import remove_scratch, scratch_directory
+from iotdb_cluster.cluster.backup.restore.selective import RestoreSelection, SelectiveRestore, abort_restores
+from iotdb_cluster.cluster.backup.workers import blocking
+from iotdb_cluster.cluster.coordinator import AuditLog
+from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.slot_moves import SlotMoveServices
+from iotdb_cluster.common.errors import CallerError, Status, SystemFault
+from iotdb_cluster.meta import commands
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+_Json: TypeAlias = dict[str, Any]
+_LISTED_FIELDS = ("id", "taken_ms", "cluster_id", "bytes", "added_bytes")
+
+
+class BackupCommands:
+    """Validates nodetool requests and runs them. `backup`, `restore`, `verify` and `prune` are background jobs."""
+
+    def __init__(
+        self, node: NodeContext, maintenance: Maintenance, slot_moves: SlotMoveServices, audit: AuditLog
+    ) -> None:
+        self._node = node
+        self._world = node.world
+        self._audit = audit
+        take_checkpoint = partial(maintenance.checkpointer.pin_checkpoint, fresh=True)
+        self._capturer = Capturer(node, take_checkpoint, slot_moves.copies, slot_moves.fetcher)
+        self._uploader = Uploader(node)
+        self._checksums = StoredChecksums(node)
+        self._contents = ContentDigests(node)
+        self._jobs = JobRunner(node)
+        node.exit_stack.push_async_callback(self._jobs.close)
+        remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
+        jobs = {"backup": self._backup, "restore": self._restore, "verify": self._verify, "prune": self._prune}
+        self.commands: dict[str, Callable[[_Json], Awaitable[_Json]]] = {
+            **{name: partial(self._start, name, work) for name, work in jobs.items()},
+            "abort-restore": self._abort,
+            "backups": self._list,
+            "job": self._progress,
+            "content": self._content,
+        }
+
+    def warnings(self) -> list[str]:
+        """Return a warning for each incomplete restore."""
+        state = self._node.meta.state
+        return [INCOMPLETE] * state.restoring + [
+            f"the restore of {restore.subject.name} is running or was interrupted: to resume it, run it again; "
+            "to free its space, run it with --abort"
+            for restore in state.partial_restores.pending
+        ]
+
+    async def _start(self, name: str, work: Callable[[_Json, Job], Awaitable[_Json]], request: _Json) -> _Json:
+        request = {key: value for key, value in request.items() if key != "command"}
+        if "repository" in request or name in ("verify", "prune"):
+            request["repository"] = parse_location(request.get("repository", ""))
+            request.pop("directory", None)
+        else:
+            request["directory"] = request.get("directory", "").rstrip("/")
+            if not request["directory"].startswith("/"):
+                shown = redact_location(request["directory"])
+                text = (
+                    f"expected the absolute path of a directory on this node, not {shown!r}; for S3, use --repository"
+                )
+                raise CallerError(Status.ILLEGAL_PARAMETER, text)
+
+        def run(job: Job) -> Awaitable[_Json]:
+            return self._audit.run_operation(
+                "nodetool", "this machine", f"{name} job", request, _reporting_faults(work(request, job))
+            )
+
+        return self._jobs.start(name, run).dump(self._world.clock.monotonic_ms())
+
+    async def _open(self, request: _Json, *, create: bool = False) -> Repository:
+        return await blocking(
+            self._world, Repository, self._world, parse_location(request.get("repository", "")), create
+        )
+
+    @property
+    def _holder(self) -> int:
+        """A number that identifies this node among those of all clusters."""
+        record = self._node.meta.state.node(self._node.id)
+        return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
+
+    async def _backup(self, request: _Json, job: Job) -> _Json:
+        node = self._node
+        writer: FullCopyWriter | SnapshotWriter
+        async with AsyncExitStack() as held:
+            if "repository" in request:
+                repository = await self._open(request, create=True)
+                lock = await held.enter_async_context(locked(repository, self._holder, job))
+                writer = await SnapshotWriter.prepare(node, repository, lock, job)
+            else:
+                writer = FullCopyWriter(node, request["directory"], job)
+                await blocking(self._world, writer.prepare)
+            capture = await held.enter_async_context(self._capturer.capture(job))
+            backup = await writer.write(capture)
+        if node.meta.state.features.backup_repositories:
+            record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
+            try:
+                await node.meta.propose(record, node.deadline(BARRIER_MS))
+            except CallerError as error:
+                logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
+        result = {"groups": len(capture.copies), "bytes": backup.bytes}
+        if not backup.snapshot:
+            return {"directory": backup.location, **result}
+        return {"repository": backup.location, "snapshot": backup.snapshot, "added_bytes": backup.added_bytes, **result}
+
+    async def _restore(self, request: _Json, job: Job) -> _Json:
+        node, world, selection = self._node, self._world, _selection(request)
+        await node.meta.barrier(node.deadline(BARRIER_MS))
+        archive: Archive
+        async with AsyncExitStack() as held:
+            await self._remove_scratch()
+            held.push_async_callback(self._remove_scratch)
+            if "repository" in request:
+                repository = await self._open(request)
+                await held.enter_async_context(locked(repository, self._holder, job, read_only=True))
+                archive = await self._open_snapshot(repository, request.get("snapshot", ""), selection)
+                source = {"snapshot": archive.fingerprint}
+            else:
+                archive, source = await blocking(world, FullCopy, world, request["directory"]), {}
+            data = DataRestore(node, self._checksums, archive, job)
+            if selection.database:
+                return await SelectiveRestore(node, data, selection).run() | source
+            return await restore_cluster(node, data, self._contents) | source
+
+    async def _open_snapshot(self, repository: Repository, snapshot_id: str, selection: RestoreSelection) -> Archive:
+        state = self._node.meta.state
+        incomplete = [restore.subject.snapshot for restore in selection.incomplete(state)]
+        if state.restore_attempt is not None:
+            incomplete.append(state.restore_attempt.backup)
+        cluster_id = cluster_id_of(state) if selection.database else ""
+        snapshot = await blocking(self._world, choose_snapshot, repository, snapshot_id, incomplete, cluster_id)
+        return await blocking(self._world, SnapshotArchive, repository, snapshot)
+
+    async def _remove_scratch(self) -> None:
+        await blocking(self._world, remove_scratch, self._world.files, scratch_directory(self._node))
+
+    async def _abort(self, request: _Json) -> _Json:
+        return await abort_restores(self._node, _selection(request))
+
+    async def _verify(self, request: _Json, job: Job) -> _Json:
+        repository = await self._open(request)
+        async with locked(repository, self._holder, job, read_only=True):
+            return await RepositoryVerification(repository, job).run(request.get("snapshot", ""))
+
+    async def _prune(self, request: _Json, job: Job) -> _Json:
+        retention = Retention(*(request.get(name, 0) for name in Retention._fields))
+        named, dry_run = request.get("snapshots", ()), bool(request.get("dry_run"))
+        return await Pruning(await self._open(request), retention, named, dry_run, job).run(self._holder)
+
+    async def _list(self, request: _Json) -> _Json:
+        repository = await _reporting_faults(self._open(request))
+        snapshots, corrupt = await _reporting_faults(blocking(self._world, repository.snapshots))
+        listed = [{name: getattr(snapshot, name) for name in _LISTED_FIELDS} for snapshot in snapshots]
+        return {"snapshots": listed, "corrupt_snapshots": corrupt}
+
+    async def _progress(self, _: _Json) -> _Json:
+        return self._jobs.progress()
+
+    async def _content(self, _: _Json) -> _Json:
+        return {"storage_groups": await self._contents.digests()}
+
+
+def _selection(request: _Json) -> RestoreSelection:
+    database, table, new_database = (request.get(name, "") for name in ("database", "table", "new_database"))
+    selection = RestoreSelection(database, table, new_database, bool(request.get("without_ttl")))
+    if any(selection) and not database:
+        raise CallerError(Status.ILLEGAL_PARAMETER, "--table, --as and --without-ttl need --database")
+    return selection
+
+
+async def _reporting_faults(work: Awaitable[T]) -> T:
+    """Await `work`, and convert a failure of the backup's storage to an error for the operator."""
+    try:
+        return await work
+    except (SystemFault, OSError) as error:
+        raise CallerError(Status.QUERY_PROCESS_ERROR, str(error)) from None

@@ -1,0 +1,152 @@
+"""Removes snapshots by a retention policy, and then the objects that no remaining snapshot needs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+from iotdb_cluster.cluster.backup.jobs import Job
+from iotdb_cluster.cluster.backup.repository.layout import (
+    CORRUPT,
+    OBJECT_NAME,
+    PENDING,
+    SNAPSHOTS,
+    BackupSnapshot,
+    ObjectSet,
+    Repository,
+)
+from iotdb_cluster.cluster.backup.repository.locks import check_lock, locked
+from iotdb_cluster.cluster.backup.repository.stores import OBJECTS
+from iotdb_cluster.cluster.backup.workers import blocking, for_each
+from iotdb_cluster.common.errors import CorruptData
+
+logger = logging.getLogger(__name__)
+
+PENDING_MS_MAX = 30 * 86_400_000  # an older pending snapshot belongs to a backup that died during its commit
+
+
+class Retention(NamedTuple):
+    """How many snapshots of each cluster to keep: the newest ones, and the newest of each recent period, in UTC."""
+
+    keep_last: int = 0
+    keep_daily: int = 0
+    keep_weekly: int = 0
+    keep_monthly: int = 0
+    keep_yearly: int = 0
+
+    def expired(self, snapshots: Sequence[BackupSnapshot]) -> list[str]:
+        """Return the ids of the snapshots, given oldest first, that no rule keeps. Without rules, all are kept."""
+        kept = set()
+        for limit, pattern in zip(self, ("", "%Y-%j", "%G-%V", "%Y-%m", "%Y"), strict=True):
+            periods_by_cluster: dict[str, set[str]] = {}
+            for snapshot in reversed(snapshots):
+                period = datetime.fromtimestamp(snapshot.taken_ms // 1000, UTC).strftime(pattern) or snapshot.id
+                periods = periods_by_cluster.setdefault(snapshot.cluster_id, set())
+                if len(periods) < limit and period not in periods:
+                    periods.add(period)
+                    kept.add(snapshot.id)
+        return [snapshot.id for snapshot in snapshots if any(self) and snapshot.id not in kept]
+
+
+class Pruning:
+    """One run of `nodetool prune`. It removes what `retention` does not keep, and the `named` snapshots."""
+
+    def __init__(
+        self, repository: Repository, retention: Retention, named: Sequence[str], dry_run: bool, job: Job
+    ) -> None:
+        self._repository = repository
+        self._retention = retention
+        self._named = sorted(set(named))
+        self._dry_run = dry_run
+        self._job = job
+        self._needed = ObjectSet()
+        self._freed_bytes = 0
+
+    async def run(self, holder: int) -> dict[str, Any]:
+        repository, world = self._repository, self._repository.world
+        if self._dry_run:
+            kept, removed = await self._plan()
+            generation = await blocking(world, repository.generation) + 1
+        else:
+            async with locked(repository, holder, self._job) as lock:
+                kept, removed = await self._plan()
+                generation = await blocking(world, self._remove_snapshots, removed, lock)
+        # No later backup refers to these objects, so deleting them needs no lock and may take any time.
+        unused = await blocking(world, self._unused_objects, generation)
+        self._job.begin_phase("measuring" if self._dry_run else "deleting", len(unused), "objects")
+        await for_each(unused, self._delete)
+        if not self._dry_run:
+            await blocking(world, self._remove_markers, unused)
+        return {"kept": kept, "removed": removed, "objects": len(unused), "freed_bytes": self._freed_bytes}
+
+    async def _plan(self) -> tuple[list[str], list[str]]:
+        """Collect the needed objects. Return the ids of the snapshots to keep and of those to remove."""
+        repository, world = self._repository, self._repository.world
+        await blocking(world, self._keep_pending)  # first, because a pending snapshot may be published meanwhile
+        snapshots, corrupt = await blocking(world, repository.snapshots)
+        removed = self._retention.expired([snapshot for snapshot in snapshots if snapshot.id not in self._named])
+        for snapshot_id in self._named:
+            if snapshot_id not in (*corrupt, *(snapshot.id for snapshot in snapshots)):
+                raise repository.unknown_snapshot(snapshot_id)
+            removed.append(snapshot_id)
+        kept = [snapshot for snapshot in snapshots if snapshot.id not in removed]
+        self._job.begin_phase("reading snapshots", len(kept), "snapshots")
+        unreadable = [name for name in corrupt if name not in removed]
+        usable = await blocking(world, repository.usable_objects)
+        newest = {snapshot.cluster_id: snapshot for snapshot in kept}
+        for snapshot in kept:
+            required = usable if snapshot is newest[snapshot.cluster_id] else None  # it replaces the removed ones
+            if not await blocking(world, self._keep, snapshot, required):
+                unreadable.append(snapshot.id)
+            self._job.done += 1
+        if unreadable:
+            raise CorruptData(
+                f"nothing was pruned, because corrupt snapshots would remain: remove them with "
+                f"`prune --snapshot {' --snapshot '.join(unreadable)}`"
+            )
+        return [snapshot.id for snapshot in kept], removed
+
+    def _keep(self, snapshot: BackupSnapshot, usable: ObjectSet | None = None) -> bool:
+        """Record a snapshot's objects as needed. Return False if they are unknown, or not all `usable`."""
+        try:
+            objects = ObjectSet(self._repository.objects_of(snapshot))
+        except CorruptData as error:
+            logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
+            return False
+        self._needed.merge(objects)
+        return usable is None or objects.is_subset(usable)
+
+    def _keep_pending(self) -> None:
+        repository = self._repository
+        for snapshot in repository.snapshots(PENDING)[0]:
+            if repository.world.clock.wall_ms() - snapshot.taken_ms < PENDING_MS_MAX:
+                self._keep(snapshot)
+            elif not self._dry_run:
+                repository.store.delete(PENDING, snapshot.id)
+
+    def _remove_snapshots(self, snapshot_ids: list[str], lock: str) -> int:
+        """Remove snapshots and return the new generation. The last check proves that no backup ran meanwhile. (R)"""
+        for snapshot_id in snapshot_ids:
+            check_lock(self._repository, lock)
+            self._repository.store.delete(SNAPSHOTS, snapshot_id)
+        generation = self._repository.advance_generation()
+        check_lock(self._repository, lock)
+        return generation
+
+    def _unused_objects(self, generation: int) -> list[str]:
+        matches = filter(None, map(OBJECT_NAME.fullmatch, self._repository.store.names(OBJECTS)))
+        return [match[0] for match in matches if int(match[1]) < generation and match[0] not in self._needed]
+
+    async def _delete(self, name: str) -> None:
+        world, store = self._repository.world, self._repository.store
+        size = await blocking(world, store.durable_size, OBJECTS, name)
+        if not self._dry_run:
+            await blocking(world, store.delete, OBJECTS, name)
+        self._freed_bytes += size or 0
+        self._job.done += 1
+
+    def _remove_markers(self, deleted: list[str]) -> None:
+        for name in sorted(set(self._repository.store.names(CORRUPT)).intersection(deleted)):
+            self._repository.store.delete(CORRUPT, name)

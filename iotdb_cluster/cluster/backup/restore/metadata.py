@@ -1,0 +1,113 @@
+"""The steps of a restore that concern the meta group; `meta.portable` defines what they carry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.meta import MetaState, commands, portable
+
+COMMAND_MS = 60_000
+BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
+INCOMPLETE = (
+    "a restore is running or was interrupted, so expired points are not deleted and continuous queries are paused: "
+    "to resume it, run the restore again; to abandon it, drop all databases"
+)
+_COUNTED = {
+    "users": "user",
+    "roles": "role",
+    "templates": "template",
+    "ttl_rules": "TTL rule",
+    "continuous_queries": "continuous query",
+}
+
+
+class MetadataRestore:
+    """One attempt to restore the meta state of a backup."""
+
+    def __init__(self, node: NodeContext, backup: MetaState) -> None:
+        self._meta = node.meta
+        self._items = backup.export()
+        self._deadline = partial(node.deadline, COMMAND_MS)
+        self._attempt = 0
+
+    async def begin(self, fingerprint: str) -> None:
+        """Mark the cluster as being restored, and install the accounts so that they protect the data from the start."""
+        await self._meta.barrier(self._deadline())
+        self._meta.state.check_restorable(fingerprint)
+        self._check_conflicts(self._meta.state)
+        begin = partial(commands.begin_restore, backup=fingerprint)
+        self._attempt = (await self._meta.propose(begin, self._deadline()))["attempt"]
+        await self._install((*portable.ACCOUNTS, *portable.TABLES))
+
+    def check_attempt(self) -> None:
+        self._meta.state.check_restore_attempt(self._attempt)
+
+    async def create_database(self, path: str) -> None:
+        """Create a tree database or the storage of a table, unless an earlier attempt did."""
+        existing = self._meta.state.database_of(path)
+        if is_table_path(path):
+            command = partial(commands.restore_table_storage, attempt=self._attempt, path=path)
+            await self._meta.propose(command, self._deadline())
+        elif existing is None or existing.path != path or existing.dropping:
+            await self._meta.propose(partial(commands.create_database, path=path), self._deadline())
+
+    def _check_conflicts(self, target: MetaState) -> None:
+        administrator = target.auth.administrator
+        owners = {query["user"] for query in self._items["continuous query"].values()}
+        if administrator in self._items["user"] or administrator in owners:
+            raise CallerError(
+                Status.ILLEGAL_PARAMETER,
+                f"{administrator} is the administrator here but an ordinary user in the backup: "
+                "create the new cluster with another admin_name",
+            )
+        foreign = [path for path, _ in target.ttl_rules if path not in self._items["TTL rule"]]
+        if foreign:
+            raise CallerError(
+                Status.QUERY_PROCESS_ERROR,
+                f"this cluster has a TTL on {foreign[0]} that the backup lacks and that could delete restored points: "
+                "remove it with UNSET TTL first",
+            )
+
+    async def install_definitions(self) -> None:
+        """Install templates, TTLs and continuous queries; the databases must exist."""
+        await self._install(portable.DEFINITIONS)
+
+    async def _install(self, sections: Sequence[str]) -> None:
+        for section in sections:
+            for batch in _batches(self._items[section]):
+                command = partial(commands.restore_items, attempt=self._attempt, items={section: batch})
+                await self._meta.propose(command, self._deadline())
+
+    async def differences(self) -> list[str]:
+        """Return the names of the backup's metadata items that are missing or different in this cluster."""
+        await self._meta.barrier(self._deadline())
+        return portable.differences(self._items, self._meta.state.export())
+
+    async def finish(self) -> None:
+        """Mark the restore as complete, which resumes expiry and continuous queries."""
+        await self._meta.propose(partial(commands.finish_restore, attempt=self._attempt), self._deadline())
+        await self._meta.settle(self._deadline())
+
+    def counts(self) -> dict[str, int]:
+        """Return the number of restored items by kind, for the summary."""
+        return {key: len(self._items[section]) for key, section in _COUNTED.items()}
+
+
+def _batches(items: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    batch: dict[str, Any] = {}
+    size = 0
+    for name, value in items.items():
+        batch[name] = value
+        size += len(pack([name, value]))
+        if size >= BATCH_BYTES:
+            yield batch
+            batch, size = {}, 0
+    if batch:
+        yield batch

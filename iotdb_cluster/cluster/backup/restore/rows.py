@@ -1,0 +1,133 @@
+"""Converts the shards of a backup into inserts, and computes the checksum of their points."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
+from iotdb_cluster.common.columns import BoolArray, factorize, offsets_of, pick
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.data.blocks import encoded_bytes
+from iotdb_cluster.data.splitting import nulls_in
+from iotdb_cluster.schema import SchemaTree
+from iotdb_cluster.storage import ShardReader
+from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, piece_checksum
+from iotdb_cluster.storage.read.device_scan import merge_pieces
+from iotdb_cluster.storage.read.inventory import Inventory
+from iotdb_cluster.storage.read.sources import ScanPiece
+from iotdb_cluster.storage.rows.grouping import SeriesKey
+
+INSERT_BYTES = 3 * MIB  # below the size of a log entry, so that the writer need not sort and split an insert
+INSERT_DEVICES_MAX = 10_000  # the writer resolves the devices of a tablet without yielding the event loop
+SMALL_PIECE_BYTES = MIB // 8
+TypedSeries: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
+
+
+class RowReader:
+    """Reads points for the database at `path`, and adds up their number and checksum. Runs on a worker.
+
+    Series that have points but are not in `schema` were created or deleted during the backup, and go to `left_out`.
+    """
+
+    def __init__(self, schema: SchemaTree, path: str, left_out: set[TypedSeries]) -> None:
+        self._schema = schema
+        self._path = path
+        self._left_out = left_out
+        self.points = self.checksum = 0
+
+    def inserts(self, readers: Sequence[ShardReader]) -> Iterator[list[Tablet]]:
+        """Yield the tablets of each insert, for shards with disjoint time ranges."""
+        batch, batch_bytes = list[Tablet](), 0
+        for tablet in self._tablets(Inventory(readers)):
+            self.points += len(tablet) * len(tablet.columns) - nulls_in(tablet)
+            size = encoded_bytes(tablet)
+            if batch and batch_bytes + size > INSERT_BYTES:
+                yield batch
+                batch, batch_bytes = [], 0
+            batch.append(tablet)
+            batch_bytes += size
+        if batch:
+            yield batch
+
+    def _tablets(self, inventory: Inventory) -> Iterator[Tablet]:
+        prefix = len(self._schema.database)
+        devices = [self._path + name[prefix:] for name in inventory.names]
+        for group in inventory.groups():
+            for piece in _combine(inventory.scan(group)):
+                for keys, part in self._declared_parts(inventory.names, group.keys, piece):
+                    self.checksum = (self.checksum + piece_checksum(devices, keys, part)) % CHECKSUM_MODULUS
+                    yield from _split(devices, keys, part)
+
+    def _declared_parts(
+        self, devices: Sequence[str], keys: Sequence[SeriesKey], piece: ScanPiece
+    ) -> Iterator[tuple[list[SeriesKey], ScanPiece]]:
+        """Split rows so that each part has only columns that all of its devices declare; others would be created."""
+        sets = list(map(self._schema.measurements, pick(devices, piece.positions)))
+        filled = [index for index, column in enumerate(piece.columns) if column is not None]
+        declared_by_set = {
+            identity: tuple(
+                index
+                for index in filled
+                if (series := measurements.items.get(keys[index][0])) and series.type == keys[index][1]
+            )
+            for identity, measurements in dict(zip(map(id, sets), sets, strict=True)).items()
+        }
+        variants, numbers = factorize(list(map(declared_by_set.__getitem__, map(id, sets))))
+        for number, declared in enumerate(variants):
+            members = numbers == number
+            for index in set(filled).difference(declared):
+                undeclared = _select(piece, members, [index]).positions.tolist()
+                self._left_out.update((devices[position], *keys[index]) for position in undeclared)
+            # Each string column is written separately: a row with several strings may exceed the size of an entry.
+            strings = [[index] for index in declared if keys[index][1] is DataType.TEXT]
+            for indexes in ([index for index in declared if keys[index][1] is not DataType.TEXT], *strings):
+                if indexes and len((part := _select(piece, members, indexes)).times):
+                    yield [keys[index] for index in indexes], part
+
+
+def _combine(pieces: Iterator[ScanPiece]) -> Iterator[ScanPiece]:
+    """Concatenate the small pieces of a scan, which has one for each device with row groups."""
+    small, size = list[ScanPiece](), 0
+    for piece in pieces:
+        if piece.rows.nbytes >= SMALL_PIECE_BYTES:
+            yield piece
+            continue
+        small.append(piece)
+        if (size := size + piece.rows.nbytes) >= INSERT_BYTES // 2:
+            yield merge_pieces(small)
+            small, size = [], 0
+    if small:
+        yield merge_pieces(small)
+
+
+def _select(piece: ScanPiece, devices: BoolArray, indexes: Sequence[int]) -> ScanPiece:
+    """Return some devices and columns of a piece, without the rows that have no value in these columns."""
+    columns = [column for index in indexes if (column := piece.columns[index]) is not None]
+    kept = devices.repeat(piece.counts)
+    if all(column.valid is not None for column in columns):
+        kept &= np.logical_or.reduce([column.mask() for column in columns])
+    if kept.all():
+        return ScanPiece(piece.positions, piece.counts, piece.times, [*columns], 0)
+    rows = np.flatnonzero(kept)
+    counts = np.diff(rows.searchsorted(offsets_of(piece.counts)))
+    return ScanPiece(
+        piece.positions[counts > 0], counts[counts > 0], piece.times[rows], [column[rows] for column in columns], 0
+    )
+
+
+def _split(devices: Sequence[str], keys: Sequence[SeriesKey], piece: ScanPiece) -> Iterator[Tablet]:
+    """Yield a piece as tablets of about `INSERT_BYTES` at most."""
+    shape = shape_of(tuple(name for name, _ in keys), tuple(kind for _, kind in keys))
+    names = pick(devices, piece.positions)
+    index = np.arange(len(names), dtype=np.int32).repeat(piece.counts)
+    size = piece.rows.nbytes + index.nbytes + sum(map(len, names))
+    step = len(index) // (1 + max(size // INSERT_BYTES, len(names) // INSERT_DEVICES_MAX)) + 1
+    for begin in range(0, len(index), step):
+        rows = slice(begin, begin + step)
+        first, last = index[rows][[0, -1]].tolist()
+        owners = Devices(names[first : last + 1], index[rows] - first if last > first else None)
+        yield Tablet(owners, shape, piece.times[rows], [column[rows] for column in piece.columns if column is not None])

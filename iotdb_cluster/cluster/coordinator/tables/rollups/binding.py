@@ -1,0 +1,126 @@
+"""Resolves a materialized view's source, owner and TTLs in the current meta state."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec import structs
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.meta import DatabaseRecord, MetaState
+from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.errors import TableStatus, table_error
+
+_REPLACE_ADVICE = "the view keeps its rows, and CREATE OR REPLACE MATERIALIZED VIEW resumes it"
+
+
+class RollupStopped(CallerError):
+    """The error of a view that cannot be refreshed until a definition or a privilege changes."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Status.QUERY_PROCESS_ERROR, message, detailed_code=TableStatus.SEMANTIC_ERROR)
+
+
+@dataclass(frozen=True, slots=True)
+class RollupBinding:
+    """Everything in the meta state that a refresh depends on. Rows computed under an unequal binding are discarded.
+
+    The columns of `source` have the names that the query uses. `storage_id` and `databases` are the ids of the
+    databases that store the view and its source. `version` changes if the same points can give other rows.
+    """
+
+    view: Table = field(compare=False)
+    rollup: Rollup = field(compare=False)
+    source: Table = field(compare=False)
+    tag_count: int  # of the source; without a new tag, a query would take different devices for one
+    owner: str
+    storage_id: int
+    databases: tuple[int, ...]
+    ttls_ms: tuple[int | None, ...]  # the shortest of the source, its own, and that of the view
+    version: str
+
+    @property
+    def ttl_ms(self) -> int | None:
+        """The age from which windows are not refreshed, or None if there is no such limit."""
+        return _shortest(*self.ttls_ms)
+
+
+def current_view(state: MetaState, database: str, table_id: int) -> tuple[Table, Rollup]:
+    """Return a materialized view and its definition. Raises CallerError if it was dropped."""
+    view = state.tables.by_id(database, table_id)
+    if view is None or view.rollup is None:
+        raise table_error(TableStatus.TABLE_NOT_EXIST, "the materialized view was dropped")
+    return view, view.rollup
+
+
+def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
+    """Resolve the newest definition of a view. Raises CallerError if it cannot be refreshed."""
+    view, rollup = current_view(state, view.database, view.id)
+    owner, source = rollup.owner or state.auth.administrator, state.tables.source_of(view)
+    if (storage := state.table_storage(view.storage_path)) is None:
+        raise RollupStopped("its restore did not complete: drop the view")
+    if source is None:
+        raise RollupStopped(f"its source was dropped or replaced: {_REPLACE_ADVICE}")
+    if state.auth.password_of(owner) is None:
+        raise RollupStopped(f"its owner was dropped: {_REPLACE_ADVICE}")
+    if not state.auth.permits_table(owner, TablePrivilege.SELECT, GrantScope(source.database, source.name)):
+        raise RollupStopped(f"its owner {owner} lacks the SELECT privilege on its source: grant it again")
+    ids, names = [column.id for column in source.columns], {number: name for name, number in rollup.source_columns}
+    if dropped := names.keys() - set(ids):
+        raise RollupStopped(f"the column '{names[min(dropped)]}' of its source was dropped: {_REPLACE_ADVICE}")
+    # The other columns are renamed so that they cannot hide an alias in the query.
+    columns = tuple(structs.replace(column, name=names.get(column.id, f"\0{column.id}")) for column in source.columns)
+    inputs: list[object] = [rollup.revision]
+    if source.view is not None:  # its rows depend on all of its columns, and on the series that the reader may see
+        readable = state.auth.readable(owner, schema=False)
+        inputs += ids, None if readable is None else sorted(readable)
+    return RollupBinding(
+        view,
+        rollup,
+        structs.replace(source, columns=columns),
+        len(source.tags),
+        owner,
+        storage.id,
+        tuple(database.id for database in _databases(state, source)),
+        (source_ttl(state, source), source.ttl_ms, view.ttl_ms),
+        hashlib.sha256(msgspec.json.encode(inputs)).hexdigest()[:16],
+    )
+
+
+def _shortest(*ttls: int | None) -> int | None:
+    return min((ttl for ttl in ttls if ttl is not None), default=None)
+
+
+def _databases(state: MetaState, source: Table) -> list[DatabaseRecord]:
+    if source.view is None:
+        return list(filter(None, [state.table_storage(source.storage_path)]))
+    prefix = f"{source.view.prefix}."
+    return [
+        database
+        for database in state.databases()
+        if prefix.startswith(f"{database.path}.") or database.path.startswith(prefix)
+    ]
+
+
+def source_ttl(state: MetaState, source: Table) -> int | None:
+    """Return the shortest TTL in ms that applies to any row of a table or of a view over the tree."""
+    if source.view is None:
+        return source.ttl_ms
+    prefix, rules = source.view.prefix, state.ttl_rules
+    ttls = [ttl for path, ttl in rules if path.startswith(f"{prefix}.")]
+    for database in _databases(state, source):
+        top, database_ttl = max(prefix, database.path, key=len), state.effective_ttl(database.ttl_ms)
+        ttls += rules.of(top, database.path, database_ttl), rules.below(top, database.path, database_ttl)
+    return _shortest(source.ttl_ms, *ttls)
+
+
+def frozen_before(node: NodeContext, view: Table) -> int:
+    """Return the time before which the source may have lost rows to expiry. Windows that start earlier are frozen."""
+    source = node.meta.state.tables.source_of(view)
+    hidden_before = node.valid_from(node.world.clock.wall_ms(), source_ttl(node.meta.state, source) if source else None)
+    return INT64_MIN if view.rollup is None else max(view.rollup.expired_before, hidden_before)

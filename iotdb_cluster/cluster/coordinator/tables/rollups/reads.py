@@ -1,0 +1,126 @@
+"""The reads of a refresh: the view's query and its stored rows in a time range. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import partial
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
+from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.tables.reader import ClusterTableReader
+from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.information_schema import quoted_name
+from iotdb_cluster.tables.rollups.analysis import RollupPlan, plan_rollup
+from iotdb_cluster.tables.scans import DeviceFilter
+from iotdb_cluster.tables.select.window_grid import RowTimeProbe
+
+FETCH_ROWS = 100_000
+COPIES = 3  # of the rows, at the peak of their comparison
+
+
+class _BoundReader(ClusterTableReader):
+    """A reader that resolves any name to one table. `bind_rollup` has checked the privileges on it."""
+
+    def __init__(self, node: NodeContext, session: Session, table: Table, now_ms: int) -> None:
+        super().__init__(node, session, now_ms)
+        self._table = table
+
+    def table(self, database: str | None, name: str) -> Table:
+        return structs.replace(self._table, database=database or self._table.database, name=name)
+
+
+class RollupReads:
+    """Runs the reads of one view as queries of its owner, at strong consistency."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        executor: QueryExecutor,
+        queries: TableQueries,
+        next_query_id: Callable[[], int],
+        binding: RollupBinding,
+    ) -> None:
+        self._node, self._executor, self._queries = node, executor, queries
+        self._next_query_id, self._binding = next_query_id, binding
+        client, database = f"materialized view {binding.view.full_name}", binding.view.database
+        self._session = Session(
+            0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
+        )
+
+    def _call(self, text: str = "") -> StatementCall:
+        text, zone = text or self._binding.rollup.query, zone_info(self._session.zone)
+        return StatementCall(self._session, text, zone, FETCH_ROWS, 0, self._next_query_id())
+
+    def plan(self) -> RollupPlan:
+        """Analyze the view's query. Call this on a worker."""
+        times = ParseContext(zone_info(self._session.zone), precision=self._node.settings.timestamp_precision)
+        reader = _BoundReader(self._node, self._session, self._binding.source, 0)
+        return plan_rollup(self._binding.rollup.query, times, reader.table)
+
+    async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
+        """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
+        return await self._select(self._call(), self._binding.source, (low, high), account)
+
+    async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
+        view = self._binding.view
+        return await self._select(self._call(f"SELECT * FROM {quoted_name(view.name)}"), view, (low, high), account)
+
+    async def _select(
+        self, call: StatementCall, table: Table, time_range: tuple[int, int], account: MemoryAccount
+    ) -> list[RowBatch]:
+        reader_at = partial(_BoundReader, self._node, self._session, table)
+        result, batches = await self._queries.execute_in_range(call, reader_at, time_range), []
+        try:
+            while (batch := await result.fetch(FETCH_ROWS)) is not None:
+                account.change(COPIES * batch.nbytes, "the rows of a window")
+                batches.append(batch)
+        finally:
+            await result.close()
+        return batches
+
+    async def next_row_time(self, low: int, high: int) -> int | None:
+        """Return the time of the first row of the source or the view in [low, high], or None if they have none."""
+        tables = self._binding.source, self._binding.view
+        return min([time for table in tables for time in await self._edge(table, low, high)], default=None)
+
+    async def extent_of(self, devices: Collection[str]) -> Intervals:
+        """Return the time range in which these devices of the source have rows."""
+        edge = partial(self._edge, self._binding.source, INT64_MIN, INT64_MAX, devices)
+        times = await edge() + await edge(newest=True)
+        return ((min(times), max(times)),) if times else ()
+
+    async def _edge(
+        self, table: Table, low: int, high: int, only: Collection[str] = (), *, newest: bool = False
+    ) -> list[int]:
+        """Return the time of the oldest or newest row in a range, or an empty list. `only` selects devices."""
+
+        def steps(now_ms: int) -> Steps[list[int]]:
+            reader = ClusterTableReader(self._node, self._session, now_ms)
+            unexpired = structs.replace(table, ttl_ms=None) if only else table  # a longer TTL can reveal their rows
+            devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high))
+            if only:
+                devices = devices.take(np.flatnonzero(list(map(only.__contains__, devices.fleet.devices))))
+            times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=newest)
+            return list(map(int, times[:1]))
+
+        async def search(runner: QueryStepRunner) -> list[int]:
+            runner.reads.require_latest()
+            if needed := runner.query.needed_bytes:
+                await self._executor.queue.acquire(runner.query, needed, needed)
+            return await runner.run_unbounded(steps(runner.start_ms))
+
+        return await self._executor.compute(self._call(), search)

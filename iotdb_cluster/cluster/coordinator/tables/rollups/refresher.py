@@ -1,0 +1,211 @@
+"""Recomputes the changed windows of one materialized view. Importing this module loads Arrow and sqlglot."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+
+from iotdb_cluster.cluster.coordinator.read.scheduler import is_permanent
+from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding, bind_rollup
+from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
+from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.cluster.coordinator.tables.rollups.trackers import TrackerClient
+from iotdb_cluster.cluster.coordinator.tables.steps import range_steps
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
+from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, TrackedSource
+from iotdb_cluster.dialects.write_outcomes import most_severe
+from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.layout import attribute_key
+from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows
+
+PHASE_MS = 10_000  # of each refresh, for new changes, for the backlog, and for windows that failed before
+FAILED_WINDOWS_MAX = 8  # per phase
+SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the windows that are computed together
+SLICE_SPAN_MS_MAX = 7 * 86_400_000
+SLICE_GROWTH = 8
+
+
+@dataclass(slots=True)
+class RefreshResult:
+    """The outcome of one refresh. If it `is_complete`, it has attempted all changes that preceded it.
+
+    `window_error` is the error of the first window that could not be computed.
+    """
+
+    is_complete: bool
+    refreshed: Intervals = ()
+    failed: Intervals = ()
+    window_error: CallerError | None = None
+
+
+class ViewRefresher:
+    """Refreshes a view for as long as its binding stays the same. Create it on a worker: that analyzes the query."""
+
+    def __init__(self, services: RefreshServices, binding: RollupBinding, counters: Counter[str]) -> None:
+        node = self._node = services.node
+        self._services, self.binding, self._counters = services, binding, counters
+        self._reads = RollupReads(node, services.executor, services.queries, services.next_query_id, binding)
+        self.windows = self._reads.plan().windows
+        self._trackers = TrackerClient(node, binding.storage_id)
+        source, used = binding.source, dict(binding.rollup.source_columns)
+        attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
+        prefix = source.storage_path if source.view is None else source.view.prefix
+        self._tracked = TrackedSource(binding.databases, prefix, attributes, *self.windows.grid, binding.version)
+        self._span = self.windows.length  # the length of the next slice
+        self._span_max = from_ms(SLICE_SPAN_MS_MAX, node.settings.timestamp_precision)
+        self._failed: Intervals = ()  # windows that earlier refreshes could not compute
+        self.expired_before = binding.rollup.expired_before
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def refresh(self) -> RefreshResult:
+        """Recompute changed windows for a limited time. Raises CallerError or `RefreshSuperseded`."""
+        slots_version = self._node.meta.state.members_changed
+        responses = await self._trackers.read()
+        trackers = [response.tracker for response in responses if response.tracker is not None]
+        claims = await self._trackers.claim(self._tracked) if self._has_work(trackers, len(responses)) else {}
+        await self._confirm_binding()
+        # Changes that were moving between groups with their slots may have been missed.
+        is_settled = slots_version == self._node.meta.state.members_changed
+        result = RefreshResult(is_settled and not any(response.is_receiving for response in responses))
+        if claims:
+            await self._refresh_claims(claims, unite([tracker.pending for tracker in trackers]), result)
+        return result
+
+    def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
+        changed = unite([ranges for tracker in trackers for ranges in (tracker.pending, tracker.claimed)])
+        return (
+            bool(intersect([changed, ((self._first_unfrozen(trackers), INT64_MAX),)]))
+            or len(trackers) < groups
+            or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
+        )
+
+    async def _confirm_binding(self) -> None:
+        """Raise unless this node still leads the meta group, and the view's definition and privileges are unchanged."""
+        await self._node.meta.barrier(self._deadline())
+        if (
+            not self._services.scheduler.is_active
+            or bind_rollup(self._node.meta.state, self.binding.view) != self.binding
+        ):
+            raise RefreshSuperseded
+
+    def _first_unfrozen(self, trackers: Iterable[ChangeTracker | None]) -> int:
+        """Return the start of the first window of which nothing has expired, in the source or in the view."""
+        self.expired_before = max([self.expired_before, *(tracker.expired_before for tracker in trackers if tracker)])
+        hidden_before = self._node.valid_from(self._node.world.clock.wall_ms(), self.binding.ttl_ms)
+        return self.windows.first_start_from(max(self.expired_before, hidden_before))
+
+    async def _refresh_claims(self, claims: Mapping[int, ChangeTracker], new: Intervals, result: RefreshResult) -> None:
+        devices = {device for tracker in claims.values() for device in tracker.claimed_devices}
+        device_ranges = await self._reads.extent_of(devices) if devices else ()
+        claimed = unite([device_ranges, *(tracker.claimed for tracker in claims.values())])
+        try:
+            # A long backlog must not delay new changes, and windows that keep failing must not block the backlog.
+            await self._refresh_ranges(new, result)
+            if await self._refresh_ranges(subtract(claimed, self._failed), result):
+                result.is_complete &= await self._refresh_ranges(intersect([claimed, self._failed]), result)
+            else:
+                result.is_complete = False
+        except (CallerError, RefreshSuperseded):
+            if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
+                await self._trackers.release(claims, result.refreshed, device_ranges)
+            raise
+        self._failed = coarsen(subtract(unite([self._failed, result.failed]), result.refreshed), RANGES_MAX)
+        # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
+        computable = intersect([((self.expired_before, INT64_MAX),), (self.windows.domain,)])
+        await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), device_ranges)
+
+    async def _refresh_ranges(self, changed: Intervals, result: RefreshResult) -> bool:
+        """Refresh the windows of some ranges slice by slice, the shortest range first. Return False if time ran out."""
+        unfrozen = intersect([changed, ((self._first_unfrozen(()), INT64_MAX),)])
+        windows = (
+            await self._node.world.workers.run(self.windows.covering, unfrozen, pool=Pool.LONG) if unfrozen else ()
+        )
+        ranges = subtract(windows, unite([result.refreshed, result.failed]))
+        phase, failures = self._node.deadline(PHASE_MS), 0
+        for first, last in sorted(ranges, key=lambda bounds: bounds[1] - bounds[0]):
+            low, may_be_empty = first, True
+            while low <= last and failures < FAILED_WINDOWS_MAX:
+                if phase.passed:
+                    return False
+                if may_be_empty and last - low >= self._span:
+                    low = await self._skip_empty(low, last, result)
+                if low > last:
+                    break
+                high = self._slice_end(low, last)
+                try:
+                    async with self._services.permits:
+                        may_be_empty = not await self._refresh_slice(low, high, result)
+                except CallerError as error:
+                    self._span = max(1, (high - low) // SLICE_GROWTH)
+                    if not (is_permanent(error) or is_over_budget(error)):
+                        raise
+                    await self._confirm_binding()
+                    if high > self.windows.bounds(low)[1]:
+                        continue
+                    failures, result.failed = failures + 1, unite([result.failed, ((low, high),)])
+                    text = f"the window that starts at {low} cannot be computed: {error.message}"
+                    result.window_error = result.window_error or CallerError(error.code, text)
+                low = high + 1
+        return True
+
+    def _slice_end(self, low: int, last: int) -> int:
+        """Return the end of the slice that starts at `low`. It avoids reading a small part of another partition."""
+        end = low + self._span
+        partition_start = end - end % self._node.partition_interval
+        return self.windows.bounds(min(last, (partition_start if partition_start > low else end) - 1))[1]
+
+    async def _skip_empty(self, low: int, last: int, result: RefreshResult) -> int:
+        """Skip the windows in which neither the source nor the view has rows, and return the start of the next one."""
+        time = await self._reads.next_row_time(low, last)
+        start = last + 1 if time is None else self.windows.bounds(time)[0]
+        if (low := max(low, await self._confirm_read())) < start:
+            result.refreshed = unite([result.refreshed, ((low, start - 1),)])
+        return max(low, start)
+
+    async def _confirm_read(self) -> int:
+        """Confirm that a finished read is valid, and return the first time from which it saw complete windows."""
+        responses = await self._trackers.read()
+        await self._confirm_binding()
+        return self._first_unfrozen(response.tracker for response in responses)
+
+    async def _refresh_slice(self, low: int, high: int, result: RefreshResult) -> bool:
+        """Recompute the windows in [low, high]. Return whether they have or had any rows."""
+        node, timer = self._node, self._node.deadline(SLICE_MS)
+        with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+            computed = await self._reads.computed_rows(low, high, account)
+            stored = await self._reads.stored_rows(low, high, account)
+            self._adapt_span(high - low + 1, account.used_bytes, timer.elapsed_ms)
+            if (low := max(low, await self._confirm_read())) > high:
+                return False
+            arguments = self.binding.view, computed, stored, low, high
+            await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
+        result.refreshed = unite([result.refreshed, ((low, high),)])
+        self._counters["computed"] += sum(map(len, computed))
+        return bool(computed or stored)
+
+    def _adapt_span(self, span: int, size: int, duration_ms: float) -> None:
+        """Choose the length of the next slice from the memory and time that one of length `span` took."""
+        size_max = min(SLICE_BYTES, self._node.settings.query_memory_bytes // 2)
+        load = max(size / size_max, duration_ms / SLICE_MS, 1 / SLICE_GROWTH)
+        self._span = min(self._span_max, max(int(span / load), 1 if load > 1 else self._span))
+
+    async def _apply(self, differences: RowDifferences) -> None:
+        services = self._services
+        for tablet in differences.tablets:
+            failures = await services.writes.write_table_rows([tablet], self._deadline(), compared=False)
+            # A row can pass the view's own TTL between its computation and this write.
+            if error := most_severe(item.error for item in failures if item.error.code is not Status.OUT_OF_TTL):
+                raise error
+            self._counters["written"] += len(tablet)
+        for intent in range_steps(differences.deletes, self._node.partition_interval):
+            storage = services.catalog.table_storage(self.binding.view.storage_path)
+            await services.schema.delete_in(storage, intent, self._deadline())

@@ -1,0 +1,36 @@
+"""The dependencies that the refreshes of all materialized views share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor
+from iotdb_cluster.cluster.coordinator.read.scheduler import JobScheduler
+from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.replicas import NodeContext
+
+SLICES_RUNNING_MAX = 2
+
+
+class RefreshSuperseded(Exception):
+    """Raised if the leader or a view's definition changes during a refresh. The next refresh repeats its work."""
+
+
+@dataclass(frozen=True, slots=True)
+class RefreshServices:
+    """The components of a node through which refreshes read and write. Each slice needs one of the `permits`."""
+
+    node: NodeContext
+    scheduler: JobScheduler
+    executor: QueryExecutor
+    queries: TableQueries
+    catalog: SchemaCatalog
+    schema: SchemaChanges
+    writes: WriteService
+    next_query_id: Callable[[], int]
+    permits: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLICES_RUNNING_MAX))

@@ -1,0 +1,70 @@
+"""The calls that maintain materialized views."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from types import NoneType
+from typing import TypeAlias
+
+from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
+from iotdb_cluster.data.change_tracking import ChangeTracker
+
+RefreshTicket: TypeAlias = tuple[int, int, int]  # a leader's node and start number, and the refreshes that it had begun
+
+
+class ReadTracker(PeerMessage, frozen=True):
+    """A request for a data group's change tracker. `view` is the id of the view's hidden database."""
+
+    group: int
+    view: int
+
+
+class TrackerResponse(PeerMessage, frozen=True):
+    """A group's change tracker, if it has one. While it `is_receiving` slots, it may lack their changes."""
+
+    tracker: ChangeTracker | None
+    is_receiving: bool
+
+
+class RefreshFailure(PeerMessage, frozen=True):
+    """The error of a refresh. A failure that `is_lasting` needs a user's action."""
+
+    message: str
+    is_lasting: bool
+    may_quote_rows: bool = False
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a definition, a privilege or the cluster's mode kept the query from running at all."""
+        return self.is_lasting and not self.may_quote_rows
+
+
+class AwaitRefresh(PeerMessage, frozen=True):
+    """A request to refresh a view now, and to wait briefly for that. A repetition has the last response's `ticket`."""
+
+    database: str
+    table: int
+    ticket: RefreshTicket | None
+
+
+class RefreshOutcome(PeerMessage, frozen=True):
+    """The outcome so far of the refreshes that began after `ticket` was issued."""
+
+    ticket: RefreshTicket
+    is_current: bool
+    failure: RefreshFailure | None
+
+
+class RollupStatus(PeerMessage, frozen=True):
+    """The state of a materialized view. It reflects all changes that are older than `lag_ms`."""
+
+    table: int
+    state: str
+    lag_ms: int
+    failure: RefreshFailure | None
+
+
+_NEEDS = attrgetter("materialized_views")
+READ_TRACKER = PeerMethod("read tracker", ReadTracker, TrackerResponse, read=True, needs=_NEEDS)
+AWAIT_REFRESH = PeerMethod("await refresh", AwaitRefresh, RefreshOutcome, needs=_NEEDS)
+ROLLUP_STATUS = PeerMethod("rollup status", NoneType, list[RollupStatus], read=True, needs=_NEEDS)

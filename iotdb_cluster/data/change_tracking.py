@@ -1,0 +1,227 @@
+"""Records which time ranges of a materialized view are out of date. See docs/design/materialized-views.md.
+
+Each data group has one tracker per view, identified by the id of the view's hidden database. Trackers are part of the
+replicated state, so a change and its record are applied atomically.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, ClassVar
+
+import msgspec
+import numpy as np
+
+from iotdb_cluster.common.blocks import Block, span_of, times_of
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.packing import convert_json
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, covers, subtract, unite
+from iotdb_cluster.data.bodies import EntryBody, EntryKind
+
+RANGES_MAX = 256  # per set of a tracker; beyond that, the closest ranges are merged
+DEVICE_CHARS_MAX = 200_000  # names of devices with changed attributes; beyond that, all windows are out of date
+
+
+class TrackedSource(msgspec.Struct, frozen=True):
+    """The data that a view depends on. If any field changes, all of the view's windows are out of date.
+
+    Inserts are recorded as whole cells of a time grid with this `width` and `origin`. `prefix` is the path below which
+    the view reads, `attributes` are the keys that it uses, and `version` covers whatever else affects its rows.
+    """
+
+    databases: tuple[int, ...]
+    prefix: str
+    attributes: tuple[str, ...]
+    width: int
+    origin: int
+    version: str
+
+
+class ClaimChanges(EntryBody, frozen=True):
+    """A log entry that begins a refresh: it creates the tracker if necessary, and claims its pending changes."""
+
+    kind: ClassVar = EntryKind.CLAIM_CHANGES
+    source: TrackedSource
+
+
+class ReleaseChanges(EntryBody, frozen=True):
+    """A log entry that removes the `refreshed` ranges from a claim, unless a later claim has replaced it.
+
+    The claimed devices are replaced by `device_ranges`, the times of their rows.
+    """
+
+    kind: ClassVar = EntryKind.RELEASE_CHANGES
+    claim: tuple[int, int, int]
+    refreshed: Intervals
+    device_ranges: Intervals
+
+
+class ChangeTracker(msgspec.Struct):
+    """One data group's record of the changes that a view may not reflect yet.
+
+    `claim` is the node, start number and sequence of the last claim's request id. Changes since then are pending, and
+    earlier ones are claimed. Expiry may have deleted source rows before `expired_before`.
+    """
+
+    source: TrackedSource
+    claim: tuple[int, int, int] = (0, 0, 0)
+    pending: Intervals = ()
+    claimed: Intervals = ()
+    pending_devices: tuple[str, ...] = ()
+    claimed_devices: tuple[str, ...] = ()
+    expired_before: int = INT64_MIN
+
+    def add_ranges(self, ranges: Intervals) -> None:
+        self.pending = _merge(self.pending, ranges)
+
+    def add_rows(self, blocks: Sequence[Block]) -> None:
+        """Record the grid cells in which these blocks have rows."""
+        added = []
+        for block in filter(len, blocks):
+            low, high = span_of(block)
+            if not covers(self.pending, low, high):
+                added.append(_occupied_cells(block, low, high, self.source))
+        if added:
+            self.pending = _merge(self.pending, *added)
+
+    def add_devices(self, devices: Iterable[str]) -> None:
+        if self.pending == ALL_TIME:
+            return
+        self.pending_devices = tuple(sorted({*self.pending_devices, *devices}))
+        if sum(map(len, self.pending_devices + self.claimed_devices)) > DEVICE_CHARS_MAX:
+            self.pending, self.pending_devices = ALL_TIME, ()
+
+    def is_from_claimant(self, request: RequestId) -> bool:
+        """Return whether the process that holds the claim issued a request after claiming."""
+        node, start, sequence = self.claim
+        return (request.node, request.start) == (node, start) and request.sequence > sequence
+
+
+def _merge(*parts: Intervals) -> Intervals:
+    return coarsen(unite(parts), RANGES_MAX)
+
+
+def _occupied_cells(block: Block, low: int, high: int, source: TrackedSource) -> Intervals:
+    """Return the runs of grid cells that contain the rows of a block, whose times span [low, high]."""
+    width, origin = source.width, source.origin % source.width
+    firsts, lasts = [(low - origin) // width], [(high - origin) // width]
+    if lasts[0] - firsts[0] > 1:
+        times = times_of(block).astype(np.int64)
+        quotients, remainders = np.divmod(times[np.append(True, times[1:] != times[:-1])], width)
+        cells = np.unique(quotients - (remainders < origin))
+        steps = np.diff(cells).view(np.uint64)
+        gaps = np.flatnonzero(steps > 1)
+        gaps = np.sort(gaps[np.argsort(steps[gaps], kind="stable")[-RANGES_MAX:]])
+        firsts, lasts = firsts + cells[gaps + 1].tolist(), cells[gaps].tolist() + lasts
+    return tuple(
+        (max(INT64_MIN, origin + first * width), min(INT64_MAX, origin + (last + 1) * width - 1))
+        for first, last in zip(firsts, lasts, strict=True)
+    )
+
+
+def _may_match_below(pattern: str, prefix: str) -> bool:
+    """Return whether the pattern of a path TTL names a path below `prefix`, or covers the prefix itself."""
+    samples = (f"{prefix}.series", f"{prefix}.device.series")
+    return re.escape(f"{prefix}.") in pattern or any(re.fullmatch(pattern, sample) for sample in samples)
+
+
+class ChangeTrackers:
+    """The trackers of one data group. `watching` lists, by database id, the (view, tracker) pairs that it affects."""
+
+    def __init__(self) -> None:
+        self.by_view: dict[int, ChangeTracker] = {}
+        self.watching: dict[int, list[tuple[int, ChangeTracker]]] = {}
+
+    def _reindex(self) -> None:
+        self.watching = {}
+        for view, tracker in self.by_view.items():
+            for database_id in (view, *tracker.source.databases):
+                self.watching.setdefault(database_id, []).append((view, tracker))
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    def record_insert(self, database_id: int, request: RequestId, blocks: Sequence[Block]) -> None:
+        """Record an insert. In a view's own database, only the delayed write of an earlier refresh is a change."""
+        for view, tracker in self.watching.get(database_id, ()):
+            if view != database_id or not tracker.is_from_claimant(request):
+                tracker.add_rows(blocks)
+
+    def record_delete(self, database_id: int, low: int, high: int) -> None:
+        """Record a delete, also in a view's own database: it may come from an earlier refresh."""
+        for _, tracker in self.watching.get(database_id, ()) if low <= high else ():
+            tracker.add_ranges(((low, high),))
+
+    def record_attributes(self, database_id: int, devices_by_key: Mapping[str, Iterable[str]]) -> None:
+        for _, tracker in self.watching.get(database_id, ()):
+            for key in tracker.source.attributes:
+                if key in devices_by_key:
+                    tracker.add_devices(devices_by_key[key])
+
+    def record_expiry(self, database_id: int, before: int, pattern: str | None = None) -> None:
+        """Record that old rows were deleted, from all series or from those that match the pattern of a path TTL."""
+        for view, tracker in self.watching.get(database_id, ()):
+            if view == database_id:  # a longer TTL brings these windows back
+                tracker.add_ranges(((INT64_MIN, before - 1),))
+            elif pattern is None or _may_match_below(pattern, tracker.source.prefix):
+                tracker.expired_before = max(tracker.expired_before, before)
+
+    # --- refreshes ----------------------------------------------------------------------------------------------------
+
+    def claim(self, view: int, source: TrackedSource, request: RequestId, stored: Iterable[int]) -> None:
+        """Claim a view's pending changes. `stored` are the ids of the databases that have data in this group."""
+        tracker = self.by_view.get(view)
+        if tracker is None or tracker.source != source:
+            tracker = self._start(view, source, stored)
+        tracker.claim = request.node, request.start, request.sequence
+        tracker.claimed = _merge(tracker.claimed, tracker.pending)
+        tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
+        tracker.pending, tracker.pending_devices = (), ()
+
+    def _start(self, view: int, source: TrackedSource, stored: Iterable[int]) -> ChangeTracker:
+        tracker = self.by_view.setdefault(view, ChangeTracker(source))
+        tracker.source = source
+        if not {view, *source.databases}.isdisjoint(stored):
+            tracker.claimed = ALL_TIME
+        self._reindex()
+        return tracker
+
+    def release(self, view: int, body: ReleaseChanges) -> None:
+        tracker = self.by_view.get(view)
+        if tracker is not None and tracker.claim == body.claim:
+            tracker.claimed = _merge(subtract(unite([tracker.claimed, body.device_ranges]), body.refreshed))
+            tracker.claimed_devices = ()
+
+    # --- moves, drops and checkpoints ---------------------------------------------------------------------------------
+
+    def adopt(self, imported: ChangeTrackers, arriving: Collection[int], stored: Collection[int]) -> None:
+        """Merge the trackers of a slot move's source group, which may be dissolved before the next refresh.
+
+        `arriving` are the ids of the databases in the moved slots, and `stored` those that were already here.
+        """
+        for view, other in imported.by_view.items():
+            tracker = self.by_view.get(view) or self._start(view, other.source, stored)
+            tracker.add_ranges(other.pending)
+            tracker.claimed = _merge(tracker.claimed, other.claimed)
+            tracker.add_devices(other.pending_devices + other.claimed_devices)
+            tracker.expired_before = max(tracker.expired_before, other.expired_before)
+        for database_id in arriving:
+            for view, tracker in self.watching.get(database_id, ()):
+                if view not in imported.by_view or imported.by_view[view].source != tracker.source:
+                    tracker.add_ranges(ALL_TIME)
+
+    def drop(self, view: int) -> None:
+        if self.by_view.pop(view, None) is not None:
+            self._reindex()
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the "trackers" field of a checkpoint or an export. It is omitted if empty, as older nodes expect."""
+        return {"trackers": msgspec.to_builtins(sorted(self.by_view.items()))} if self.by_view else {}
+
+    @classmethod
+    def from_json(cls, head: Mapping[str, Any]) -> ChangeTrackers:
+        trackers = cls()
+        trackers.by_view = dict(convert_json(head.get("trackers", []), list[tuple[int, ChangeTracker]]))
+        trackers._reindex()
+        return trackers

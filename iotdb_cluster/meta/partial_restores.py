@@ -1,0 +1,170 @@
+"""Restores of one database or table into a cluster that is in use.
+
+The data is written to *staged* databases, which clients cannot reach and in which nothing expires. One command then
+publishes all of it, or fails if a name has been taken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import msgspec
+from msgspec import structs
+
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
+from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.fields import CommandFields
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.meta.templates import Template, TemplateRegistry
+from iotdb_cluster.meta.ttls import TtlRules
+from iotdb_cluster.tables.catalog import Database, Table
+
+PARTIAL_RESTORES_MAX = 16
+
+
+class RestoreSubject(msgspec.Struct, frozen=True):
+    """Identifies a partial restore across its attempts.
+
+    `tree_path` is the new path of a tree database. Tables get their names only when they are published.
+    """
+
+    snapshot: str
+    database: str
+    table: str = ""
+    tree_path: str = ""
+
+    @property
+    def name(self) -> str:
+        return f"{self.database}.{self.table}" if self.table else self.database
+
+
+class PartialRestore(msgspec.Struct):
+    """An incomplete partial restore. `tables` has the backup's definitions by their new ids."""
+
+    subject: RestoreSubject
+    attempt: int
+    tables: dict[int, Table] = {}
+
+    @property
+    def storage_paths(self) -> list[str]:
+        if self.subject.tree_path:
+            return [self.subject.tree_path]
+        return [f"{TABLE_PATH_PREFIX}{new_id}" for new_id, table in self.tables.items() if table.view is None]
+
+
+class TreeDefinitions(msgspec.Struct, frozen=True):
+    """The TTLs and templates that a restored tree database brings along, by their new paths."""
+
+    ttl_ms: int | None
+    ttl_rules: dict[str, int | None]
+    templates: list[Template]
+    template_paths: dict[str, str]
+
+    def merged_with(self, rules: TtlRules, templates: TemplateRegistry) -> tuple[TtlRules, TemplateRegistry]:
+        """Return copies of a cluster's rules and templates with these added. Raises CallerError on a conflict."""
+        existing, rules, templates = dict(rules), TtlRules.load(rules), TemplateRegistry.load(templates.dump())
+        for path, ttl_ms in self.ttl_rules.items():
+            if path not in existing:
+                rules.set(path, ttl_ms)
+        for name, aligned, columns in self.templates:
+            if name not in templates.names():
+                templates.create(name, aligned, columns)
+            elif templates.get(name).aligned != aligned or not set(columns) <= set(templates.get(name).columns):
+                raise _refusal(f"the template {name} differs from the backup's: drop it, or restore into a new cluster")
+        for path, name in self.template_paths.items():
+            if (inherited := templates.of(path)) is None or inherited.name != name:
+                templates.set(name, path)
+        return rules, templates
+
+
+class PartialRestores:
+    """The incomplete partial restores, and their commands. A command that raises has changed nothing."""
+
+    def __init__(self, dumped: Iterable[Any] = ()) -> None:
+        self.pending = msgspec.convert(list(dumped), list[PartialRestore], str_keys=True)
+
+    def dump(self) -> Any:
+        return msgspec.to_builtins(self.pending, str_keys=True)
+
+    def by_attempt(self, attempt: int) -> PartialRestore:
+        """Return the restore that an attempt is running. Raises CallerError if it may no longer do so."""
+        for restore in self.pending:
+            if restore.attempt == attempt:
+                return restore
+        raise _refusal("this restore was aborted, or superseded by another attempt")
+
+    def begin(self, databases: DatabaseRegistry, index: int, fields: CommandFields) -> Any:
+        subject = fields.struct("subject", RestoreSubject)
+        restore = next((restore for restore in self.pending if restore.subject == subject), None)
+        if restore is None and len(self.pending) >= PARTIAL_RESTORES_MAX:
+            raise _refusal(f"{PARTIAL_RESTORES_MAX} restores are incomplete: finish or abort some")
+        if subject.tree_path and not (restore and databases.is_staged(subject.tree_path)):
+            databases.create(subject.tree_path, index, staged=True)
+        if restore is None:
+            self.pending.append(PartialRestore(subject, index))
+        else:
+            restore.attempt = index
+        return {"attempt": index}
+
+    def stage_table(self, catalog: TableCatalog, databases: DatabaseRegistry, index: int, fields: CommandFields) -> Any:
+        restore, table = self.by_attempt(fields.number("attempt")), fields.struct("table", Table)
+        new_id = next((new_id for new_id, old in restore.tables.items() if old.id == table.id), 0) or catalog.take_id()
+        restore.tables[new_id] = table
+        path = f"{TABLE_PATH_PREFIX}{new_id}"
+        if table.view is None and databases.by_path(path) is None:
+            databases.create_hidden(path, index, staged=True)
+        return {"path": path}
+
+    def publish_tables(
+        self,
+        catalog: TableCatalog,
+        databases: DatabaseRegistry,
+        index: int,
+        fields: CommandFields,
+        stored_ttl: Callable[[int | None], int | None],
+    ) -> None:
+        restore, database = self._publishable(databases, fields), fields.struct("database", Database)
+        stored_ids = {table.id: new_id for new_id, table in restore.tables.items() if table.view is None}
+        tables = [
+            _relocate(table, new_id, database.name, stored_ids) for new_id, table in sorted(restore.tables.items())
+        ]
+        catalog.add_restored(database, tables)
+        for table in tables:
+            if table.view is None:
+                databases.publish(table.storage_path, stored_ttl(table.ttl_ms), index)
+        self.pending.remove(restore)
+
+    def publish_tree(self, databases: DatabaseRegistry, index: int, fields: CommandFields, ttl_ms: int | None) -> None:
+        restore = self._publishable(databases, fields)
+        databases.publish(restore.subject.tree_path, ttl_ms, index)
+        self.pending.remove(restore)
+
+    def _publishable(self, databases: DatabaseRegistry, fields: CommandFields) -> PartialRestore:
+        restore = self.by_attempt(fields.number("attempt"))
+        if not all(map(databases.is_staged, restore.storage_paths)):
+            raise _refusal("restored data was lost with a removed node: run the restore again")
+        return restore
+
+    def abort(self, databases: DatabaseRegistry, index: int, attempt: int) -> None:
+        restore = self.by_attempt(attempt)
+        databases.begin_drop(list(filter(databases.is_staged, restore.storage_paths)), index, hidden=True)
+        self.pending.remove(restore)
+
+
+def _relocate(table: Table, new_id: int, database: str, stored_ids: dict[int, int]) -> Table:
+    """Return a table with its new id and database. A line protocol source is valid only in its original database.
+
+    A materialized view becomes a table unless the rows of its source are restored too: a refresh would delete its own.
+    """
+    rollup = None
+    if table.rollup is not None and table.rollup.source_id in stored_ids:
+        rollup = structs.replace(table.rollup, source_database=database, source_id=stored_ids[table.rollup.source_id])
+    if database != table.database:
+        table = structs.replace(table, line_source=None, imported_from="")
+    return structs.replace(table, id=new_id, database=database, rollup=rollup)
+
+
+def _refusal(text: str) -> CallerError:
+    return CallerError(Status.QUERY_PROCESS_ERROR, text)

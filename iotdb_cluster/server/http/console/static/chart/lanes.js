@@ -1,0 +1,87 @@
+// Draws each string or boolean series as a lane below the chart, with one block per run of equal values.
+
+import { colorOf, css } from "./colors.js";
+import { gapsOf } from "./gaps.js";
+
+const LANE_PX = 24;
+const TALL_LANE_PX = 40; // in a chart without lines
+const LANES_PX_MAX = 168; // below lines
+const LABEL_PX_MIN = 10;
+const COLORED_VALUES_MAX = 1_000;
+
+/** Returns the height that lanes take below the lines. */
+export const heightOfLanes = (count) => Math.min(count * LANE_PX, LANES_PX_MAX);
+
+const colorIndexes = new Map(); // keeps a string's color while the user zooms
+
+function shade(value, line) {
+  if (typeof value === "boolean") return value ? colorOf(line.at) : css("--soft");
+  if (colorIndexes.size >= COLORED_VALUES_MAX) colorIndexes.clear();
+  if (!colorIndexes.has(value)) colorIndexes.set(value, colorIndexes.size);
+  return colorOf(colorIndexes.get(value));
+}
+
+/** Shortens a label to fit a width in the canvas's current font. */
+function shorten(ctx, label, width) {
+  const fraction = width / ctx.measureText(label).width;
+  return fraction >= 1 ? label : `${label.slice(0, Math.max(0, label.length * fraction - 1))}…`;
+}
+
+/** Returns a lane's blocks. Each ends where the next begins, or at its last point if a gap follows. */
+function blocks({ times, step, to }, line) {
+  const breaks = new Set(gapsOf(times, line, step).map(([before]) => times[before]));
+  const runs = [];
+  line.values.forEach((value, index) => {
+    if (value === null || value === undefined) return;
+    const last = runs.at(-1);
+    const continues = last && !breaks.has(last.to);
+    if (continues) last.to = times[index];
+    if (!continues || last.value !== value) runs.push({ value, from: times[index], to: times[index] });
+  });
+  const last = runs.at(-1);
+  if (last) last.to = Math.min(to, last.to + (step || (last.to - runs[0].from) / 100));
+  return runs;
+}
+
+/** Draws the lanes below the time axis, or in place of the lines if there are none. */
+export function drawLanes(plot, picture, lanes) {
+  const { ctx, bbox } = plot;
+  const scale = devicePixelRatio;
+  const hasLines = plot.series.length > 1;
+  const total = hasLines
+    ? heightOfLanes(lanes.length) * scale
+    : Math.min(bbox.height, lanes.length * TALL_LANE_PX * scale);
+  const first = hasLines ? ctx.canvas.height - total : bbox.top;
+  const height = (0.8 * total) / lanes.length;
+  const hasLabels = height >= LABEL_PX_MIN * scale;
+  ctx.save();
+  ctx.font = `${11 * scale}px ${css("--font")}`;
+  ctx.textBaseline = "middle";
+  ctx.textAlign = "left";
+  lanes.forEach((line, lane) => {
+    const top = first + (lane * total) / lanes.length;
+    for (const { value, from, to } of blocks(picture, line)) {
+      if (to < picture.from || from > picture.to) continue;
+      const left = Math.max(bbox.left, plot.valToPos(from, "x", true));
+      const width = Math.max(2 * scale, Math.min(bbox.left + bbox.width, plot.valToPos(to, "x", true)) - left - scale);
+      ctx.globalAlpha = value === false ? 0.1 : 0.3;
+      ctx.fillStyle = shade(value, line);
+      ctx.fillRect(left, top, width, height);
+      ctx.globalAlpha = 1;
+      ctx.fillStyle = css("--ink");
+      if (!hasLabels || width < 16 * scale) continue;
+      ctx.save();
+      ctx.beginPath();
+      ctx.rect(left, top, width - 2 * scale, height);
+      ctx.clip();
+      ctx.fillText(String(value).slice(0, 200), left + 5 * scale, top + height / 2);
+      ctx.restore();
+    }
+    ctx.fillStyle = css("--soft");
+    ctx.textAlign = "right";
+    if (hasLabels)
+      ctx.fillText(shorten(ctx, line.series.name, bbox.left - 8 * scale), bbox.left - 6 * scale, top + height / 2);
+    ctx.textAlign = "left";
+  });
+  ctx.restore();
+}

@@ -1,0 +1,94 @@
+// The chart's legend, with each line's statistics and its value under the pointer.
+
+import { button, make, refill } from "../dom.js";
+import { formatTime, hasValue, number } from "../formats.js";
+import { markOf } from "./colors.js";
+import { labelOf } from "./picture.js";
+
+const LOOKBACK_MAX = 50; // times that are searched for a line's value before the pointer
+
+/** Returns the lowest, mean and highest value of a line, or empty strings if it is not numeric. */
+function statistics({ series, values, lows, highs, counts }) {
+  if (!series.isNumber) return ["", "", ""];
+  let [low, high, sum, points] = [Infinity, -Infinity, 0, 0];
+  values.forEach((value, index) => {
+    if (!hasValue(value)) return;
+    low = Math.min(low, lows[index]);
+    high = Math.max(high, highs[index]);
+    sum += value * counts[index];
+    points += counts[index];
+  });
+  return points ? [low, sum / points, high].map(number) : ["", "", ""];
+}
+
+export class Legend {
+  /** Creates the legend of a chart. `actionOf(series)` may return { label, symbol, run } for a button in its row. */
+  constructor(parent, chart, actionOf) {
+    Object.assign(this, { parent, chart, actionOf });
+  }
+
+  /** Shows the lines of a picture. Its optional `newest` maps the ids of series to their newest values. */
+  show(picture) {
+    this.picture = picture;
+    this.cells = picture.lines.map(() => make("td", { class: "at" }));
+    this.when = make("th", { class: "at" });
+    const headings = ["lowest", "mean", "highest", ""].map((label) => make("th", {}, label));
+    const head = make("thead", {}, make("tr", {}, make("th", {}, "series"), this.when, headings));
+    refill(
+      this.parent,
+      make(
+        "table",
+        {},
+        head,
+        make(
+          "tbody",
+          {},
+          picture.lines.map((line, index) => this.row(line, index)),
+        ),
+      ),
+    );
+    this.point(null);
+  }
+
+  row(line, index) {
+    const { id, prefix, name, unit } = line.series;
+    const isHidden = this.chart.hidden.has(id);
+    const key = make(
+      "button",
+      {
+        type: "button",
+        class: "key",
+        "aria-pressed": String(!isHidden),
+        title: `${isHidden ? "Show" : "Hide"} ${labelOf(line.series)}`,
+        on: { click: () => this.chart.toggle(id) },
+      },
+      make("span", { class: "mark", style: { "--mark": markOf(line, index) } }),
+      make("span", { class: "above soft" }, prefix),
+      make("span", {}, name),
+      unit && make("span", { class: "soft" }, unit),
+    );
+    const action = this.actionOf(line.series);
+    const on = { pointerenter: () => this.chart.highlight(id), pointerleave: () => this.chart.highlight(null) };
+    return make(
+      "tr",
+      { class: isHidden ? "off" : "", on },
+      make("td", {}, key),
+      this.cells[index],
+      statistics(line).map((text) => make("td", {}, text)),
+      make("td", {}, action && button(action.label, action.run, { symbol: action.symbol, bare: true, class: "quiet" })),
+    );
+  }
+
+  /** Shows the values at a time index, or the final ones for null. */
+  point(index) {
+    if (!this.picture) return;
+    const { times, step, lines, newest } = this.picture;
+    const isPointing = hasValue(times[index]);
+    this.when.textContent = isPointing ? formatTime(times[index] - step / 2) : newest ? "newest" : "last";
+    lines.forEach(({ series, values }, row) => {
+      const candidates = isPointing ? values.slice(Math.max(0, index - LOOKBACK_MAX), index + 1) : values;
+      const value = newest && !isPointing ? newest.get(series.id) : candidates.findLast(hasValue);
+      this.cells[row].textContent = hasValue(value) ? number(value) : "–";
+    });
+  }
+}

@@ -1,0 +1,111 @@
+// The controls above the chart that show what is selected, and choose how devices are combined.
+
+import { button, dropDown, icon, make, pager, refill } from "../dom.js";
+import { countOf, span, tagText } from "../formats.js";
+import { LINES_PER_PAGE } from "./points.js";
+import { MODES, NOTHING, RANKINGS, SILENCES, TOP_COUNTS, toggled } from "./selection.js";
+
+const isAvailable = (mode, source) => source.averaged.length > 0 || (mode !== "mean" && mode !== "top");
+
+/** Returns the selected mode, or else the one that suits the number of devices. */
+export function modeOf(selection, source) {
+  const mode = selection.mode ?? (source.deviceCount > LINES_PER_PAGE ? "mean" : "devices");
+  return isAvailable(mode, source) ? mode : "devices";
+}
+
+const chip = (text, remove, kind = "") =>
+  make(
+    "button",
+    {
+      type: "button",
+      class: `chip ${kind}`,
+      "aria-label": `Remove ${text}`,
+      title: `Remove ${text}`,
+      on: { click: remove },
+    },
+    make("span", {}, text),
+    icon("close"),
+  );
+
+function subjects({ paths, table, fields, filters }, change) {
+  if (!table) return paths.map((path) => chip(path, () => change({ paths: toggled(paths, path) })));
+  return [
+    make("h2", {}, make("span", { class: "soft" }, `${table.database} / `), table.name),
+    ...fields.map((field) =>
+      chip(field, () => change(fields.length > 1 ? { fields: toggled(fields, field) } : NOTHING)),
+    ),
+    ...filters.map((filter) =>
+      chip(`${filter[0]} = ${tagText(filter[1])}`, () => change({ filters: toggled(filters, filter) }), "filter"),
+    ),
+  ];
+}
+
+function modeOptions(mode, selection, source, change) {
+  const choice = (label, name, choices) =>
+    dropDown(label, choices, selection[name], (value) => change({ mode, [name]: value }));
+  if (mode === "mean" && source.labels.length)
+    return [
+      choice("Group by", "by", [[null, "of all devices"], ...source.labels.map((label) => [label, `by ${label}`])]),
+    ];
+  if (mode === "top")
+    return [
+      choice(
+        "Number of devices",
+        "count",
+        TOP_COUNTS.map((count) => [count, `${count} devices`]),
+      ),
+      choice(
+        "Ranking",
+        "ranking",
+        Object.entries(RANKINGS).map(([name, { text }]) => [name, `with the ${text}`]),
+      ),
+      source.averaged.length > 1 && make("span", { class: "soft" }, `of ${source.averaged[0].name}`),
+    ];
+  if (mode === "silent")
+    return [
+      choice(
+        "Silent for",
+        "silence",
+        SILENCES.map((ms) => [ms, `for ${span(ms / 1000)}`]),
+      ),
+      choice("Silent until", "until", [
+        ["now", "until now"],
+        ["latest", "until the latest data"],
+      ]),
+    ];
+  return [];
+}
+
+/** Shows the controls. `source` is null until it has opened, and `change(part)` updates the selection. */
+export function showBuilder(parent, { selection, source, paging }, change) {
+  const total = source && `${source.hasMoreDevices ? "at least " : ""}${countOf(source.deviceCount, "device")}`;
+  const heading = make(
+    "div",
+    { class: "tools subject" },
+    subjects(selection, change),
+    make("span", { class: "gap" }),
+    make("span", { class: "soft total" }, total),
+  );
+  if (!source || (source.deviceCount < 2 && !selection.mode && !(paging?.total > paging?.size)))
+    return refill(parent, heading);
+  const current = modeOf(selection, source);
+  const modes = MODES.map(([mode, text]) =>
+    button(text, () => change({ mode }), {
+      "aria-pressed": String(mode === current),
+      disabled: !isAvailable(mode, source),
+      title: isAvailable(mode, source) ? null : "Needs a numeric or boolean field",
+    }),
+  );
+  const tabs = make("span", { class: "tabs", role: "group", "aria-label": "Chart type" }, modes);
+  refill(
+    parent,
+    heading,
+    make(
+      "div",
+      { class: "tools" },
+      tabs,
+      modeOptions(current, selection, source, change),
+      paging && pager(paging, (page) => change({ page })),
+    ),
+  );
+}

@@ -1,0 +1,188 @@
+// The queries that chart the fields of a table. See `points.js` for the methods of a source.
+
+import { isNumeric, readable, tagText } from "../formats.js";
+import { fixedListing, listing } from "../schema/listing.js";
+import { hasAnyOf, isLabel, listColumns, listValues, quoteName, where } from "../schema/tables.js";
+import { perMs, records, scalar, toMs, toTimestamp, tuples } from "../server.js";
+import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf } from "./points.js";
+
+const nameOf = (values) => values.map(tagText).join(" · ");
+const asNumber = ({ name, type }) => (type === "BOOLEAN" ? `CAST(${quoteName(name)} AS INT32)` : quoteName(name));
+const idOf = (field, values) => JSON.stringify([field.name, ...values]);
+const groupBy = (keys) => (keys.length ? `\nGROUP BY ${keys.join(", ")}` : "");
+
+export class TableSource {
+  /** Reads the table's columns and devices. Without `fields`, it chooses one, preferably a number. */
+  static async open({ table, fields, filters }, signal) {
+    const source = new TableSource(table, await listColumns(table, signal), fields, filters, await perMs());
+    source.devices = await source.listDevices();
+    source.deviceCount = source.devices.total;
+    return source;
+  }
+
+  constructor(table, columns, fieldNames, filters, unitsPerMs) {
+    Object.assign(this, { table, unitsPerMs, database: table.database, from: `FROM ${quoteName(table.name)}` });
+    const inCategory = (wanted) => columns.filter(({ category }) => category === wanted);
+    const available = inCategory("FIELD");
+    if (!available.length) throw new Error(`${table.name} has no fields to chart`);
+    this.fields = fieldNames.map((name) => available.find((field) => field.name === name));
+    if (this.fields.includes(undefined))
+      throw new Error(`${table.name} has no field ${fieldNames[this.fields.indexOf(undefined)]}`);
+    if (!this.fields.length) this.fields = [available.find(({ type }) => isNumeric(type)) ?? available[0]];
+    this.time = quoteName(inCategory("TIME")[0].name);
+    this.tags = inCategory("TAG").map(({ name }) => name);
+    this.labels = columns.filter(isLabel).map(({ name }) => name);
+    this.averaged = this.fields.filter(canAverage);
+    this.conditions = [...Map.groupBy(filters, ([column]) => column)].map(([column, pairs]) =>
+      hasAnyOf(
+        column,
+        pairs.map(([, value]) => value),
+      ),
+    );
+  }
+
+  select(items, conditions, keys = []) {
+    return `SELECT ${items.join(", ")}\n${this.from}${where(conditions)}${groupBy(keys)}`;
+  }
+
+  query(sql, signal) {
+    return tuples(sql, ROWS_MAX, signal, this.database);
+  }
+
+  /** Returns the listing of the selected devices, each as the values of its tags. */
+  listDevices() {
+    if (!this.tags.length) return fixedListing([[]]);
+    const devices = `DEVICES ${this.from}${where(this.conditions)}`;
+    const fetchDevices = async (limit, offset) =>
+      (await records(`SHOW ${devices} OFFSET ${offset} LIMIT ${limit}`, limit, undefined, this.database)).map(
+        (device) => this.tags.map((tag) => device[tag]),
+      );
+    return listing(fetchDevices, () => scalar(`COUNT ${devices}`, undefined, this.database), nameOf);
+  }
+
+  during({ from, to }) {
+    const [start, end] = [from, to].map((ms) => toTimestamp(ms, this.unitsPerMs));
+    return `${this.time} >= ${start} AND ${this.time} < ${end}`;
+  }
+
+  async extent(signal) {
+    const [times] = await this.query(
+      `SELECT min(${this.time}), max(${this.time}) ${this.from}${where(this.conditions)}`,
+      signal,
+    );
+    return times.filter((time) => time !== null).map((time) => toMs(time, this.unitsPerMs));
+  }
+
+  /** Returns a plan with a line for each field and group. A group has a value for each of the `keys`. */
+  plan(keys, groups, isMean, paging) {
+    const fields = isMean ? this.averaged : this.fields;
+    const series = groups.flatMap((values) =>
+      fields.map((field) => ({
+        id: idOf(field, values),
+        prefix: keys.length && fields.length > 1 ? `${field.name}: ` : "",
+        name: keys.length ? nameOf(values) : field.name,
+        axis: field.name,
+        unit: isMean && field.type === "BOOLEAN" ? "share of true" : "",
+        type: field.type,
+        isNumber: isMean || isNumeric(field.type),
+        deviceCount: isMean ? this.deviceCount / (paging?.total ?? 1) : 1,
+        filters: keys.map((key, index) => [key, values[index]]),
+      })),
+    );
+    const matches = groups.map((values) => keys.map((key, index) => hasAnyOf(key, [values[index]])).join(" AND "));
+    const isSubset = keys.length > 0 && groups.length !== paging?.total;
+    const conditions = [...this.conditions, ...(isSubset ? [`(${matches.join("\n    OR ")})`] : [])];
+    return { series, isMean, paging, fields, conditions, keys: keys.map(quoteName) };
+  }
+
+  async pagedPlan(keys, groups, isMean, page) {
+    const { items, paging } = await pageOf(groups, page, Math.ceil(LINES_PER_PAGE / this.fields.length));
+    return this.plan(
+      keys,
+      items.map((item) => [item].flat()),
+      isMean,
+      paging,
+    );
+  }
+
+  planDevices(page) {
+    return this.pagedPlan(this.tags, this.devices, false, page);
+  }
+
+  async planMean(page, by, signal) {
+    if (!this.labels.includes(by)) return this.plan([], [[]], true);
+    return this.pagedPlan([by], await listValues(this.table, by, this.conditions, signal), true, page);
+  }
+
+  async planTop(bounds, count, { aggregate, order }, signal) {
+    const [tags, score] = [this.tags.map(quoteName), `${aggregate}(${asNumber(this.averaged[0])})`];
+    const scores = this.select([score, ...tags], [...this.conditions, this.during(bounds)], tags);
+    // Only numbers pass HAVING: NaN would sort above them.
+    const ranked = `HAVING ${score} >= 0 OR ${score} < 0 ORDER BY ${[`1 ${order}`, ...tags].join(", ")} LIMIT ${count}`;
+    const devices = await this.query(`${scores} ${ranked}`, signal);
+    return this.plan(
+      this.tags,
+      devices.map(([, ...values]) => values),
+      false,
+    );
+  }
+
+  /** Converts rows of time, keys and fields to samples. `partsOf(field)` names the columns of a field. */
+  samples(rows, { series, keys, fields }, partsOf) {
+    const byId = new Map(series.map((entry) => [entry.id, entry]));
+    return rows.flatMap(([time, ...cells]) => {
+      const values = cells.splice(0, keys.length);
+      return fields.map((field) => {
+        const sample = { series: byId.get(idOf(field, values)), time: toMs(time, this.unitsPerMs) };
+        for (const part of partsOf(field)) sample[part] = cells.shift();
+        sample.value = readable(sample.value, field.type, this.unitsPerMs);
+        return sample;
+      });
+    });
+  }
+
+  async windows(plan, bounds, step, signal) {
+    const { keys, fields, conditions, isMean } = plan;
+    const aggregatesOf = (field) => {
+      const [name, operand] = [quoteName(field.name), asNumber(field)];
+      if (!isMean && !isNumeric(field.type)) return { value: `last(${name})`, count: `count(${name})` };
+      return { value: `avg(${operand})`, low: `min(${operand})`, high: `max(${operand})`, count: `count(${name})` };
+    };
+    const window = `date_bin(${durationOf(step)}, ${this.time}) AS ${this.time}`;
+    const select = (items) =>
+      this.select([window, ...keys, ...items], [this.during(bounds), ...conditions], [1, ...keys]);
+    const parts = new Map(fields.map((field) => [field, Object.keys(aggregatesOf(field))]));
+    const rows = await this.query(select(fields.flatMap((field) => Object.values(aggregatesOf(field)))), signal);
+    const values = fields.map((field) => `${aggregatesOf(field).value} AS ${quoteName(field.name)}`);
+    const sql = `${select(values)}\nORDER BY 1`;
+    return { sql, samples: this.samples(rows, plan, (field) => parts.get(field)) };
+  }
+
+  async points(plan, bounds, signal) {
+    const fields = plan.fields.map(({ name }) => quoteName(name));
+    const hasValue = `(${fields.map((field) => `${field} IS NOT NULL`).join(" OR ")})`;
+    const sql = this.select([this.time, ...plan.keys, ...fields], [this.during(bounds), hasValue, ...plan.conditions]);
+    return { sql: `${sql}\nORDER BY 1`, samples: this.samples(await this.query(sql, signal), plan, () => ["value"]) };
+  }
+
+  async newest(plan, signal) {
+    const items = [0, ...plan.keys, ...plan.fields.map(({ name }) => `last(${quoteName(name)})`)];
+    const rows = await this.query(this.select(items, plan.conditions, plan.keys), signal);
+    return new Map(this.samples(rows, plan, () => ["value"]).map(({ series, value }) => [series?.id, value]));
+  }
+
+  async lastSeen(signal) {
+    const tags = this.tags.map(quoteName);
+    const sql = this.select([`max(${this.time})`, ...tags], this.conditions, tags) + " ORDER BY 1";
+    const rows = await this.query(sql, signal);
+    const isComplete = rows.length < ROWS_MAX;
+    const seen = new Set(rows.map(([, ...values]) => JSON.stringify(values)));
+    const unseen = isComplete ? this.devices.items.filter((values) => !seen.has(JSON.stringify(values))) : [];
+    const devices = [...unseen.map((values) => [null, ...values]), ...rows].map(([time, ...values]) => ({
+      name: nameOf(values) || this.table.name,
+      time: time === null ? null : toMs(time, this.unitsPerMs),
+      selection: { filters: this.tags.map((tag, index) => [tag, values[index]]) },
+    }));
+    return { devices, isComplete };
+  }
+}

@@ -1,0 +1,52 @@
+// Example statements for the selected model. Those for tables use the user's own tables.
+
+import { isNumeric } from "../formats.js";
+import { SYSTEM_DATABASE, listColumns, listTables } from "../schema/tables.js";
+import { sqlName } from "./vocabulary.js";
+
+const TREE_EXAMPLES = [
+  ["List series", "SHOW TIMESERIES root.** LIMIT 100"],
+  ["Show the latest values", "SELECT LAST ** FROM root LIMIT 100"],
+  ["Count series per database", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
+  ["List running queries", "SHOW QUERY PROCESSLIST"],
+];
+const CATALOG_EXAMPLES = [
+  ["List tables", "SHOW TABLES DETAILS"],
+  ["List running queries", "SHOW QUERIES"],
+];
+
+/** Returns a query for the latest rows of a table, with one field or else all. */
+export async function latestRows(table, field) {
+  const columns = await listColumns(table);
+  const time = columns.find(({ category }) => category === "TIME");
+  const chosen = columns.filter((column) => column === time || column.category === "TAG" || column.name === field);
+  const items = field ? chosen.map(({ name }) => sqlName(name)).join(", ") : "*";
+  return `SELECT ${items} FROM ${sqlName(table.name)} ORDER BY ${sqlName(time.name)} DESC LIMIT 1000`;
+}
+
+async function tableExamples(table) {
+  const columns = await listColumns(table);
+  const names = (test) => columns.filter(test).map(({ name }) => sqlName(name));
+  const [time] = names(({ category }) => category === "TIME");
+  const [field] = names(({ type }) => isNumeric(type));
+  const [tags, from] = [names(({ category }) => category === "TAG"), `FROM ${sqlName(table.name)}`];
+  return [
+    [`Latest rows of ${table.name}`, await latestRows(table)],
+    field && [
+      `Hourly mean of ${field}`,
+      `SELECT date_bin(1h, ${time}) AS ${time}, avg(${field}) AS ${field}\n${from}\n` +
+        "GROUP BY 1 ORDER BY 1 DESC LIMIT 168",
+    ],
+    tags.length && [
+      "When each device last sent data",
+      `SELECT ${tags.join(", ")}, max(${time}) AS last_seen\n${from}\nGROUP BY ${tags.join(", ")} ORDER BY last_seen`,
+    ],
+  ].filter(Boolean);
+}
+
+/** Returns [title, SQL] pairs for a table database, or for the tree if it is undefined. */
+export async function examplesOf(database) {
+  if (database === undefined) return TREE_EXAMPLES;
+  const [table] = database === SYSTEM_DATABASE ? [] : await listTables(database);
+  return [...(table ? await tableExamples(table) : [["List databases", "SHOW DATABASES"]]), ...CATALOG_EXAMPLES];
+}

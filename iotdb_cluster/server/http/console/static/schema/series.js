@@ -1,0 +1,54 @@
+// Reads the series of the tree model, with their types, units and newest points.
+
+import { isNumeric, readable } from "../formats.js";
+import { perMs, records, rows, scalar, toMs } from "../server.js";
+import { listing } from "./listing.js";
+import { belowRoot } from "./paths.js";
+
+function unitOf(row) {
+  for (const text of [row.Tags, row.Attributes]) {
+    if (!text) continue;
+    try {
+      const entry = Object.entries(JSON.parse(text)).find(([key]) => /^units?$/i.test(key));
+      if (entry) return String(entry[1]);
+    } catch {
+      // tags that are not JSON give no unit
+    }
+  }
+  return "";
+}
+
+/** Returns the listing of the series that match a pattern, as { path, type, unit }. */
+export function listSeries(pattern, { containing, signal } = {}) {
+  const escaped = containing?.replaceAll("\\", "\\\\").replaceAll("'", "\\'");
+  const series = `TIMESERIES ${pattern}${escaped ? ` WHERE TIMESERIES CONTAINS '${escaped}'` : ""}`;
+  const fetchSeries = async (limit, offset) =>
+    (await records(`SHOW ${series} LIMIT ${limit} OFFSET ${offset}`, limit, signal)).map((row) => ({
+      path: row.Timeseries,
+      type: row.DataType,
+      unit: unitOf(row),
+    }));
+  return listing(
+    fetchSeries,
+    () => scalar(`COUNT ${series}`, signal),
+    ({ path }) => path,
+  );
+}
+
+/** Fetches the newest points of series as path -> { time, value }. */
+export async function newestOf(paths, signal) {
+  const unitsPerMs = await perMs();
+  const { times, columns } = await rows(
+    `SELECT LAST ${paths.map(belowRoot).join(", ")} FROM root`,
+    paths.length,
+    signal,
+  );
+  const [names = [], values, types] = columns;
+  const valueAt = (row) =>
+    types[row] === "INT64"
+      ? BigInt(values[row])
+      : isNumeric(types[row])
+        ? Number(values[row])
+        : readable(values[row], types[row], unitsPerMs);
+  return new Map(names.map((path, row) => [path, { time: toMs(times[row], unitsPerMs), value: valueAt(row) }]));
+}

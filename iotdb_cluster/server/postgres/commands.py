@@ -1,0 +1,157 @@
+"""The statements of the PostgreSQL port. Queries stay text, because the translator parses them."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from iotdb_cluster.server.postgres.copy_options import CopyOptions
+
+
+class SessionCommand(Struct, frozen=True):
+    """A parsed statement."""
+
+
+class EmptyCommand(SessionCommand, frozen=True):
+    """A statement that has only white space and comments."""
+
+
+class RunQuery(SessionCommand, frozen=True):
+    """A query, or EXPLAIN."""
+
+    text: str
+    is_explain: bool = False
+
+
+class SessionCall(NamedTuple):
+    """A call of a function with constant arguments. An integer argument is the number of a parameter."""
+
+    function: str
+    arguments: list[str | int | None]
+    alias: str
+
+
+class CallFunctions(SessionCommand, frozen=True):
+    """A SELECT that only calls functions with an effect on sessions, such as set_config."""
+
+    calls: list[SessionCall]
+    needs_session: bool = False  # it selects from pg_stat_activity, so an unknown process id gives no row
+
+
+class CopyOut(SessionCommand, frozen=True):
+    """COPY ... TO STDOUT."""
+
+    query: RunQuery
+    options: CopyOptions
+
+
+class RefusedWrite(SessionCommand, frozen=True):
+    """A statement that would change data or definitions."""
+
+    verb: str
+
+
+class ChangeSettings(SessionCommand, frozen=True):
+    """SET or RESET. A value of None restores the session's initial value."""
+
+    values: dict[str, str | None]
+    is_local: bool = False
+    tag: str = "SET"
+
+
+class ResetSettings(SessionCommand, frozen=True):
+    """RESET ALL."""
+
+
+class ShowSetting(SessionCommand, frozen=True):
+    """SHOW. A name of None means ALL."""
+
+    name: str | None
+
+
+class BeginTransaction(SessionCommand, frozen=True):
+    """BEGIN or START TRANSACTION, with its modes as settings."""
+
+    modes: dict[str, str | None]
+    tag: str
+
+
+class EndTransaction(SessionCommand, frozen=True):
+    """COMMIT or ROLLBACK."""
+
+    commits: bool
+    chains: bool
+
+
+class CreateSavepoint(SessionCommand, frozen=True):
+    """SAVEPOINT."""
+
+    name: str
+
+
+class ReleaseSavepoint(SessionCommand, frozen=True):
+    """RELEASE SAVEPOINT."""
+
+    name: str
+
+
+class RollbackToSavepoint(SessionCommand, frozen=True):
+    """ROLLBACK TO SAVEPOINT."""
+
+    name: str
+
+
+class DeclareCursor(SessionCommand, frozen=True):
+    """DECLARE. A held cursor outlives its transaction."""
+
+    name: str
+    query: RunQuery
+    is_binary: bool
+    is_held: bool
+
+
+class FetchRows(SessionCommand, frozen=True):
+    """FETCH or MOVE. `direction` is forward, relative, absolute or backward, and a count of None means ALL."""
+
+    name: str
+    direction: str
+    count: int | None
+    returns_rows: bool
+
+
+class CloseCursors(SessionCommand, frozen=True):
+    """CLOSE. A name of None means ALL."""
+
+    name: str | None
+
+
+class PrepareQuery(SessionCommand, frozen=True):
+    """PREPARE, with the parameters' types as written."""
+
+    name: str
+    types: list[str]
+    query: RunQuery
+
+
+class ExecutePrepared(SessionCommand, frozen=True):
+    """EXECUTE, with the source text of each argument."""
+
+    name: str
+    arguments: list[str]
+
+
+class Deallocate(SessionCommand, frozen=True):
+    """DEALLOCATE. A name of None means ALL."""
+
+    name: str | None
+
+
+class DiscardSession(SessionCommand, frozen=True):
+    """DISCARD ALL."""
+
+
+class NoEffect(SessionCommand, frozen=True):
+    """A statement that resets state which these sessions never have, such as UNLISTEN."""
+
+    tag: str

@@ -1,0 +1,107 @@
+"""Parses and validates the options of COPY, in both of PostgreSQL's syntaxes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.settings import parse_boolean, parse_encoding
+from iotdb_cluster.server.postgres.tokens import TokenStream
+
+NULL_CHARS_MAX = 64  # the string is repeated for every null of a batch
+ALL_COLUMNS = ""  # the asterisk of FORCE_QUOTE; no column has an empty name
+_TEXT_OPTIONS = {"format", "encoding", "header", "delimiter", "null"}
+_OPTIONS = {
+    "binary": {"format", "encoding", "header"},
+    "text": _TEXT_OPTIONS,
+    "csv": {*_TEXT_OPTIONS, "quote", "escape", "force_quote"},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class CopyOptions:
+    """The output format of a COPY statement."""
+
+    format: str
+    header: bool
+    delimiter: str
+    null: str
+    quote: str
+    escape: str
+    force_quote: frozenset[str]
+
+
+def parse_copy_options(tokens: TokenStream) -> CopyOptions:
+    """Parse everything after TO STDOUT."""
+    tokens.accept("with")
+    pairs = tokens.parenthesized(lambda: _option(tokens)) or list(_unparenthesized_options(tokens))
+    values = {name: items[0] for name, items in pairs}
+    if len(values) < len(pairs):
+        raise PostgresError(SqlState.SYNTAX_ERROR, "an option of COPY is given twice")
+    kind = values.get("format", "text")
+    if kind not in _OPTIONS:
+        raise _invalid(f'unknown COPY format "{kind}": use text, csv or binary')
+    for name in values.keys() - _OPTIONS[kind]:
+        raise PostgresError(SqlState.SYNTAX_ERROR, f'COPY TO has no option "{name}" in {kind} format')
+    try:
+        parse_encoding(values.get("encoding", "UTF8"))
+        header = parse_boolean(values.get("header", "off")) == "on"
+    except ValueError as error:
+        raise _invalid(f"invalid option of COPY: {error}") from None
+    quote = values.get("quote", '"')
+    options = CopyOptions(
+        kind,
+        header,
+        values.get("delimiter", "," if kind == "csv" else "\t"),
+        values.get("null", "" if kind == "csv" else "\\N"),
+        quote,
+        values.get("escape", quote),
+        frozenset(dict(pairs).get("force_quote", ())),
+    )
+    _validate(options)
+    return options
+
+
+def _invalid(reason: str) -> PostgresError:
+    return PostgresError(SqlState.INVALID_VALUE, reason)
+
+
+def _option(tokens: TokenStream) -> tuple[str, list[str]]:
+    name = tokens.name()
+    if name == "force_quote":
+        if columns := tokens.parenthesized(tokens.name):
+            return name, columns
+        tokens.expect("*")
+        return name, [ALL_COLUMNS]
+    if name == "header" and tokens.peek().text in (",", ")"):
+        return name, ["on"]
+    return name, [tokens.take("word", "quoted", "string", "number")]
+
+
+def _unparenthesized_options(tokens: TokenStream) -> Iterator[tuple[str, list[str]]]:
+    while not tokens.at_end:
+        if kind := tokens.accept("binary", "csv"):
+            yield "format", [kind]
+        elif tokens.accept("header"):
+            yield "header", ["on"]
+        elif tokens.accept("force quote"):
+            yield "force_quote", [ALL_COLUMNS] if tokens.accept("*") else tokens.separated(tokens.name)
+        else:
+            name = tokens.expect("delimiter", "null", "quote", "escape", "encoding")
+            tokens.accept("as")
+            yield name, [tokens.take("string")]
+
+
+def _validate(options: CopyOptions) -> None:
+    if options.format == "binary" and options.header:
+        raise not_supported("HEADER in binary format")
+    if any(len(text.encode()) != 1 for text in (options.delimiter, options.quote, options.escape)):
+        raise not_supported("a delimiter, quote or escape that is not one ASCII character")
+    reserved = options.quote if options.format == "csv" else "\\.abcdefghijklmnopqrstuvwxyz0123456789"
+    if options.delimiter in f"\r\n{reserved}":
+        raise _invalid(f"the delimiter of COPY cannot be {options.delimiter!r}")
+    if set(options.null) & {"\r", "\n", options.delimiter, options.quote if options.format == "csv" else ""}:
+        raise _invalid("the NULL string of COPY cannot contain a line break, the delimiter or the quote")
+    if len(options.null) > NULL_CHARS_MAX:
+        raise _invalid(f"the NULL string of COPY can have at most {NULL_CHARS_MAX} characters")

@@ -1,0 +1,89 @@
+"""SQLSTATE codes, and the translation of the node's errors to them."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from iotdb_cluster.cluster.coordinator.read.active_query import QueryKilled
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.tables.errors import sqlstate_of
+
+
+class SqlState(StrEnum):
+    """The error codes that the port itself reports."""
+
+    WARNING = "01000"
+    PROTOCOL_VIOLATION = "08P01"
+    NOT_SUPPORTED = "0A000"
+    DATETIME_OVERFLOW = "22008"
+    INVALID_ENCODING = "22021"
+    INVALID_VALUE = "22023"
+    INVALID_BINARY = "22P03"
+    ACTIVE_TRANSACTION = "25001"
+    READ_ONLY = "25006"
+    NO_TRANSACTION = "25P01"
+    FAILED_TRANSACTION = "25P02"
+    IDLE_TRANSACTION_TIMEOUT = "25P03"
+    UNKNOWN_STATEMENT = "26000"
+    LOGIN_REFUSED = "28000"
+    WRONG_PASSWORD = "28P01"
+    UNKNOWN_CURSOR = "34000"
+    UNKNOWN_SAVEPOINT = "3B001"
+    UNKNOWN_DATABASE = "3D000"
+    NO_PRIVILEGE = "42501"
+    SYNTAX_ERROR = "42601"
+    UNKNOWN_OBJECT = "42704"
+    UNKNOWN_PARAMETER = "42P02"
+    DUPLICATE_CURSOR = "42P03"
+    DUPLICATE_STATEMENT = "42P05"
+    INVALID_COLUMN = "42P10"
+    OUT_OF_MEMORY = "53200"
+    TOO_MANY_CONNECTIONS = "53300"
+    LIMIT_EXCEEDED = "54000"
+    WRONG_STATE = "55000"
+    FIXED_SETTING = "55P02"
+    CANCELED = "57014"
+    SHUTDOWN = "57P01"
+    CANNOT_CONNECT = "57P03"
+    IDLE_SESSION_TIMEOUT = "57P05"
+    SYSTEM_ERROR = "58000"
+    INTERNAL_ERROR = "XX000"
+
+
+_STATES = {
+    Status.SQL_PARSE_ERROR: SqlState.SYNTAX_ERROR,
+    Status.NO_PERMISSION: SqlState.NO_PRIVILEGE,
+    Status.NOT_LOGIN: SqlState.LOGIN_REFUSED,
+    Status.WRONG_LOGIN_PASSWORD: SqlState.WRONG_PASSWORD,
+    Status.TIME_OUT: SqlState.CANCELED,
+    Status.WRITE_PROCESS_REJECT: SqlState.OUT_OF_MEMORY,
+    Status.UNSUPPORTED_OPERATION: SqlState.NOT_SUPPORTED,
+    Status.INTERNAL_SERVER_ERROR: SqlState.INTERNAL_ERROR,
+}
+_STATUSES = {state: status for status, state in _STATES.items()}
+
+
+class PostgresError(CallerError):
+    """An error with a SQLSTATE. Drivers read `routine` to recognize errors after which they must prepare again."""
+
+    def __init__(self, state: SqlState, message: str, routine: str = "") -> None:
+        super().__init__(_STATUSES.get(state, Status.EXECUTE_STATEMENT_ERROR), message)
+        self.state = state
+        self.routine = routine
+
+
+class FatalError(PostgresError):
+    """An error that ends the connection."""
+
+
+def not_supported(construct: str) -> PostgresError:
+    return PostgresError(SqlState.NOT_SUPPORTED, f"{construct} is not supported; see docs/postgres.md")
+
+
+def state_of(error: CallerError) -> str:
+    """Return the SQLSTATE of any error of the node."""
+    if isinstance(error, PostgresError):
+        return error.state
+    if isinstance(error, QueryKilled):
+        return SqlState.CANCELED
+    return sqlstate_of(error) or _STATES.get(error.code, SqlState.SYSTEM_ERROR)

@@ -1,0 +1,107 @@
+"""Encodes batches as DataRow or CopyData messages. Each row is one message, which clients of COPY rely on too."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import tzinfo
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.common.postgres_queries import PostgresColumn
+from iotdb_cluster.server.postgres import messages
+from iotdb_cluster.server.postgres.copy_options import ALL_COLUMNS, CopyOptions
+from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
+from iotdb_cluster.server.postgres.formats import buffers
+from iotdb_cluster.server.postgres.formats.binary import Piece, binary_values, field_pieces, join_pieces, piece_sizes
+from iotdb_cluster.server.postgres.formats.text import text_values
+
+_BINARY_HEADER = b"PGCOPY\n\xff\r\n\0" + bytes(8)
+_BINARY_TRAILER = b"\xff\xff"
+_TEXT_ESCAPES = {"\\": "\\", "\b": "b", "\f": "f", "\n": "n", "\r": "r", "\t": "t", "\v": "v"}
+
+
+def _frame(kind: bytes, pieces: Sequence[Piece]) -> memoryview:
+    rows = len(pieces[0])
+    lengths = np.full(rows, sum(map(piece_sizes, pieces), 4), ">i4")
+    return buffers.bytes_of(join_pieces([np.full(rows, kind[0], np.uint8), lengths, *pieces]))
+
+
+def _fields(
+    columns: Sequence[PostgresColumn], formats: Sequence[bool], zone: tzinfo, batch: pa.RecordBatch
+) -> list[Piece]:
+    pieces: list[Piece] = [np.full(batch.num_rows, len(columns), ">u2")]
+    for column, is_binary, array in zip(columns, formats, batch.columns, strict=True):
+        if pa.types.is_dictionary(array.type):
+            array = array.dictionary_decode()
+        pieces += field_pieces(array, binary_values(array, column.type) if is_binary else text_values(array, zone))
+    return pieces
+
+
+def data_rows(
+    columns: Sequence[PostgresColumn], formats: Sequence[bool], zone: tzinfo, batch: pa.RecordBatch
+) -> memoryview:
+    """Encode a batch that is not empty as DataRow messages. A format is True if it is binary."""
+    return _frame(b"D", _fields(columns, formats, zone, batch))
+
+
+class CopyEncoder:
+    """Encodes the output of one COPY statement."""
+
+    def __init__(self, columns: Sequence[PostgresColumn], options: CopyOptions, zone: tzinfo) -> None:
+        for name in options.force_quote - {ALL_COLUMNS, *(column.name for column in columns)}:
+            raise PostgresError(SqlState.INVALID_COLUMN, f'the FORCE_QUOTE column "{name}" is not in the result')
+        self._columns, self._options, self._zone = columns, options, zone
+        self._is_binary = options.format == "binary"
+        self._unsent_header = _BINARY_HEADER  # drivers expect it in the same message as the first row
+
+    def start(self) -> bytes:
+        response = messages.copy_out_response(len(self._columns), self._is_binary)
+        if not self._options.header:
+            return response
+        names = self._escape(buffers.string_array([column.name for column in self._columns]), is_forced=False)
+        return response + messages.message(b"d", f"{self._options.delimiter.join(names.to_pylist())}\n".encode())
+
+    def rows(self, batch: pa.RecordBatch) -> bytes | memoryview:
+        if not self._is_binary:
+            return self._lines(batch)
+        data = _frame(b"d", _fields(self._columns, [True] * len(self._columns), self._zone, batch))
+        header, self._unsent_header = self._unsent_header, b""
+        if not header:
+            return data
+        end = 1 + int.from_bytes(data[1:5])
+        return messages.message(b"d", header + data[5:end]) + data[end:]
+
+    def finish(self) -> bytes:
+        trailer = messages.message(b"d", self._unsent_header + _BINARY_TRAILER) if self._is_binary else b""
+        return trailer + messages.COPY_DONE
+
+    def _lines(self, batch: pa.RecordBatch) -> memoryview:
+        options, cells = self._options, []
+        for column, array in zip(self._columns, batch.columns, strict=True):
+            is_forced = bool(options.force_quote & {ALL_COLUMNS, column.name})
+            strings = self._escape(text_values(array, self._zone), is_forced=is_forced)
+            cells.append(pc.coalesce(strings, buffers.operand(options.null)))
+        lines = [buffers.concatenate(*cells, separator=options.delimiter)] if cells else []
+        return _frame(b"d", [*lines, np.full(batch.num_rows, ord("\n"), np.uint8)])
+
+    def _escape(self, strings: pa.Array, *, is_forced: bool) -> pa.Array:
+        options, data = self._options, bytes(buffers.bytes_of(strings))
+        if options.format == "text":
+            for character in dict.fromkeys([*_TEXT_ESCAPES, options.delimiter]):
+                if ord(character) in data:
+                    strings = pc.replace_substring(strings, character, "\\" + _TEXT_ESCAPES.get(character, character))
+            return strings
+        needs_quotes = buffers.flags_of(pc.equal(strings, buffers.operand(options.null))) | is_forced
+        if len(self._columns) == 1:  # such a line would mark the end of the data
+            needs_quotes |= buffers.flags_of(pc.equal(strings, buffers.operand("\\.")))
+        for character in (options.delimiter, options.quote, "\n", "\r"):
+            if ord(character) in data:
+                needs_quotes |= buffers.flags_of(pc.match_substring(strings, character))
+        if not needs_quotes.any():
+            return strings
+        escaped = strings
+        for character in dict.fromkeys((options.escape, options.quote)):
+            escaped = pc.replace_substring(escaped, character, options.escape + character)
+        return buffers.choose(needs_quotes, buffers.concatenate(options.quote, escaped, options.quote), strings)

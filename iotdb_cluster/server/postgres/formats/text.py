@@ -1,0 +1,74 @@
+"""The text format of each type."""
+
+from __future__ import annotations
+
+from datetime import tzinfo
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.server.postgres.formats import buffers, times
+from iotdb_cluster.server.postgres.formats.buffers import STRING, choose, concatenate
+
+# The decimal exponents at which Arrow's notation differs from PostgreSQL's, by the width of the type.
+_DIFFERING_EXPONENTS = {4: (*range(-9, -4), *range(6, 10)), 8: (*range(-9, -4), *range(10, 15))}
+_NEEDS_QUOTES = r'(?i)^$|^null$|[{},"\\ \t\n\r\v\f]'
+
+
+def text_values(array: pa.Array, zone: tzinfo) -> pa.Array:
+    """Format a column as strings. Nulls stay null."""
+    if pa.types.is_dictionary(array.type):
+        array = array.dictionary_decode()
+    if array.null_count == len(array):
+        return pa.nulls(len(array), STRING)
+    strings = _format(array, zone)
+    if strings.null_count != array.null_count:
+        return pc.if_else(array.is_valid(), strings, pa.nulls(1, STRING)[0])
+    return strings
+
+
+def _format(array: pa.Array, zone: tzinfo) -> pa.Array:
+    kind = array.type
+    if pa.types.is_floating(kind):
+        return _floats(array)
+    if pa.types.is_boolean(kind):
+        return choose(buffers.flags_of(array), "t", "f")
+    if pa.types.is_timestamp(kind):
+        return times.timestamps(buffers.numbers_of(array, np.int64), zone if kind.tz else None)
+    if pa.types.is_date(kind):
+        return times.dates(buffers.numbers_of(array, np.int32).astype(np.int64))
+    if pa.types.is_time(kind):
+        return times.clock_times(buffers.numbers_of(array, np.int64))
+    if pa.types.is_interval(kind):
+        return times.intervals(buffers.numbers_of(array, buffers.INTERVAL_FIELDS))
+    if pa.types.is_large_binary(kind):
+        sizes = 2 * np.diff(buffers.offsets_of(array))
+        return concatenate("\\x", buffers.split_bytes(buffers.bytes_of(array).hex().encode(), sizes))
+    if pa.types.is_large_list(kind):
+        items = text_values(buffers.list_elements(array), zone)
+        quoted = concatenate('"', pc.replace_substring(pc.replace_substring(items, "\\", "\\\\"), '"', '\\"'), '"')
+        items = pc.if_else(pc.match_substring_regex(items, _NEEDS_QUOTES), quoted, items)
+        return concatenate("{", buffers.join_elements(array, pc.coalesce(items, buffers.operand("NULL")), ","), "}")
+    return array.cast(STRING)
+
+
+def _floats(array: pa.Array) -> pa.Array:
+    """Format floats with the fewest digits that identify them."""
+    strings, width = array.cast(STRING), array.type.byte_width
+    values = buffers.numbers_of(array, f"f{width}")
+    sizes = np.abs(values)
+    if (((sizes >= 1e-4) & (sizes < 1e6)) | (sizes == 0)).all():
+        return strings
+    for exponent in _DIFFERING_EXPONENTS[width]:
+        selected = (sizes >= float(f"1e{exponent}")) & (sizes < float(f"1e{exponent + 1}"))
+        if selected.any():
+            mask = buffers.arrow_array(selected)
+            digits = pc.ascii_trim(pc.replace_substring_regex(strings.filter(mask), r"e.*|[-.]", ""), "0")
+            point, suffix = (exponent + 1, "") if exponent >= 10 else (1, f"e{exponent:+03}")
+            number = pc.ascii_rtrim(pc.binary_replace_slice(pc.ascii_rpad(digits, point, "0"), point, point, "."), ".")
+            signed = concatenate(choose(values[selected] < 0, "-", ""), number, suffix)
+            strings = pc.replace_with_mask(strings, mask, signed)
+    if not np.isfinite(values).all():
+        strings = choose(np.isnan(values), "NaN", pc.replace_substring(strings, "inf", "Infinity"))
+    return strings

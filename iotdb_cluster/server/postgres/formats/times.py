@@ -1,0 +1,95 @@
+"""The text format of dates, times and intervals, in PostgreSQL's default styles."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from datetime import datetime, tzinfo
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.server.postgres.formats.buffers import STRING, arrow_array, choose, concatenate, string_array
+from iotdb_cluster.server.postgres.zones import offset_text
+
+DAY_S = 86_400
+SECOND_US = 1_000_000
+HOUR_US = 3_600 * SECOND_US
+DAY_US = DAY_S * SECOND_US
+CYCLE_DAYS = 146_097  # the calendar repeats every 400 years
+FIRST_DAY, LAST_DAY = -719_162, 2_932_896  # of the years 1 and 9999, counted from 1970
+
+
+def _padded(numbers: Int64Array, width: int) -> pa.Array:
+    return pc.ascii_lpad(arrow_array(numbers).cast(STRING), width, "0")
+
+
+def dates(days: Int64Array, *suffixes: str | pa.Array) -> pa.Array:
+    """Format days since 1970. The suffixes come before the era."""
+    if days.min() >= FIRST_DAY and days.max() <= LAST_DAY:
+        return concatenate(arrow_array(days.astype(np.int32)).view(pa.date32()).cast(STRING), *suffixes)
+    years = days.astype("M8[D]").astype("M8[Y]").astype(np.int64) + 1970
+    rest = pc.utf8_slice_codeunits(dates(days % CYCLE_DAYS, *suffixes), 4)
+    return concatenate(_padded(np.where(years > 0, years, 1 - years), 4), rest, choose(years > 0, "", " BC"))
+
+
+def clock_times(micros: Int64Array) -> pa.Array:
+    """Format non-negative durations as hours, minutes and seconds, without trailing zeros in the fraction."""
+    if micros.max() >= DAY_US:
+        return concatenate(_padded(micros // HOUR_US, 2), pc.utf8_slice_codeunits(clock_times(micros % HOUR_US), 2))
+    return pc.ascii_rtrim(pc.ascii_rtrim(arrow_array(micros).view(pa.time64("us")).cast(STRING), "0"), ".")
+
+
+def timestamps(micros: Int64Array, zone: tzinfo | None) -> pa.Array:
+    """Format microseconds since 1970, with the zone's local time and offset if there is a zone."""
+    days, rest = np.divmod(micros, DAY_US)
+    suffix: str | pa.Array = ""
+    if zone is not None:
+        offsets_s, indices = _offsets(micros // SECOND_US, zone)
+        carry, rest = np.divmod(rest + np.array(offsets_s)[indices] * SECOND_US, DAY_US)
+        days += carry
+        suffix = string_array([offset_text(offset) for offset in offsets_s]).take(arrow_array(indices))
+    return dates(days, " ", clock_times(rest), suffix)
+
+
+def _offsets(seconds: Int64Array, zone: tzinfo) -> tuple[list[int], Int64Array]:
+    """Return the zone's successive UTC offsets, and the index of each instant's offset. Rules are read once per day."""
+
+    def offset_at(second: int) -> int:
+        if second >= (LAST_DAY - 1) * DAY_S:  # beyond Python's range, the last rule repeats with the calendar
+            second = second % (CYCLE_DAYS * DAY_S) + CYCLE_DAYS * DAY_S
+        offset = datetime.fromtimestamp(max(second, (FIRST_DAY + 2) * DAY_S), zone).utcoffset()
+        return int(offset.total_seconds()) if offset else 0
+
+    if zone.utcoffset(None) is not None:
+        return [offset_at(0)], np.zeros(len(seconds), np.int64)
+    starts: list[int] = []
+    offsets: list[int] = []
+    for midnight in (np.unique(seconds // DAY_S) * DAY_S).tolist():
+        day = range(midnight, midnight + DAY_S)
+        first, last = offset_at(day[0]), offset_at(day[-1])
+        if not offsets or first != offsets[-1]:
+            starts.append(midnight)
+            offsets.append(first)
+        if last != first:
+            starts.append(midnight + bisect_left(day, True, key=lambda second: offset_at(second) != offsets[-1]))
+            offsets.append(last)
+    return offsets, np.searchsorted(starts, seconds, "right") - 1
+
+
+def intervals(values: NDArray[Any]) -> pa.Array:
+    """Format intervals such as `-1 years -2 mons +3 days 04:05:06`. A field after a negative one shows its sign."""
+    months, days, micros = values["months"], values["days"], values["nanos"] // 1_000
+    odd_months = np.fmod(months, 12)
+    parts, after_negative = [], np.zeros(len(values), bool)
+    for counts, unit in (((months - odd_months) // 12, " year"), (odd_months, " mon"), (days, " day")):
+        sign = choose(after_negative & (counts > 0), "+", "")
+        field = concatenate(sign, arrow_array(counts).cast(STRING), unit, choose(counts == 1, " ", "s "))
+        parts.append(choose(counts != 0, field, ""))
+        after_negative = np.where(counts != 0, counts < 0, after_negative)
+    clock = concatenate(choose(micros < 0, "-", choose(after_negative, "+", "")), clock_times(np.abs(micros)))
+    parts.append(choose((micros != 0) | ((months == 0) & (days == 0)), clock, ""))
+    return pc.ascii_rtrim(concatenate(*parts), " ")

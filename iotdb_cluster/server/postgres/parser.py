@@ -1,0 +1,288 @@
+"""Parses the statements that manage a session, and finds the text of the queries among and inside them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from iotdb_cluster.server.postgres import commands
+from iotdb_cluster.server.postgres.commands import SessionCommand
+from iotdb_cluster.server.postgres.copy_options import parse_copy_options
+from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.settings import ISOLATION_LEVELS
+from iotdb_cluster.server.postgres.tokens import TokenStream, quote_name, split_statements
+
+# The argument types and the result type of each function of `CallFunctions`.
+SESSION_FUNCTIONS = {
+    "set_config": (("text", "text", "bool"), "text"),
+    "current_setting": (("text",), "text"),
+    "pg_cancel_backend": (("int4",), "bool"),
+    "pg_terminate_backend": (("int4",), "bool"),
+}
+SESSION_CALLS_MAX = 100  # per statement
+_QUERY_STARTS = ("select", "with", "values", "table", "(")
+_WRITES = {
+    *("alter", "analyse", "analyze", "checkpoint", "cluster", "comment", "create", "delete", "drop", "grant"),
+    *("import", "insert", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
+    "vacuum",
+}
+_UNSUPPORTED = ("call", "do", "listen", "load", "lock", "notify")
+_SETTING_PHRASES = {
+    "time zone": "timezone",
+    "transaction isolation level": "transaction_isolation",
+    "session authorization": "session_authorization",
+    "names": "client_encoding",
+    "schema": "search_path",
+    "role": "role",
+}
+_SINGLE_ROWS = {"next": ("forward", 1), "first": ("absolute", 1), "prior": ("backward", 1), "last": ("absolute", -1)}
+
+
+def parse_commands(text: str) -> list[SessionCommand]:
+    """Parse all statements of a message. There is at least one, which may be empty. Raises PostgresError."""
+    parsed = []
+    for tokens in split_statements(text):
+        parsed.append(_command(tokens))
+        if not tokens.at_end:
+            raise tokens.error()
+    return parsed or [commands.EmptyCommand()]
+
+
+def _command(tokens: TokenStream) -> SessionCommand:
+    first = tokens.peek().text
+    if first in _QUERY_STARTS:
+        return _session_calls(tokens) or _query(tokens)
+    if first == "explain":
+        return commands.RunQuery(tokens.source_until(), is_explain=True)
+    if first in _WRITES:
+        tokens.source_until()
+        return commands.RefusedWrite(first.upper())
+    if first in _UNSUPPORTED:
+        raise not_supported(first.upper())
+    if first not in _RULES:
+        raise tokens.error()
+    return _RULES[tokens.name()](tokens)
+
+
+def read_only_error(verb: str) -> PostgresError:
+    text = f"cannot execute {verb}: the PostgreSQL port is read-only; use a table session, such as iotdb sql"
+    return PostgresError(SqlState.READ_ONLY, text)
+
+
+def _query(tokens: TokenStream, *stops: str) -> commands.RunQuery:
+    first = tokens.peek().text
+    if first not in _QUERY_STARTS:
+        raise read_only_error(first.upper()) if first in _WRITES else tokens.error()
+    return commands.RunQuery(tokens.source_until(*stops))
+
+
+def _session_calls(tokens: TokenStream) -> commands.CallFunctions | None:
+    with suppress(PostgresError):  # any other SELECT is for the translator
+        tokens.expect("select")
+        for function in ("pg_cancel_backend", "pg_terminate_backend"):  # this is how Superset stops a query
+            if tokens.accept(f"{function} ( pid ) from pg_stat_activity where pid ="):
+                call = commands.SessionCall(function, [tokens.take("string", "number")], function)
+                if not tokens.at_end:
+                    raise tokens.error()
+                return commands.CallFunctions([call], needs_session=True)
+        calls = tokens.separated(lambda: _session_call(tokens))
+        has_effect = any(call.function != "current_setting" for call in calls)
+        if tokens.at_end and has_effect and len(calls) <= SESSION_CALLS_MAX:
+            return commands.CallFunctions(calls)
+    tokens.position = 0
+    return None
+
+
+def _session_call(tokens: TokenStream) -> commands.SessionCall:
+    def argument() -> str | int | None:
+        if re.fullmatch(r"\$[1-9][0-9]{0,2}", tokens.peek().text):
+            return int(tokens.take("parameter")[1:])
+        return None if tokens.accept("null") else tokens.accept("true", "false") or tokens.take("string", "number")
+
+    tokens.accept("pg_catalog .")
+    function = tokens.expect(*SESSION_FUNCTIONS)
+    arguments = tokens.parenthesized(argument)
+    if len(arguments) != len(SESSION_FUNCTIONS[function][0]):
+        raise tokens.error()
+    return commands.SessionCall(function, arguments, tokens.name() if tokens.accept("as") else function)
+
+
+def _copy(tokens: TokenStream) -> SessionCommand:
+    if tokens.accept("("):
+        query = _query(tokens, ")")
+        tokens.expect(")")
+    else:
+        table = ".".join(map(quote_name, tokens.separated(tokens.name, ".")))
+        columns = ", ".join(map(quote_name, tokens.parenthesized(tokens.name)))
+        query = commands.RunQuery(f"SELECT {columns or '*'} FROM {table}")
+        if tokens.accept("from"):
+            tokens.source_until()
+            return commands.RefusedWrite("COPY FROM")
+    tokens.expect("to")
+    if not tokens.accept("stdout"):
+        raise PostgresError(SqlState.NOT_SUPPORTED, "COPY can only write TO STDOUT: in psql, use \\copy for a file")
+    return commands.CopyOut(query, parse_copy_options(tokens))
+
+
+def _setting_name(tokens: TokenStream) -> str:
+    phrase = "" if tokens.peek(1).text == "." else tokens.accept(*_SETTING_PHRASES)
+    return _SETTING_PHRASES[phrase] if phrase else ".".join(tokens.separated(tokens.name, ".")).lower()
+
+
+def _set(tokens: TokenStream) -> SessionCommand:
+    if tokens.accept("session characteristics as transaction"):
+        return commands.ChangeSettings({f"default_{name}": value for name, value in _modes(tokens).items()})
+    is_local = tokens.peek(1).text != "authorization" and tokens.accept("local", "session") == "local"
+    if phrase := tokens.accept("transaction snapshot", "constraints"):
+        raise not_supported(f"SET {phrase.upper()}")
+    if tokens.accept("transaction"):
+        return commands.ChangeSettings(_modes(tokens), is_local=True)
+    is_phrase = any(phrase.split()[0] == tokens.peek().text for phrase in _SETTING_PHRASES)
+    name = _setting_name(tokens)
+    if not tokens.accept("to", "=") and not is_phrase:
+        raise tokens.error()
+    value = None
+    if name == "timezone" and tokens.accept("interval"):
+        value = f"interval '{tokens.take('string')}'"
+        tokens.accept("hour to minute")
+    elif not (tokens.accept("default") or (name == "timezone" and tokens.accept("local"))):
+        items = tokens.separated(lambda: _setting_value(tokens))
+        if name == "search_path":
+            items = [item if re.fullmatch("[a-z_][a-z0-9_]*", item) else quote_name(item) for item in items]
+        elif len(items) > 1 and name != "datestyle":
+            raise PostgresError(SqlState.INVALID_VALUE, f"SET {name} takes only one value")
+        value = ", ".join(items)
+    return commands.ChangeSettings({name: value}, is_local)
+
+
+def _setting_value(tokens: TokenStream) -> str:
+    if sign := tokens.accept("-", "+"):
+        return sign.strip("+") + tokens.take("number")
+    return tokens.take("word", "quoted", "string", "number")
+
+
+def _reset(tokens: TokenStream) -> SessionCommand:
+    if tokens.accept("all"):
+        return commands.ResetSettings()
+    return commands.ChangeSettings({_setting_name(tokens): None}, tag="RESET")
+
+
+def _modes(tokens: TokenStream) -> dict[str, str | None]:
+    modes: dict[str, str | None] = {}
+    while not tokens.at_end:
+        if modes:
+            tokens.accept(",")
+        if tokens.accept("isolation level"):
+            modes["transaction_isolation"] = tokens.expect(*ISOLATION_LEVELS)
+        elif tokens.accept("read"):
+            modes["transaction_read_only"] = "on" if tokens.expect("only", "write") == "only" else "off"
+        else:
+            modes["transaction_deferrable"] = "off" if tokens.accept("not") else "on"
+            tokens.expect("deferrable")
+    return modes
+
+
+def _begin(tokens: TokenStream) -> SessionCommand:
+    tokens.accept("work", "transaction")
+    return commands.BeginTransaction(_modes(tokens), "BEGIN")
+
+
+def _start(tokens: TokenStream) -> SessionCommand:
+    tokens.expect("transaction")
+    return commands.BeginTransaction(_modes(tokens), "START TRANSACTION")
+
+
+def _end(tokens: TokenStream, *, commits: bool) -> SessionCommand:
+    tokens.accept("work", "transaction")
+    if not commits and tokens.accept("to"):
+        return commands.RollbackToSavepoint(_skip_keyword(tokens, "savepoint").name())
+    return commands.EndTransaction(commits, tokens.accept("and chain", "and no chain") == "and chain")
+
+
+def _skip_keyword(tokens: TokenStream, keyword: str) -> TokenStream:
+    """Consume an optional keyword, unless it is the last token and therefore a name."""
+    if tokens.peek(1).kind != "end":
+        tokens.accept(keyword)
+    return tokens
+
+
+def _name_or_all(tokens: TokenStream) -> str | None:
+    return None if tokens.accept("all") else tokens.name()
+
+
+def _declare(tokens: TokenStream) -> SessionCommand:
+    name = tokens.name()
+    options = set(iter(lambda: tokens.accept("binary", "asensitive", "insensitive", "no scroll", "scroll"), ""))
+    if "scroll" in options:
+        raise not_supported("a SCROLL cursor")
+    tokens.expect("cursor")
+    is_held = tokens.accept("with hold", "without hold") == "with hold"
+    tokens.expect("for")
+    return commands.DeclareCursor(name, _query(tokens), "binary" in options, is_held)
+
+
+def _fetch(tokens: TokenStream, *, returns_rows: bool) -> SessionCommand:
+    count: int | None = 1
+    direction = tokens.accept(*_SINGLE_ROWS, "absolute", "relative", "forward", "backward") or "forward"
+    is_position = direction in ("absolute", "relative")
+    if direction in _SINGLE_ROWS:
+        direction, count = _SINGLE_ROWS[direction]
+    elif not is_position and tokens.accept("all"):
+        count = None
+    elif is_position or tokens.peek().kind in ("number", "symbol"):
+        sign = tokens.accept("-", "+")
+        if not re.fullmatch("[0-9]{1,18}", tokens.peek().text):
+            raise tokens.error()
+        count = int(sign + tokens.take("number"))
+    tokens.accept("from", "in")
+    return commands.FetchRows(tokens.name(), direction, count, returns_rows)
+
+
+def _prepare(tokens: TokenStream) -> SessionCommand:
+    name, types = tokens.name(), tokens.parenthesized(lambda: tokens.source_until(",", ")"))
+    tokens.expect("as")
+    return commands.PrepareQuery(name, types, _query(tokens))
+
+
+def _execute(tokens: TokenStream) -> SessionCommand:
+    return commands.ExecutePrepared(tokens.name(), tokens.parenthesized(lambda: tokens.source_until(",", ")")))
+
+
+def _discard(tokens: TokenStream) -> SessionCommand:
+    if tokens.accept("all"):
+        return commands.DiscardSession()
+    subject = "temp" if tokens.accept("temporary") else tokens.expect("plans", "sequences", "temp")
+    return commands.NoEffect(f"DISCARD {subject.upper()}")
+
+
+def _unlisten(tokens: TokenStream) -> SessionCommand:
+    if not tokens.accept("*"):
+        tokens.name()
+    return commands.NoEffect("UNLISTEN")
+
+
+_RULES: dict[str, Callable[[TokenStream], SessionCommand]] = {
+    "abort": partial(_end, commits=False),
+    "begin": _begin,
+    "close": lambda tokens: commands.CloseCursors(_name_or_all(tokens)),
+    "commit": partial(_end, commits=True),
+    "copy": _copy,
+    "deallocate": lambda tokens: commands.Deallocate(_name_or_all(_skip_keyword(tokens, "prepare"))),
+    "declare": _declare,
+    "discard": _discard,
+    "end": partial(_end, commits=True),
+    "execute": _execute,
+    "fetch": partial(_fetch, returns_rows=True),
+    "move": partial(_fetch, returns_rows=False),
+    "prepare": _prepare,
+    "release": lambda tokens: commands.ReleaseSavepoint(_skip_keyword(tokens, "savepoint").name()),
+    "reset": _reset,
+    "rollback": partial(_end, commits=False),
+    "savepoint": lambda tokens: commands.CreateSavepoint(tokens.name()),
+    "set": _set,
+    "show": lambda tokens: commands.ShowSetting(None if tokens.accept("all") else _setting_name(tokens)),
+    "start": _start,
+    "unlisten": _unlisten,
+}

@@ -1,0 +1,239 @@
+"""The simple and the extended query protocol of a session that has logged in."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+import pyarrow as pa
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB, POSTGRES_MESSAGE_BYTES_MAX
+from iotdb_cluster.common.postgres_queries import PostgresColumn
+from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.turns import next_turn
+from iotdb_cluster.server.postgres import commands, messages
+from iotdb_cluster.server.postgres.channel import ClientChannel
+from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.executor import SessionExecutor
+from iotdb_cluster.server.postgres.formats.rows import CopyEncoder, data_rows
+from iotdb_cluster.server.postgres.interrupts import Interrupts
+from iotdb_cluster.server.postgres.memory import SessionMemory
+from iotdb_cluster.server.postgres.parameters import bind_parameters
+from iotdb_cluster.server.postgres.parser import parse_commands
+from iotdb_cluster.server.postgres.portals import Portal, PreparedStatement, RowStream
+from iotdb_cluster.server.postgres.queries import SessionQueries
+from iotdb_cluster.server.postgres.settings import SessionSettings
+
+T = TypeVar("T")
+
+INLINE_BODY_BYTES = 2 * KIB  # longer messages are decoded on a worker thread
+INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread
+ENCODING_FACTOR = 3  # estimated memory for encoding a batch, relative to its size
+_MESSAGE_TYPES = b"BCDEFHPQSXcdf"  # the last three belong to COPY FROM, and are ignored after its refusal
+_QUERY_METHOD, _PARSE_METHOD = "postgres query", "postgres parse"  # in the metrics and the audit log
+
+
+class QueryProtocol:
+    """Serves the messages of one session in order."""
+
+    def __init__(
+        self,
+        channel: ClientChannel,
+        interrupts: Interrupts,
+        queries: SessionQueries,
+        settings: SessionSettings,
+        memory: SessionMemory,
+    ) -> None:
+        self._channel, self._interrupts, self._queries, self._settings = channel, interrupts, queries, settings
+        self._workers = queries.clients.world.workers
+        self._executor = SessionExecutor(queries, settings, memory, self._warn)
+        self._objects, self._transaction = self._executor.objects, self._executor.transaction
+        self._awaits_sync = False  # after an error, all messages up to the next Sync are skipped
+
+    async def serve(self, on_message: Callable[[], None]) -> None:
+        """Serve messages until Terminate. Raises FatalError or ConnectionError if the session ends otherwise."""
+        try:
+            self._ready()
+            while await self._handle(*await self._next_message()):
+                on_message()
+                await next_turn()  # a long pipeline must not starve other connections
+        finally:
+            self._executor.close()
+
+    async def _next_message(self) -> tuple[bytes, bytes]:
+        setting, state = "idle_session_timeout", SqlState.IDLE_SESSION_TIMEOUT
+        if self._transaction.is_block:
+            setting, state = "idle_in_transaction_session_timeout", SqlState.IDLE_TRANSACTION_TIMEOUT
+        async with self._interrupts.step(self._settings.duration_ms(setting), state, f"{setting} has expired"):
+            await self._channel.drain()
+            return await self._channel.read_message(_MESSAGE_TYPES, POSTGRES_MESSAGE_BYTES_MAX)
+
+    async def _handle(self, kind: bytes, body: bytes) -> bool:
+        """Respond to a message, and return whether the session continues."""
+        if kind == b"X":
+            return False
+        if self._awaits_sync and kind != b"S":
+            return True
+        try:
+            await self._dispatch(kind, body)
+        except (FatalError, ConnectionError):
+            raise
+        except CallerError as error:
+            self._fail(error)
+        except Exception as error:
+            text = self._queries.clients.report_unexpected(error, "serving a PostgreSQL client")
+            self._fail(PostgresError(SqlState.INTERNAL_ERROR, text))
+        if kind in b"QSF":
+            self._ready()
+        return True
+
+    async def _dispatch(self, kind: bytes, body: bytes) -> None:
+        match kind:
+            case b"Q":
+                await self._simple_query(body)
+            case b"P":
+                await self._run_statement(_PARSE_METHOD, partial(self._parse, body))
+            case b"B":
+                await self._bind(body)
+            case b"D":
+                self._describe(*messages.read_target(body))
+            case b"E":
+                name, limit = messages.read_execute(body)
+                await self._run_statement(_QUERY_METHOD, partial(self._execute, self._objects.portal(name), limit))
+            case b"C":
+                is_portal, name = messages.read_target(body)
+                (self._objects.close_portal if is_portal else self._objects.close_statement)(name)
+                self._channel.send(messages.CLOSE_COMPLETE)
+            case b"S" | b"H" if body:
+                raise messages.violation("invalid message: Sync and Flush have no fields")
+            case b"H":
+                self._channel.flush()
+            case b"F":
+                raise not_supported("the FunctionCall message")
+
+    def _fail(self, error: CallerError) -> None:
+        self._channel.send(messages.error_response(error))
+        self._awaits_sync = True
+        if self._transaction.is_block:
+            self._transaction.fail()
+        else:
+            self._executor.end_transaction(commits=False)
+
+    def _warn(self, state: SqlState, text: str) -> None:
+        if self._settings.get("client_min_messages") != "error":
+            self._channel.send(messages.warning(state, text))
+
+    def _ready(self) -> None:
+        self._awaits_sync = self._executor.is_batch = False
+        if not self._transaction.is_block:
+            self._executor.end_transaction(commits=True)
+        for name, value in self._settings.take_reports():
+            self._channel.send(messages.parameter_status(name, value))
+        self._channel.send(messages.ready_for_query(self._transaction.status))
+        self._channel.flush()
+
+    async def _run_statement(self, method: str, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work that can be cancelled or time out, and that the metrics and the audit log record."""
+
+        async def run() -> None:
+            timeout_ms = self._settings.duration_ms("statement_timeout")
+            reason = "canceling statement due to statement timeout"
+            try:
+                async with self._interrupts.step(timeout_ms, SqlState.CANCELED, reason):
+                    await self._channel.drain()
+                    await work()
+            except ConnectionError:
+                raise FatalError(SqlState.SHUTDOWN, "the client has disconnected") from None
+
+        await self._queries.clients.track_call(method, self._queries.session, run())
+
+    def _decode(self, body: bytes, decode: Callable[[], T]) -> Awaitable[T]:
+        return run_by_cost(self._workers, len(body) / INLINE_BODY_BYTES, decode)
+
+    async def _simple_query(self, body: bytes) -> None:
+        self._objects.close_statement("")
+        self._objects.close_portal("")
+        batch = await self._decode(body, lambda: parse_commands(messages.read_string(body)))
+        self._executor.is_batch = len(batch) > 1
+        for command in batch:
+            portal = self._executor.bind(PreparedStatement(command), (), [])
+            try:
+                await self._run_statement(_QUERY_METHOD, partial(self._execute, portal, None, is_simple=True))
+            finally:
+                portal.close()
+
+    async def _parse(self, body: bytes) -> None:
+        name, text, oids = await self._decode(body, lambda: messages.read_parse(body))
+        if not name:
+            self._objects.close_statement(name)
+        command, *others = await self._decode(body, lambda: parse_commands(text))
+        if others:
+            raise PostgresError(SqlState.SYNTAX_ERROR, "a prepared statement cannot contain several statements")
+        self._objects.add_statement(name, await self._executor.prepare(command, len(text), oids))
+        self._channel.send(messages.PARSE_COMPLETE)
+
+    async def _bind(self, body: bytes) -> None:
+        bind = await self._decode(body, lambda: messages.read_bind(body))
+        statement = self._objects.statement(bind.statement)
+        parameters = await self._decode(body, lambda: bind_parameters(bind, statement.parameters))
+        columns = statement.columns
+        formats = [] if columns is None else messages.expand_formats(bind.result_formats, len(columns), "columns")
+        self._objects.add_portal(bind.portal, self._executor.bind(statement, parameters, formats))
+        self._channel.send(messages.BIND_COMPLETE)
+
+    def _describe(self, is_portal: bool, name: str) -> None:
+        portal = self._objects.portal(name) if is_portal else None
+        statement = self._objects.statement(name) if portal is None else portal.statement
+        if statement.columns is not None:
+            self._executor.check_allowed(statement.command)
+        if portal is None:
+            self._channel.send(messages.parameter_description([kind.oid for kind in statement.parameters]))
+        if statement.columns is None:
+            self._channel.send(messages.NO_DATA)
+        else:
+            self._channel.send(messages.row_description(statement.columns, _formats(portal, statement.columns)))
+
+    async def _execute(self, portal: Portal, limit: int | None, *, is_simple: bool = False) -> None:
+        command, send = portal.statement.command, self._channel.send
+        if isinstance(command, commands.EmptyCommand):
+            send(messages.EMPTY_QUERY)
+            return
+        if self._executor.is_batch:
+            await next_turn()
+        result = await self._executor.start(portal, limit)
+        rows, count = result.rows, 0
+        if rows is not None and isinstance(command, commands.CopyOut):
+            encoder = CopyEncoder(rows.columns, command.options, self._settings.zone)
+            send(encoder.start())
+            count = await rows.consume(None, partial(self._send_batch, rows, encoder.rows))
+            send(encoder.finish())
+        elif rows is not None:
+            formats = _formats(portal, rows.columns)
+            if is_simple:
+                formats = [result.cursor is not None and result.cursor.is_binary_cursor] * len(formats)
+                send(messages.row_description(rows.columns, formats))
+            encode = partial(data_rows, rows.columns, formats, self._settings.zone)
+            wanted = min((bound for bound in (limit, result.rows_left) if bound is not None), default=None)
+            count = await rows.consume(wanted, partial(self._send_batch, rows, encode))
+            if result.rows_left is not None:
+                result.rows_left -= count
+            if count == limit:
+                send(messages.PORTAL_SUSPENDED)
+                return
+        has_count = result.tag in ("SELECT", "FETCH", "COPY")
+        send(messages.command_complete(f"{result.tag} {count}" if has_count else result.tag))
+
+    async def _send_batch(
+        self, rows: RowStream, encode: Callable[[pa.RecordBatch], bytes | memoryview], batch: pa.RecordBatch
+    ) -> None:
+        size = batch.nbytes
+        with rows.processing(ENCODING_FACTOR * size):
+            cost = max(batch.num_columns / INLINE_COLUMNS, size / INLINE_BATCH_BYTES)
+            self._channel.send(await run_by_cost(self._workers, cost, encode, batch))
+        await self._channel.drain(writes_ahead=True)  # the query is idle meanwhile, so the node can reclaim its memory
+
+
+def _formats(portal: Portal | None, columns: Sequence[PostgresColumn]) -> list[bool]:
+    return messages.expand_formats([] if portal is None else portal.formats, len(columns), "columns")

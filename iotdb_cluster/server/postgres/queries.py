@@ -1,0 +1,63 @@
+"""Passes the queries of a session to the node's coordinator."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import tzinfo
+from typing import TYPE_CHECKING, NamedTuple
+
+from iotdb_cluster.cluster.coordinator.assembly import Coordinator
+from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.cluster.transport.messages import SignalBackend
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession, QueryDescription
+from iotdb_cluster.rpc.clients.service import ClientService
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.tasks import Tasks
+
+if TYPE_CHECKING:
+    from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
+
+
+class QueryEnvironment(NamedTuple):
+    """The state of a session at the time when a query was submitted."""
+
+    session: PostgresSession
+    zone: tzinfo
+    timeout_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class SessionQueries:
+    """The coordinator as one session uses it. Queries get the privileges, budgets and process list of table queries."""
+
+    coordinator: Coordinator
+    session: Session
+    pid: int
+    closing_tasks: Tasks
+
+    @property
+    def clients(self) -> ClientService:
+        return self.coordinator.port.service
+
+    def _call(self, text: str, environment: QueryEnvironment, rows: int) -> StatementCall:
+        self.session.require_open()
+        query_id = self.clients.next_query_id()
+        return StatementCall(self.session, text, environment.zone, rows, environment.timeout_ms, query_id)
+
+    async def describe(self, text: str, environment: QueryEnvironment, oids: Sequence[int] = ()) -> QueryDescription:
+        call = self._call(text, environment, 1)
+        return await self.coordinator.tables.queries.describe(call, environment.session, oids)
+
+    async def execute(
+        self, text: str, environment: QueryEnvironment, parameters: Sequence[BoundParameter], batch_rows: int
+    ) -> ArrowResult:
+        call = self._call(text, environment, batch_rows)
+        return await self.coordinator.tables.queries.execute_postgres(call, environment.session, parameters)
+
+    def close(self, result: ArrowResult) -> None:
+        """Close a result on a separate task, which a cancel request cannot interrupt."""
+        self.closing_tasks.start(result.close())
+
+    async def signal(self, pid: int, *, terminates: bool) -> bool:
+        return await self.coordinator.backends.signal(SignalBackend(pid, 0, self.session.user, terminates))

@@ -1,0 +1,104 @@
+"""Checks that a query can be maintained window by window, and derives the columns of its materialized view."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from sqlglot import exp
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.rollups.windows import RollupWindows
+from iotdb_cluster.tables.select.execution import TableQueryOptions
+from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.scopes import GroupedSelect, Workspace
+from iotdb_cluster.tables.select.translator import translate
+from iotdb_cluster.tables.select.types import client_type
+from iotdb_cluster.tables.select.values import names_in
+
+_OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort")
+_OPERATION_NAMES = {
+    "window": "a window function",
+    "gap fill": "gap filling",
+    "diff": "diff",
+    "counter_diff": "counter_diff",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class RollupPlan:
+    """The analyzed query of a materialized view. `source_columns` has the name and id of each column that it reads."""
+
+    source: Table
+    source_columns: tuple[tuple[str, int], ...]
+    columns: tuple[TableColumn, ...]
+    windows: RollupWindows
+
+
+def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
+    return semantic_error(f"a materialized view is computed window by window, so it cannot have {construct}: {advice}")
+
+
+def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, str], Table]) -> RollupPlan:
+    """Analyze the query of a materialized view. Raises CallerError if it is invalid or cannot be maintained."""
+    options = TableQueryOptions(times, pushdown=False)
+    workspace = options.workspace(options.dialect.split(query))
+    translation = translate(workspace, lookup)
+    _check_clauses(workspace)
+    (scan,) = translation.scans
+    if scan.table.is_system:
+        raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
+    times_sql = [name for name, column in scan.columns.items() if column.category is Category.TIME]
+    windows = [
+        (select, key.sql)
+        for select in workspace.grouped_selects
+        for key in select.keys
+        if key.type is ClientType.TIMESTAMP and key.sql in select.bins and select.bins[key.sql].source in times_sql
+    ]
+    if len(windows) != 1:
+        time = scan.table.time.name
+        raise semantic_error(
+            f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
+            f"date_trunc('day', {time})"
+        )
+    select, window = windows[0]
+    source_columns = tuple((column.name, column.id) for column in scan.columns.values())
+    return RollupPlan(scan.table, source_columns, tuple(_columns(select, window)), RollupWindows(select.bins[window]))
+
+
+def _check_clauses(workspace: Workspace) -> None:
+    """Refuse a query in which a window's rows can depend on anything but the source's rows in that window."""
+    tree = parse(workspace.statement)
+    if tree.find(exp.Join):
+        raise _refusal("a join")
+    if not isinstance(tree, exp.Select) or len(list(tree.find_all(exp.Query))) > 1:
+        raise _refusal("a subquery, WITH or a set operation", "write one SELECT on one table or view")
+    source = tree.args.get("from_")
+    if source is None or not isinstance(source.this.this, exp.Identifier):
+        raise semantic_error("a materialized view must select FROM one table or view")
+    if workspace.uses_now:
+        raise _refusal("now()", "give the view a TTL to limit its age")
+    for operation in workspace.operations:
+        if operation not in _OPERATIONS_WITHIN_WINDOWS:
+            raise _refusal(_OPERATION_NAMES.get(operation, operation.upper()))
+
+
+def _columns(select: GroupedSelect, window: str) -> Iterator[TableColumn]:
+    """Yield the view's columns: the window is its time, the other keys are tags, and the rest are fields."""
+    unselected = {key.sql for key in select.keys if names_in(key.sql)}
+    for position, field in enumerate(select.fields, 1):
+        sql, kind = field.value.sql, client_type(field.value.type)
+        category = Category.FIELD if sql not in unselected else Category.TIME if sql == window else Category.TAG
+        unselected.discard(sql)
+        if field.label is None and category is not Category.TIME:
+            raise semantic_error(f"column {position} of the materialized view has no name: add one with AS")
+        name = (field.label or TIME_COLUMN).lower()
+        if category is Category.TAG and kind not in (ClientType.STRING, ClientType.TEXT):
+            raise semantic_error(f"the group key '{name}' becomes a tag of the view: use CAST(... AS STRING)")
+        yield TableColumn(name, ClientType.STRING if category is Category.TAG else kind, category)
+    if unselected:
+        raise semantic_error("the keys of GROUP BY identify the rows of a materialized view: select all of them")

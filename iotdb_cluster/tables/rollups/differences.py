@@ -1,0 +1,134 @@
+"""Computes the writes and deletes that turn the stored rows of a materialized view into the result of its query.
+
+No cell of the result is ever deleted, so readers see either its old value or its new one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow.compute as pc
+
+from iotdb_cluster.common.blocks import Devices, Tablet
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows, pick
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.schema import PathPattern, split_path
+from iotdb_cluster.tables.arrays import from_arrow, to_arrow, to_int64
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.deletes import field_patterns
+from iotdb_cluster.tables.layout import devices_of_tags, measurement_name
+from iotdb_cluster.tables.rows import stored_shape
+
+TABLET_BYTES = 2 * MIB
+TABLET_DEVICES_MAX = 5_000
+_ALL_SERIES = "*"
+
+
+class RowDifferences(NamedTuple):
+    """The rows to write to a view, and the series to delete in each inclusive time range."""
+
+    tablets: list[Tablet]
+    deletes: dict[tuple[int, int], list[PathPattern]]
+
+
+class _RowKeys:
+    """Numbers the rows of a view by device and time. Equal `keys` mean the same row, and keys sort by device first."""
+
+    def __init__(self, view: Table, times: Int64Array, tags: Sequence[Column]) -> None:
+        groups: Int64Array = _codes(tags[0], ClientType.STRING) if tags else np.zeros(len(times), np.int64)
+        for tag in tags[1:]:
+            codes = _codes(tag, ClientType.STRING)
+            groups = _codes(Column(DataType.INT64, groups * len(times) + codes), ClientType.INT64)
+        examples = np.zeros(int(groups.max()) + 1, np.int64)
+        examples[groups] = np.arange(len(groups))
+        self.devices = devices_of_tags(view.storage_path, [tag[examples] for tag in tags], len(examples)).names
+        self.times = np.sort(to_int64(to_arrow(Column(DataType.INT64, times), ClientType.INT64).unique()))
+        self.keys = groups * len(self.times) + self.times.searchsorted(times)
+
+    def gaps(self, removed: Int64Array, kept: Int64Array, low: int, high: int) -> list[list[int]]:
+        """Return the widest (device, first time, last time) ranges that have removed keys but no kept ones.
+
+        `kept` is sorted. Wide ranges are more often equal, and devices with equal ranges share one delete.
+        """
+        count = len(self.times)
+        padded, positions, devices = np.concatenate([[-1], kept, [-1]]), kept.searchsorted(removed), removed // count
+        before, after = padded[positions], padded[positions + 1]
+        firsts = np.where(before // count == devices, self.times[before % count] + 1, low)
+        lasts = np.where(after // count == devices, self.times[after % count] - 1, high)
+        gaps: list[list[int]] = np.unique(np.column_stack([devices, firsts, lasts]), axis=0).tolist()
+        return gaps
+
+
+def _codes(column: Column, kind: ClientType) -> Int64Array:
+    return to_int64(to_arrow(column, kind).dictionary_encode(null_encoding="encode").indices)
+
+
+def compare_rows(
+    view: Table, computed: Sequence[RowBatch], stored: Sequence[RowBatch], low: int, high: int
+) -> RowDifferences:
+    """Compare the query's rows with the view's in the time range [low, high]. Earlier rows are ignored."""
+    differences = RowDifferences([], {})
+    if not sum(map(len, (*computed, *stored))):
+        return differences
+    columns = dict(zip(view.columns, concat_rows([*computed, *stored]).columns, strict=True))
+    times = np.asarray(columns[view.time].values)
+    rows = _RowKeys(view, times, [columns[tag] for tag in view.tags])
+    order = np.argsort(rows.keys, kind="stable")  # a stored row directly follows the computed row with its key
+    order = order[times[order] >= low]
+    keys, is_computed = rows.keys[order], order < sum(map(len, computed))
+    pairs = np.flatnonzero(keys[1:] == keys[:-1])
+    is_written, is_removed = is_computed.copy(), ~is_computed
+    is_written[pairs] = is_removed[pairs + 1] = False
+
+    def delete(series: str, removed: Int64Array, kept: Int64Array) -> None:
+        for first, last, pattern in _deletes(view, rows, series, removed, kept, (low, high)) if len(removed) else ():
+            differences.deletes.setdefault((first, last), []).append(pattern)
+
+    delete(_ALL_SERIES, keys[is_removed], keys[is_computed])
+    for field in view.fields if len(pairs) else ():
+        column = columns[field]
+        new, old = column[order[pairs]], column[order[pairs + 1]]
+        is_written[pairs] |= new.mask() & ~(old.mask() & _are_identical(new, old))
+        # Writing a null does not overwrite a value.
+        delete(measurement_name(field), keys[pairs[old.mask() & ~new.mask()]], keys[is_computed & column.mask()[order]])
+    fields = RowBatch(times, [columns[field] for field in view.fields])
+    differences.tablets.extend(_tablets(view, rows, fields, order[is_written]))
+    return differences
+
+
+def _are_identical(left: Column, right: Column) -> BoolArray:
+    """Compare values bit by bit, so that NaN equals itself. The result for a null is arbitrary."""
+    if isinstance(left.values, TextColumn) or isinstance(right.values, TextColumn):
+        equal = pc.equal(to_arrow(left, ClientType.STRING), to_arrow(right, ClientType.STRING))
+        return np.asarray(from_arrow(equal, ClientType.BOOLEAN).values)
+    bits = f"u{left.values.itemsize}"
+    return np.asarray(left.values.view(bits) == right.values.view(bits))
+
+
+def _deletes(
+    view: Table, rows: _RowKeys, series: str, removed: Int64Array, kept: Int64Array, bounds: tuple[int, int]
+) -> Iterator[tuple[int, int, PathPattern]]:
+    """Yield the time ranges and patterns that delete a series at the removed keys, and at none of the kept ones."""
+    windows, kept_windows = removed % len(rows.times), np.unique(kept % len(rows.times))
+    is_emptied = ~np.isin(windows, kept_windows)  # one wildcard covers any number of devices
+    for _, first, last in rows.gaps(np.unique(windows[is_emptied]), kept_windows, *bounds):
+        yield from ((first, last, pattern) for pattern in field_patterns(view, series))
+    for device, first, last in rows.gaps(removed[~is_emptied], kept, *bounds):
+        yield first, last, PathPattern((*split_path(rows.devices[device]), series), below=False)
+
+
+def _tablets(view: Table, rows: _RowKeys, fields: RowBatch, written: Int64Array) -> Iterator[Tablet]:
+    """Yield tablets with the `written` rows of `fields`. They are ordered by device."""
+    shape, devices = stored_shape(view.fields), rows.keys[written] // len(rows.times)
+    start, rows_max = 0, max(1, TABLET_BYTES * len(fields) // fields.nbytes)
+    while start < len(written):
+        stop = min(start + rows_max, int(devices.searchsorted(devices[start] + TABLET_DEVICES_MAX)))
+        batch, is_first = fields[written[start:stop]], np.diff(devices[start:stop], prepend=-1) > 0
+        names = pick(rows.devices, devices[start:stop][is_first])
+        index = None if len(names) in (1, len(batch)) else (is_first.cumsum() - 1).astype(np.int32)
+        marker = Column(DataType.BOOLEAN, np.ones(len(batch), np.bool_))
+        yield Tablet(Devices(names, index), shape, batch.times, [*batch.columns, marker])
+        start = stop

@@ -1,0 +1,200 @@
+"""The aggregate and window functions whose result types or rules differ from those of table sessions.
+
+Sums, means and variances of integers and numerics are exact. They are expressions over `exact_sum` and `count`, so they
+are pushed down like those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TypeAlias
+
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
+from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.functions import FUNCTIONS, X
+from iotdb_cluster.tables.select.postgres.casts import is_number
+from iotdb_cluster.tables.select.postgres.numerics import (
+    WHOLE,
+    fixed_scale,
+    numeric_operation,
+    numeric_text,
+    to_varying,
+)
+from iotdb_cluster.tables.select.postgres.rules import PostgresRules, no_function
+from iotdb_cluster.tables.select.temporal.intervals import interval_of, interval_parts
+from iotdb_cluster.tables.select.types import (
+    BLOB,
+    BOOLEAN,
+    DOUBLE,
+    FLOATS,
+    INT16,
+    INT32,
+    INT64,
+    INTERVAL,
+    NUMERIC,
+    SQL_TYPES,
+    STRING,
+    STRING_TYPES,
+    ArrayType,
+    DecimalType,
+    Type,
+)
+from iotdb_cluster.tables.select.values import SqlValue, bind, comparison_key, computed_value, evaluate_once, failure
+
+PART_DIGITS = 24  # a NUMERIC is added in three parts of this length: one before the point, and two after it
+
+_Apply: TypeAlias = Callable[..., SqlValue]
+_COUNT = FUNCTIONS["count"]
+
+
+def _exact_sum(apply: _Apply, value: SqlValue, *, is_derived: bool = False) -> SqlValue:
+    """Add up integers or numerics. A value that `is_derived` from the argument cannot be used with DISTINCT."""
+    scale = fixed_scale(value.type)
+    if scale is None:
+        return _varying_sum(apply, value)
+    kind = INT64 if value.type in (INT16, INT32) else DecimalType(scale)
+
+    def build(call: SqlCall) -> str:
+        if call.distinct and is_derived:
+            raise unsupported("DISTINCT in this aggregate of exact numbers (cast them to double precision)")
+        return f"CAST({call.apply('sum', *call.sql)} AS {SQL_TYPES[kind]})"
+
+    return apply(replace(_COUNT, name="exact_sum", returns=kind, build=build), value)
+
+
+def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
+    def aggregate(name: str, body: str, kind: Type) -> str:
+        argument = computed_value(bind(body, t=numeric_text(value)), kind)
+        return (_exact_sum(apply, argument, is_derived=True) if kind == WHOLE else apply(FUNCTIONS[name], argument)).sql
+
+    whole, fraction = "split_part(t, '.', 1)", "split_part(t, '.', 2)"
+    too_long = failure("this numeric has too many digits to be added up: round it, or cast it to double precision")
+    is_long = f"strlen({whole}) > {PART_DIGITS} OR strlen({fraction}) > {2 * PART_DIGITS}"
+    scale = aggregate("max", f"CASE WHEN {is_long} THEN {too_long} ELSE strlen({fraction}) END", INT64)
+    terms = [aggregate("sum", "CASE WHEN ends_with(t, 'N') OR ends_with(t, 'y') THEN CAST(t AS DOUBLE) END", DOUBLE)]
+    terms.append(aggregate("sum", f"TRY_CAST({whole} AS {SQL_TYPES[WHOLE]})", WHOLE))
+    for start in (0, PART_DIGITS):
+        digits = f"if(starts_with(t, '-'), '-', '') || rpad(substr({fraction}, {start + 1}), {PART_DIGITS}, '0')"
+        terms.append(
+            aggregate("sum", f"CAST({digits} AS {SQL_TYPES[WHOLE]})", WHOLE) + f" || 'e-{start + PART_DIGITS}'"
+        )
+    return computed_value(
+        f"exact_numeric('round', concat_ws(' ', {', '.join(terms)}), CAST({scale} AS VARCHAR))", NUMERIC
+    )
+
+
+def _interval_sum(apply: _Apply, value: SqlValue) -> SqlValue:
+    return interval_of(*(_exact_sum(apply, part, is_derived=True) for part in interval_parts(value)))
+
+
+def _percentile(name: str, accepts: tuple[Type, ...]) -> TableSqlFunction:
+    """Adapt a percentile to take an array of fractions too."""
+    return replace(
+        FUNCTIONS[name], parameters=(Parameter("x", accepts), Parameter("fraction", (DOUBLE, ArrayType(DOUBLE))))
+    )
+
+
+def _sum(rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
+    return rules.cast(apply(FUNCTIONS["sum"], value), value.type) if value.type in FLOATS else _exact_sum(apply, value)
+
+
+def _avg(_rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
+    if value.type in FLOATS:
+        return apply(FUNCTIONS["avg"], value)
+    return numeric_operation("/", _exact_sum(apply, value), apply(_COUNT, value))
+
+
+def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
+    count = apply(_COUNT, value)
+    freedom = computed_value(f"nullif(greatest({count.sql} - {int(not name.endswith('_pop'))}, 0), 0)", INT64)
+    if value.type in FLOATS:  # DuckDB fails for values that are not finite
+        finite = computed_value(evaluate_once([value], lambda x: f"if(isfinite({x.sql}), {x.sql}, NULL)"), value.type)
+        has_others = f"{apply(_COUNT, finite).sql} < {count.sql} AND {freedom.sql} > 0"
+        return computed_value(f"if({has_others}, CAST('nan' AS DOUBLE), {apply(FUNCTIONS[name], finite).sql})", DOUBLE)
+    total = to_varying(_exact_sum(apply, value))
+    squares = to_varying(_exact_sum(apply, numeric_operation("*", value, value), is_derived=True))
+    spread = numeric_operation("-", numeric_operation("*", count, squares), numeric_operation("*", total, total))
+    variance = numeric_operation("variance", spread, numeric_operation("*", count, freedom))
+    return numeric_operation("deviation", variance) if name.startswith("stddev") else variance
+
+
+def _of_number(name: str, build: Callable[[PostgresRules, SqlValue, _Apply], SqlValue]) -> TableSqlFunction:
+    def compose(rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
+        if values[0].type is INTERVAL and name in ("sum", "avg"):
+            total = _interval_sum(apply, values[0])
+            return total if name == "sum" else rules.arithmetic("/", total, apply(_COUNT, values[0]))
+        if not is_number(values[0].type):
+            raise no_function(name, values)
+        return build(rules, values[0], apply)
+
+    return replace(FUNCTIONS[name], parameters=(X,), compose=compose)
+
+
+def _extreme(name: str, rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
+    (value,) = values
+    if value.type in (BOOLEAN, BLOB):
+        raise no_function(name, values)
+    return apply(FUNCTIONS[name], rules.cast(value, STRING) if value.type in STRING_TYPES else value)
+
+
+def _count(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
+    (value,) = values
+    return apply(_COUNT, SqlValue(comparison_key(value.sql, NUMERIC), STRING) if value.type is NUMERIC else value)
+
+
+def _correlation(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
+    """Return NaN if an input is not finite, and otherwise null if one side is constant."""
+    y, x = values
+    special = computed_value(f"CAST(NOT isfinite({y.sql}) AS INTEGER) + CAST(NOT isfinite({x.sql}) AS INTEGER)", INT32)
+    finite = (computed_value(f"if(isfinite({side.sql}), {side.sql}, NULL)", side.type) for side in values)
+    nan, result = "CAST('nan' AS DOUBLE)", apply(FUNCTIONS["corr"], *finite)
+    return computed_value(f"if({apply(FUNCTIONS['max'], special).sql} > 0, {nan}, nullif({result.sql}, {nan}))", DOUBLE)
+
+
+def _positive(value: SqlValue, name: str, sqlstate: str) -> str:
+    if value.constant is None:
+        raise unsupported(f"{name} with a number that is not a constant")
+    if value.constant <= 0:
+        raise semantic_error(f"argument of {name} must be greater than zero", sqlstate)
+    return value.sql
+
+
+def _ntile(call: SqlCall) -> str:
+    return f"CAST({call.apply('ntile', _positive(call.values[0], 'ntile', '22014'))} AS INTEGER)"
+
+
+def _nth_value(call: SqlCall) -> str:
+    return call.apply("nth_value", call.sql[0], _positive(call.values[1], "nth_value", "22016"))
+
+
+_VARIANCES = {
+    name: _of_number(name, partial(_variance, name)) for name in ("variance", "var_pop", "stddev", "stddev_pop")
+}
+_UNCHANGED = (
+    *("covar_pop", "covar_samp", "row_number", "rank", "dense_rank", "percent_rank", "cume_dist"),
+    *("first_value", "last_value", "first", "last", "first_by", "last_by", "min_by", "max_by"),
+    *("bool_and", "bool_or", "mode", "median", "string_agg", *READING_FUNCTION_NAMES),
+    *(function.name for function in REGRESSIONS),
+)
+POSTGRES_AGGREGATES = {
+    **{name: FUNCTIONS[name] for name in _UNCHANGED},
+    **{name: replace(FUNCTIONS[name], compose=partial(_extreme, name)) for name in ("min", "max")},
+    **{name: replace(FUNCTIONS[name], build=name) for name in ("lag", "lead")},  # the offset may be negative
+    **_VARIANCES,
+    "every": FUNCTIONS["bool_and"],
+    "percentile_cont": _percentile("percentile_cont", (DOUBLE, INTERVAL)),
+    "percentile_disc": _percentile("percentile_disc", ()),
+    "var_samp": _VARIANCES["variance"],
+    "stddev_samp": _VARIANCES["stddev"],
+    "count": replace(_COUNT, compose=_count),
+    "sum": _of_number("sum", _sum),
+    "avg": _of_number("avg", _avg),
+    "corr": replace(FUNCTIONS["corr"], compose=_correlation),
+    "ntile": replace(FUNCTIONS["ntile"], returns=INT32, build=_ntile),
+    "nth_value": replace(FUNCTIONS["nth_value"], build=_nth_value),
+}

@@ -1,0 +1,51 @@
+"""PostgreSQL's arithmetic on integers and floats. Floats report overflow, underflow and division by zero."""
+
+from __future__ import annotations
+
+import math
+import operator
+from collections.abc import Callable
+
+from iotdb_cluster.tables.select.postgres.text_input import integer_constant
+from iotdb_cluster.tables.select.types import DOUBLE
+from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant, evaluate_once, failure
+
+
+def _quotient(left: int, right: int) -> int:
+    return abs(left) // abs(right) * (1 if (left < 0) == (right < 0) else -1)
+
+
+_FLOAT_FOLDS = {"+": operator.add, "-": operator.sub, "*": operator.mul, "/": operator.truediv}
+_INTEGER_FOLDS: dict[str, Callable[[int, int], int]] = {
+    **_FLOAT_FOLDS,
+    "/": _quotient,
+    "%": lambda left, right: left - right * _quotient(left, right),
+}
+FLOAT_RANGE_FAILURE = failure("value out of range: overflow or underflow", sqlstate="22003")
+
+
+def integer_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
+    """Apply an operator to two integers of the same type."""
+    if None not in (left.constant, right.constant) and (right.constant or symbol in "+-*"):
+        return integer_constant(_INTEGER_FOLDS[symbol](left.constant, right.constant), left.type)
+    sql = f"({left.sql} {'//' if symbol == '/' else symbol} {right.sql})"
+    return SqlValue(sql, left.type, is_repeatable=left.is_repeatable and right.is_repeatable)
+
+
+def float_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
+    """Apply an operator to two floats of the same type."""
+    if left.type is DOUBLE and left.constant and right.constant:
+        number = _FLOAT_FOLDS[symbol](left.constant, right.constant)
+        if number and math.isfinite(number):
+            return constant(number, DOUBLE)
+
+    def checked(first: SqlValue, second: SqlValue) -> str:
+        a, b = first.sql, second.sql
+        result, cases = f"{a} {symbol} {b}", ""
+        if symbol == "/" and not second.constant:
+            cases = f"WHEN {b} = 0 AND NOT isnan({a}) THEN {failure('division by zero', sqlstate='22012')} "
+        underflow = f" OR {result} = 0 AND {a} <> 0 AND {b} <> 0" if symbol in "*/" else ""
+        is_lost = f"(isinf({result}){underflow}) AND isfinite({a}) AND isfinite({b})"
+        return f"CASE {cases}WHEN {is_lost} THEN {FLOAT_RANGE_FAILURE} ELSE {result} END"
+
+    return computed_value(evaluate_once((left, right), checked), left.type)

@@ -1,0 +1,167 @@
+"""PostgreSQL's mathematical functions and bit operators. Most functions exist for both numeric and double precision."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.parser import operands
+from iotdb_cluster.tables.select.postgres.arithmetic import FLOAT_RANGE_FAILURE
+from iotdb_cluster.tables.select.postgres.casts import is_number
+from iotdb_cluster.tables.select.postgres.numerics import floored_quotient, numeric_operation
+from iotdb_cluster.tables.select.postgres.rules import (
+    PostgresRules,
+    converts_implicitly,
+    is_unknown,
+    no_function,
+    no_operator,
+    rules_of,
+    shared_type,
+)
+from iotdb_cluster.tables.select.types import DOUBLE, INT16, INT32, INT64, NUMERIC, SQL_TYPES, Type, is_numeric
+from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, evaluate_once, failure
+
+
+def _logarithm(name: str) -> str:
+    return f"if(x <= 0, {failure('cannot take logarithm of zero or a negative number', sqlstate='2201E')}, {name}(x))"
+
+
+def _within(name: str, is_outside: str) -> str:
+    outside = failure("input is out of range", sqlstate="22003")
+    return f"CASE WHEN isnan(x) THEN x WHEN {is_outside} THEN {outside} ELSE {name}(x) END"
+
+
+_POWER = (
+    "CASE WHEN x = 0 AND y < 0 OR x < 0 AND floor(y) <> y "
+    f"THEN {failure('the power is undefined or a complex number', sqlstate='2201F')} "
+    f"WHEN (isinf(pow(x, y)) OR pow(x, y) = 0 AND x <> 0) AND isfinite(x) AND isfinite(y) THEN {FLOAT_RANGE_FAILURE} "
+    "ELSE pow(x, y) END"
+)
+# The functions of doubles, as SQL over `x` and `y`.
+_UNARY = {
+    **{name: f"{name}(x)" for name in ("ceil", "floor", "trunc", "cbrt", "atan", "sinh", "cosh", "tanh", "asinh")},
+    **{name: _within(name, "isinf(x)") for name in ("sin", "cos", "tan")},
+    **{name: _within(name, "abs(x) > 1") for name in ("asin", "acos", "atanh")},
+    "acosh": _within("acosh", "x < 1"),
+    "ln": _logarithm("ln"),
+    "log": _logarithm("log10"),
+    "sqrt": f"if(x < 0, {failure('cannot take square root of a negative number', sqlstate='2201F')}, sqrt(x))",
+    "exp": f"if(isfinite(x) AND (isinf(exp(x)) OR exp(x) = 0), {FLOAT_RANGE_FAILURE}, exp(x))",
+    "round": "if(abs(x - trunc(x)) = 0.5, 2 * round(x / 2), round(x))",
+    "sign": "CAST(sign(x) AS DOUBLE)",
+    "degrees": "x / (pi() / 180)",
+    "radians": "x * (pi() / 180)",
+}
+_BINARY = {"power": _POWER, "atan2": "atan2(x, y)"}
+# The operations of `decimals.calculate` that are functions.
+_NUMERIC_UNARY = ("ceil", "floor", "trunc", "round", "sign", "sqrt", "exp", "ln", "log", "trim_scale")
+_NUMERIC_BINARY = ("round", "trunc", "power", "log", "div")
+_ALIASES = {"ceiling": "ceil", "pow": "power", "log10": "log"}
+_BITS: dict[Type, int] = {INT16: 16, INT32: 32, INT64: 64}
+
+
+def _apply(name: str, rules: PostgresRules, *values: SqlValue) -> SqlValue:
+    """Choose between the two forms of a function. Integers prefer double precision."""
+    of_doubles, of_numerics = (_UNARY, _NUMERIC_UNARY) if len(values) == 1 else (_BINARY, _NUMERIC_BINARY)
+    targets = (NUMERIC, INT32 if name in ("round", "trunc") else NUMERIC)
+    may_be_exact = name in of_numerics and all(map(converts_implicitly, values, targets))
+    if may_be_exact and (name not in of_doubles or any(is_numeric(value.type) for value in values)):
+        base = [constant(10, INT32)] if name == "log" and len(values) == 1 else []
+        return numeric_operation(name, *base, *map(rules.adapt, values, targets))
+    if name not in of_doubles or not all(converts_implicitly(value, DOUBLE) for value in values):
+        raise no_function(name, values)
+    doubles = {variable: rules.cast(value, DOUBLE).sql for variable, value in zip("xy", values, strict=False)}
+    return computed_value(bind(of_doubles[name], **doubles), DOUBLE)
+
+
+def _call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    values = compiler.arguments(node, 1, 2)
+    if node.name == "floor" and len(values) == 1 and values[0].quotient_of and not _may_group_by_quotient(node):
+        return floored_quotient(*values[0].quotient_of)
+    return _apply(_ALIASES.get(node.name, node.name), rules_of(compiler), *values)
+
+
+def _may_group_by_quotient(node: exp.Expr) -> bool:
+    """Return whether a key of the enclosing GROUP BY may be a quotient, whose operands the groups no longer have."""
+    select = node.find_ancestor(exp.Select)
+    if select is None or not select.args.get("group"):
+        return False
+    keys = [operands(key.unalias(), exp.Paren)[0] for key in (*select.args["group"].expressions, *select.expressions)]
+    return any(isinstance(key, exp.Div) and not key.find(exp.Anonymous) for key in keys)
+
+
+def _abs(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node, 1)
+    value = compiler.rules.cast(value, DOUBLE) if is_unknown(value) else value
+    if not is_number(value.type):
+        raise no_function("abs", [value])
+    return (
+        numeric_operation("abs", value) if is_numeric(value.type) else computed_value(f"abs({value.sql})", value.type)
+    )
+
+
+def _width_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    rules, values = rules_of(compiler), compiler.arguments(node, 4)
+    if not all(map(converts_implicitly, values, (DOUBLE, DOUBLE, DOUBLE, INT32))):
+        raise no_function(node.name, values)
+    is_exact = is_numeric(shared_type([value.type for value in values if not is_unknown(value)] or [DOUBLE]))
+
+    def bucket(x: SqlValue, low: SqlValue, high: SqlValue, count: SqlValue) -> str:
+        def test(left: SqlValue, symbol: str, right: SqlValue) -> str:
+            return rules.compare(symbol, left, right).sql
+
+        offset, width = rules.arithmetic("*", count, rules.arithmetic("-", x, low)), rules.arithmetic("-", high, low)
+        index = (
+            numeric_operation("div", offset, width)
+            if is_exact
+            else computed_value(f"floor({offset.sql} / {width.sql})", DOUBLE)
+        )
+        number, span = (rules.cast(value, DOUBLE).sql for value in (x, width))
+        invalid = failure("width_bucket needs a number, different finite bounds and a positive count", sqlstate="2201G")
+        return (
+            f"CASE WHEN {number} + {span} + {count.sql} IS NULL THEN NULL "
+            f"WHEN isnan({number}) OR {span} = 0 OR NOT isfinite({span}) OR {count.sql} <= 0 THEN {invalid} "
+            f"WHEN if({span} > 0, {test(x, '<', low)}, {test(x, '>', low)}) THEN 0 "
+            f"WHEN if({span} > 0, {test(x, '>=', high)}, {test(x, '<=', high)}) THEN {count.sql} + 1 "
+            f"ELSE least({rules.cast(index, INT32).sql} + 1, {count.sql}) END"
+        )
+
+    numbers = [rules.adapt(value, NUMERIC if is_exact else DOUBLE) for value in values[:3]]
+    return computed_value(evaluate_once([*numbers, rules.cast(values[3], INT32)], bucket), INT32)
+
+
+def _bitwise(symbol: str, rules: PostgresRules, left: SqlValue, right: SqlValue) -> SqlValue:
+    right = rules.cast(right, INT32) if symbol in ("<<", ">>") and is_unknown(right) else right
+    left, right = rules.typed_operands(left, right)
+    if left.type not in _BITS or right.type not in _BITS:
+        raise no_operator(symbol, left, right)
+    if symbol not in ("<<", ">>"):
+        left, right = rules.unify((left, right), symbol)
+        return computed_value(
+            f"xor({left.sql}, {right.sql})" if symbol == "#" else f"{left.sql} {symbol} {right.sql}", left.type
+        )
+    bits = _BITS[left.type]
+    distance, half = f"({right.sql} & {max(bits, 32) - 1})", 1 << (bits - 1)
+    wrapped = f"(({left.sql} * (CAST(1 AS HUGEINT) << {distance}) + {half}) & {2 * half - 1}) - {half}"
+    shifted = wrapped if symbol == "<<" else f"CAST({left.sql} AS BIGINT) >> {distance}"
+    return computed_value(f"CAST({shifted} AS {SQL_TYPES[left.type]})", left.type)
+
+
+def bitwise_not(compiler: SqlCompiler, node: exp.BitwiseNot) -> SqlValue:
+    return _bitwise("#", rules_of(compiler), compiler.value(node.this), constant(-1, INT16))
+
+
+MATH_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    **dict.fromkeys((*_UNARY, *_BINARY, *_NUMERIC_UNARY, *_NUMERIC_BINARY, *_ALIASES), _call),
+    "abs": _abs,
+    "mod": lambda compiler, node: compiler.rules.arithmetic("%", *compiler.arguments(node, 2)),
+    "width_bucket": _width_bucket,
+}
+MATH_OPERATORS: dict[str, Callable[[Any, SqlValue, SqlValue], SqlValue]] = {
+    **{symbol: partial(_bitwise, symbol) for symbol in ("&", "|", "#", "<<", ">>")},
+    "^": partial(_apply, "power"),
+}

@@ -1,0 +1,273 @@
+"""Translates the literals, parameters, casts and other syntax nodes that have their own meaning in PostgreSQL."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import UTC
+from functools import partial
+from typing import Any
+
+from sqlglot import exp
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, syntax_error
+from iotdb_cluster.tables.select import operators
+from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
+from iotdb_cluster.tables.select.constants import LITERAL_CHARS_MAX, integer_literal, literal_of
+from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler, call_function, visible_fields
+from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.operators import any_of, between
+from iotdb_cluster.tables.select.parser import Conversion, UnaryPlus, operands, unsupported_node
+from iotdb_cluster.tables.select.postgres.casts import apply_modifiers, is_number
+from iotdb_cluster.tables.select.postgres.math_functions import bitwise_not
+from iotdb_cluster.tables.select.postgres.names import decode_names
+from iotdb_cluster.tables.select.postgres.numerics import fixed_scale
+from iotdb_cluster.tables.select.postgres.patterns import PATTERN_NODES
+from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, rules_of, shared_type
+from iotdb_cluster.tables.select.postgres.strings import concatenate
+from iotdb_cluster.tables.select.postgres.text_input import parse_input
+from iotdb_cluster.tables.select.postgres.type_names import sql_name, type_of_name, type_of_oid
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    DOUBLE,
+    FLOATS,
+    INSTANTS,
+    INT32,
+    INT64,
+    INTERVAL,
+    NUMERIC,
+    STRING,
+    VARCHAR,
+    ArrayType,
+    fits,
+    is_numeric,
+)
+from iotdb_cluster.tables.select.values import (
+    NULL,
+    SqlValue,
+    bind,
+    comparison_key,
+    computed_value,
+    constant,
+    evaluate_once,
+    names_in,
+)
+
+PARAMETERS_MAX = 65_535
+_RELATIVE_DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
+_BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
+
+
+def _untyped(compiler: SqlCompiler, text: str) -> SqlValue:
+    if len(text) > LITERAL_CHARS_MAX:
+        raise semantic_error(f"a literal or parameter may have at most {LITERAL_CHARS_MAX} characters", "54000")
+    if (word := text.lower()) == "now" or word in _RELATIVE_DAYS:
+        time = compiler.value(exp.Anonymous(this="now" if word == "now" else "current_date"))
+        if word in _RELATIVE_DAYS:
+            time = compiler.rules.arithmetic("+", time, constant(_RELATIVE_DAYS[word], INT32))
+        rules_of(compiler).relative_times[text] = time
+    return replace(constant(text, STRING), is_untyped=True)
+
+
+def _literal(compiler: SqlCompiler, node: exp.Expr, sign: str = "") -> SqlValue:
+    kind, text, _ = compiler.workspace.statement.literals[int(node.name)]
+    if kind == "string":
+        return _untyped(compiler, text[1:-1].replace("''", "'"))
+    if kind == "parameter":
+        return _parameter(compiler, int(text[1:]))
+    value = parse_input(sign + text, NUMERIC, UTC)
+    if kind == "integer" and fits(number := int(value.constant), INT64):
+        return constant(number, INT32 if fits(number, INT32) else INT64)
+    return value
+
+
+def _parameter(compiler: SqlCompiler, number: int) -> SqlValue:
+    workspace, rules = compiler.workspace, rules_of(compiler)
+    if not 1 <= number <= (PARAMETERS_MAX if workspace.is_describing else len(workspace.parameters)):
+        raise semantic_error(f"there is no parameter ${number}", "42P02")
+    oid, text = workspace.parameters[number - 1] if number <= len(workspace.parameters) else (0, None)
+    value = NULL if text is None else _untyped(compiler, text)
+    if workspace.is_describing:
+        value = replace(_untyped(compiler, ""), placeholder=number)
+    if (kind := type_of_oid(oid)) is None:
+        kind = rules.parameter_types.get(number)
+    return value if kind is None else rules.adapt(value, kind)
+
+
+def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
+    operand = operands(node.this, exp.Paren)[0]
+    if integer_literal(operand, compiler.workspace) is not None:
+        return _literal(compiler, operand, "-")
+    return compiler.rules.negative(compiler.value(operand))
+
+
+def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
+    name, sizes = node.args["to"], [compiler.value(size) for size in node.args.get("modifiers") or ()]
+    if any(size.type is not INT32 or size.constant is None for size in sizes):
+        raise syntax_error("the length or precision of a type must be an integer")
+    modifiers = [size.constant for size in sizes]
+    if name == "float" and len(modifiers) == 1 and 1 <= modifiers[0] <= 53:
+        name = "float4" if modifiers.pop() <= 24 else "float8"
+    if name == "bpchar" and not modifiers and isinstance(node.parent, exp.EQ | exp.NEQ):
+        letter = compiler.value(node.this)  # catalog queries compare with 'f'::char; one letter needs no padding
+        if letter.is_untyped and len(letter.constant) == 1 and letter.constant.isalpha():
+            return constant(letter.constant, STRING)
+    if name == "interval" and not modifiers and (multiple := _counted_interval(compiler, node.this)) is not None:
+        return multiple
+    value, target, rules = compiler.value(node.this), type_of_name(name), rules_of(compiler)
+    if not modifiers:
+        return compiler.workspace.time_keys.record_cast(rules.adapt(value, target), value, rules.calendar)
+    return apply_modifiers(rules.cast(value, target) if target in INSTANTS else rules.adapt(value, target), modifiers)
+
+
+def _counted_interval(compiler: SqlCompiler, node: exp.Expr) -> SqlValue | None:
+    """Translate the operand of a cast such as `(n || ' hours')::interval`, or return None if it has another form."""
+    parts, rules = operands(node, exp.DPipe), compiler.rules
+    unit = literal_of(parts[-1], compiler.workspace)
+    if len(parts) != 2 or unit is None or not re.fullmatch("' *[a-zA-Z]+'", unit.text) or not parts[0].find(exp.Column):
+        return None
+    count = compiler.value(parts[0])
+    if fixed_scale(count.type) != 0:
+        raise unsupported("an interval from text that is not a constant (multiply an interval by the number)")
+    return rules.arithmetic("*", rules.cast(constant(f"1{unit.text[1:-1]}", STRING), INTERVAL), count)
+
+
+def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
+    try:
+        return compiler.scope.resolve(node).value
+    except CallerError as error:
+        tables = {field.qualifier[-1] for field in visible_fields(compiler.scope) if field.qualifier}
+        if node.table and node.table not in tables:
+            raise semantic_error(f'missing FROM-clause entry for table "{shorten(node.table)}"', "42P01") from None
+        if node.is_star or (node.name in tables and error.detailed_code == TableStatus.COLUMN_NOT_EXIST):
+            raise unsupported("a whole row as a value") from None
+        raise
+
+
+def _counted_row(compiler: SqlCompiler, node: exp.Tuple) -> SqlValue:
+    """Translate the row in `count(DISTINCT (a, b))` to a string that is equal for equal rows."""
+    call = node.parent.parent if isinstance(node.parent, exp.Distinct) else None
+    values = [compiler.value(item) for item in node.expressions]
+    if call is None or call.name != "count" or not values or any(value.type is INTERVAL for value in values):
+        raise unsupported_node(node)
+    keys = (f"{value.sql} + 0" if value.type in FLOATS else comparison_key(value.sql, value.type) for value in values)
+    return call_function(
+        compiler, FUNCTIONS["concat"], [computed_value(f"CAST([{key}] AS VARCHAR)", STRING) for key in keys]
+    )
+
+
+def _random(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate random(). The unique column name in its comment keeps it from being pushed down or merged."""
+    compiler.arguments(node, 0)
+    if node.find_ancestor(exp.CTE):
+        names = [table.name for table in node.root().find_all(exp.Table)]
+        if any(names.count(cte.alias) > 1 for cte in node.root().find_all(exp.CTE)):
+            raise unsupported("random() in WITH, if one of its queries is used twice,")
+    return computed_value(f"random() /* {compiler.workspace.new_column(DOUBLE).sql} */", DOUBLE)
+
+
+def _plus(compiler: SqlCompiler, node: UnaryPlus) -> SqlValue:
+    value = compiler.value(node.this)
+    if not is_number(value.type):
+        raise semantic_error(f"operator does not exist: + {sql_name(value)}", "42883")
+    return value
+
+
+def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
+    """Translate IN. If several candidates have no columns, they first get a type in common with the value."""
+    if len(node.expressions) < 2:
+        return COMMON_NODES[exp.In](compiler, node)
+    rules, value = rules_of(compiler), compiler.value(node.this)
+    candidates = [compiler.value(item) for item in node.expressions]
+    fixed = [candidate for candidate in candidates if not names_in(candidate.sql)]
+    kind = shared_type([each.type for each in (value, *fixed) if not is_unknown(each)] or [STRING])
+    if len(fixed) > 1 and kind is not None:
+        candidates = [each if names_in(each.sql) else rules.adapt(each, kind) for each in candidates]
+    return operators.is_in(value, candidates, rules)
+
+
+def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
+    def either(value: SqlValue, *bounds: SqlValue) -> str:
+        return any_of([between(value, low, high, compiler.rules) for low, high in (bounds, bounds[::-1])]).sql
+
+    if not node.args.get("symmetric"):
+        return COMMON_NODES[exp.Between](compiler, node)
+    return computed_value(
+        evaluate_once([compiler.value(node.args[part]) for part in ("this", "low", "high")], either), BOOLEAN
+    )
+
+
+def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:
+    if decode_names(node.expression.name) not in _BYTE_ORDER_COLLATIONS:
+        raise unsupported(f"the collation {node.expression.name}")
+    return compiler.value(node.this)
+
+
+def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate nullif, whose result has the type in which = takes the first argument."""
+    rules = rules_of(compiler)
+    value, other = rules.typed_operands(*compiler.arguments(node, 2))
+    if value.type is VARCHAR:
+        value = rules.cast(value, STRING)
+    elif value.type not in FLOATS and (other.type in FLOATS or is_numeric(other.type)):
+        value = rules.adapt(value, number_type(value.type, other.type))
+    sql = evaluate_once(
+        (value, other), lambda x, y: f"CASE WHEN {rules.compare('=', x, y).sql} THEN NULL ELSE {x.sql} END"
+    )
+    return computed_value(sql, value.type)
+
+
+def _greatest_or_least(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate greatest or least. Of equal numerics, such as 0.0 and 0, the first one is returned."""
+    values = compiler.rules.unify(compiler.arguments(node), node.name.upper())
+    if not values or values[0].type is not NUMERIC:
+        return call_function(compiler, FUNCTIONS[node.name], values)
+    extreme = comparison_key("list_min(l)" if node.name == "least" else "list_max(l)", NUMERIC)
+    first = f"l[list_position(list_transform(l, lambda e: {comparison_key('e', NUMERIC)}), {extreme})]"
+    return computed_value(bind(first, l=f"[{', '.join(value.sql for value in values)}]"), NUMERIC)
+
+
+def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return computed_value(
+        " + ".join(("0", *(f"CAST({value.sql} {test} AS INTEGER)" for value in compiler.arguments(node)))), INT32
+    )
+
+
+def _cast_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node, 1)
+    converted = rules_of(compiler).adapt(value, type_of_name(node.name))
+    return compiler.workspace.time_keys.record_cast(converted, value, compiler.workspace.calendar)
+
+
+def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
+    left, right = compiler.value(node.this), compiler.value(node.expression)
+    if isinstance(left.type, ArrayType) or isinstance(right.type, ArrayType):
+        return concatenate_arrays(compiler.rules, left, right)
+    return concatenate(compiler, left, right)
+
+
+GENERAL_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    **dict.fromkeys(("date", "text", "bool", "int2", "int4", "int8", "float4", "float8", "timestamptz"), _cast_call),
+    **dict.fromkeys(("greatest", "least"), _greatest_or_least),
+    "random": _random,
+    "nullif": _nullif,
+    "num_nulls": partial(_count_nulls, "IS NULL"),
+    "num_nonnulls": partial(_count_nulls, "IS NOT NULL"),
+}
+POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+    **PATTERN_NODES,
+    exp.DPipe: _concatenation,
+    exp.BitwiseNot: bitwise_not,
+    exp.Literal: _literal,
+    exp.Column: _column,
+    exp.Tuple: _counted_row,
+    UnaryPlus: _plus,
+    exp.Neg: _negative,
+    Conversion: _conversion,
+    exp.In: _in,
+    exp.Between: _between,
+    exp.Collate: _collate,
+}

@@ -1,0 +1,191 @@
+"""LIKE, SIMILAR TO, and the operators and functions that take regular expressions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.operators import all_of, any_of, like
+from iotdb_cluster.tables.select.postgres.regexes import Regex, translate_regex
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
+from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.string_functions import replace_matches
+from iotdb_cluster.tables.select.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
+from iotdb_cluster.tables.select.values import (
+    NULL,
+    SqlValue,
+    bind,
+    computed_value,
+    constant,
+    evaluate_once,
+    text_sql,
+    widen,
+)
+
+GROUPS_MAX = 9
+
+_SIMILAR_TOKEN = re.compile(r"\[[^\]\[]*+\]|\\.|.", re.DOTALL)
+_SIMILAR = {"%": ".*", "_": ".", ".": r"\.", "^": r"\^", "$": r"\$", '\\"': ""}
+
+
+def _strings(rules: TypeRules, name: str, *values: SqlValue) -> list[SqlValue]:
+    if not all(converts_implicitly(value, STRING) for value in values):
+        raise no_operator(name, *values) if "~" in name else no_function(name, values)
+    return [rules.cast(value, STRING) for value in values]
+
+
+def _constant(value: SqlValue, role: str) -> str:
+    if not isinstance(value.constant, str):
+        raise unsupported(f"{role} that is null or not a constant")
+    return value.constant
+
+
+def _like(symbol: str, rules: TypeRules, left: SqlValue, right: SqlValue, escape: str = "\\") -> SqlValue:
+    text, pattern = _strings(rules, symbol, left, right)
+    matches = like(text, pattern, constant(escape, STRING) if escape else None, ignores_case="*" in symbol)
+    return computed_value(f"NOT {matches.sql}", BOOLEAN) if "!" in symbol else matches
+
+
+def _search(symbol: str, rules: TypeRules, left: SqlValue, right: SqlValue) -> SqlValue:
+    text, pattern = _strings(rules, symbol, left, right)
+    if pattern == widen(NULL, STRING):
+        return widen(NULL, BOOLEAN)
+    regex = translate_regex(_constant(pattern, "a regular expression"), ignores_case="*" in symbol)
+    return computed_value(f"{'NOT ' * ('!' in symbol)}regexp_matches({text.sql}, {text_sql(regex.text)})", BOOLEAN)
+
+
+def _like_node(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
+    escape = "\\"
+    if isinstance(node, exp.Escape):
+        node, escape = node.this, _constant(compiler.value(node.expression), "an escape character")
+        if len(escape) > 1:
+            raise semantic_error("the escape string must be empty or one character", "22025")
+    if not isinstance(node, exp.Like | exp.ILike):
+        raise unsupported(f"ESCAPE after {node.key.upper()}")
+    symbol = "!" * bool(node.args.get("negate")) + "~~" + "*" * isinstance(node, exp.ILike)
+    text, patterns = compiler.value(node.this), node.expression
+    if not isinstance(patterns, exp.Any | exp.All):
+        return _like(symbol, compiler.rules, text, compiler.value(patterns), escape)
+    elements = compiler.rules.cast(compiler.value(patterns.this), ArrayType(STRING)).constant
+    if elements is None:
+        raise unsupported("LIKE with ANY or ALL of an array that is not a constant")
+    is_all = isinstance(patterns, exp.All)
+
+    def test(subject: SqlValue) -> str:
+        tests = [
+            _like(symbol, compiler.rules, subject, NULL if each is None else constant(each, STRING))
+            for each in elements
+        ]
+        return (all_of if is_all else any_of)([constant(is_all, BOOLEAN), *tests]).sql
+
+    return computed_value(evaluate_once([text], test), BOOLEAN)
+
+
+def _similar(compiler: SqlCompiler, node: exp.SimilarTo) -> SqlValue:
+    text, pattern = _strings(compiler.rules, "~", compiler.value(node.this), compiler.value(node.expression))
+    body = _SIMILAR_TOKEN.sub(lambda token: _SIMILAR.get(token[0], token[0]), _constant(pattern, "a pattern"))
+    return _search("!~" if node.args.get("negate") else "~", compiler.rules, text, constant(f"^(?:{body})$", STRING))
+
+
+def _flags(values: Sequence[SqlValue], allowed: str) -> str:
+    flags = _constant(values[0], "a flag") if values else ""
+    if flags.strip(allowed):
+        raise unsupported(f"the regular expression flag '{flags}'")
+    return flags
+
+
+def _extracting_regex(pattern: SqlValue, flags: str = "") -> Regex:
+    """Translate a pattern for a function whose result depends on the extent of the match."""
+    regex = translate_regex(_constant(pattern, "a regular expression"), ignores_case="i" in flags)
+    if regex.is_ambiguous:
+        raise unsupported("extracting or replacing with lazy quantifiers or overlapping alternatives")
+    if regex.may_be_empty and "g" in flags and not pattern.placeholder:
+        raise unsupported("finding all matches of a pattern that matches the empty string (use + instead of *)")
+    return regex
+
+
+def _group(text: SqlValue, regex: Regex, number: int) -> str:
+    return f"regexp_extract_all({text.sql}, {text_sql(regex.text)}, {number})[1]"
+
+
+def matching_substring(rules: TypeRules, *values: SqlValue) -> SqlValue:
+    """Translate `substring(text FROM pattern)`, which returns the first group if there is one."""
+    text, pattern = _strings(rules, "substring", *values)
+    regex = _extracting_regex(pattern)
+    return computed_value(_group(text, regex, min(regex.groups, 1)), STRING)
+
+
+def _arguments(compiler: SqlCompiler, node: exp.Anonymous, *counts: int) -> list[SqlValue]:
+    values = compiler.arguments(node)
+    if any(value.type in INTEGERS for value in values[2:]):
+        raise unsupported(f"{node.name} with a start position")
+    if len(values) not in counts:
+        raise no_function(node.name, values)
+    return _strings(compiler.rules, node.name, *values)
+
+
+def _regexp_like(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    text, pattern, *flags = _arguments(compiler, node, 2, 3)
+    return _search("~*" if _flags(flags, "i") else "~", compiler.rules, text, pattern)
+
+
+def _regexp_substr(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    text, pattern = _arguments(compiler, node, 2)
+    return computed_value(_group(text, _extracting_regex(pattern), 0), STRING)
+
+
+def _regexp_count(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    text, pattern = _arguments(compiler, node, 2)
+    regex = text_sql(_extracting_regex(pattern, "g").text)
+    return computed_value(f"CAST(len(regexp_extract_all({text.sql}, {regex})) AS INTEGER)", INT32)
+
+
+def _regexp_match(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    text, pattern, *flags = _arguments(compiler, node, 2, 3)
+    regex = _extracting_regex(pattern, _flags(flags, "i"))
+    if regex.groups > GROUPS_MAX:
+        raise unsupported(f"regexp_match with more than {GROUPS_MAX} groups")
+    groups = ", ".join(_group(SqlValue("s", STRING), regex, number) for number in range(1, regex.groups + 1) or (0,))
+    return computed_value(
+        bind(f"if(regexp_matches(s, {text_sql(regex.text)}), [{groups}], NULL)", s=text.sql), ArrayType(STRING)
+    )
+
+
+def _regexp_replace(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    text, pattern, replacement, *options = _arguments(compiler, node, 3, 4)
+    flags = _flags(options, "gi")
+    regex = _extracting_regex(pattern, flags)
+
+    def reference(escape: re.Match[str]) -> str:
+        if escape[1].isdigit():
+            return escape[0] if int(escape[1]) <= regex.groups else ""
+        return r"\0" if escape[1] == "&" else r"\\"
+
+    rewrite = re.sub(r"\\([1-9&\\]?)", reference, _constant(replacement, "a replacement"))
+    return computed_value(
+        bind(replace_matches("s", text_sql(regex.text), rewrite, replaces_all="g" in flags), s=text.sql), STRING
+    )
+
+
+PATTERN_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+    **dict.fromkeys((exp.Like, exp.ILike, exp.Escape), _like_node),
+    exp.SimilarTo: _similar,
+}
+PATTERN_OPERATORS = {
+    **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
+    **{symbol: partial(_like, symbol) for symbol in ("~~", "~~*", "!~~", "!~~*")},
+}
+PATTERN_CALLS = {
+    "regexp_like": _regexp_like,
+    "regexp_substr": _regexp_substr,
+    "regexp_count": _regexp_count,
+    "regexp_match": _regexp_match,
+    "regexp_replace": _regexp_replace,
+}

@@ -1,0 +1,128 @@
+"""PostgreSQL's string functions and the operator ||."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions import SqlCompiler, call_function
+from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.postgres.patterns import matching_substring
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
+from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.string_functions import (
+    STRING_FUNCTIONS,
+    STRING_GROWTH_BYTES_MAX,
+    limit_growth,
+    string_parameter,
+)
+from iotdb_cluster.tables.select.types import BLOB, BOOLEAN, INT32, INTEGERS, STRING, STRING_TYPES
+from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, failure
+
+_BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
+
+
+def _printed(rules: TypeRules, value: SqlValue) -> SqlValue:
+    """Return a value as a client would see it, which differs from its cast to text only for booleans."""
+    text = rules.cast(value, STRING)
+    return computed_value(f"left({text.sql}, 1)", STRING) if value.type is BOOLEAN else text
+
+
+def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
+    """Concatenate the strings that are not null."""
+    if all(text.constant is not None for text in strings):
+        joined = constant("".join(text.constant for text in strings), STRING)
+        return replace(joined, placeholder=max((text.placeholder for text in strings), default=0))
+    return call_function(compiler, FUNCTIONS["concat"], [*strings, constant("", STRING)])
+
+
+def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlValue:
+    """Translate || for operands that are not arrays."""
+    if BLOB in (left.type, right.type):
+        raise unsupported("|| with bytea")
+    if not (converts_implicitly(left, STRING) or converts_implicitly(right, STRING)):
+        raise no_operator("||", left, right)
+    strings = [compiler.rules.cast(value, STRING) for value in (left, right)]
+    known = [len(text.constant) for text in strings if text.constant is not None]
+    if len(known) == 2:
+        return _join(compiler, strings)
+    if known and 4 * known[0] <= STRING_GROWTH_BYTES_MAX:
+        return computed_value(f"{strings[0].sql} || {strings[1].sql}", STRING)
+    body = limit_growth("||", "strlen(a) + strlen(b) - greatest(strlen(a), strlen(b))", "a || b")
+    return computed_value(bind(body, a=strings[0].sql, b=strings[1].sql), STRING)
+
+
+def _concat(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    strings = [_printed(compiler.rules, value) for value in compiler.arguments(node)]
+    if strings and node.name == "concat":
+        return _join(compiler, strings)
+    return call_function(compiler, FUNCTIONS[node.name], strings)
+
+
+def _substring(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    values = compiler.arguments(node, 2, 3)
+    if values[0].type is BLOB:
+        raise unsupported("substring of bytea")
+    if node.name == "substr" or not all(converts_implicitly(value, STRING) for value in values):
+        return call_function(compiler, FUNCTIONS["substring"], values)
+    if len(values) == 3:
+        raise unsupported("substring with an escape character")
+    return matching_substring(compiler.rules, *values)
+
+
+def _upper(call: SqlCall) -> str:
+    """Return SQL for upper that leaves ß unchanged."""
+    text, sharp_s = call.sql[0], "chr(223)"
+    around = f"array_to_string(list_transform(string_split({text}, {sharp_s}), lambda w: upper(w)), {sharp_s})"
+    return f"if(contains({text}, {sharp_s}), {around}, upper({text}))"
+
+
+def _size(factor: int, call: SqlCall) -> str:
+    return f"CAST({factor} * {'octet_length' if call.values[0].type is BLOB else 'strlen'}({call.sql[0]}) AS INTEGER)"
+
+
+def _chr(call: SqlCall) -> str:
+    code, invalid = call.sql[0], failure("chr needs a valid code point other than 0", sqlstate="54000")
+    return f"if({code} NOT BETWEEN 1 AND {sys.maxunicode}, {invalid}, chr({code}))"
+
+
+def _to_hex(call: SqlCall) -> str:
+    return f"lower(right(hex(CAST({call.sql[0]} AS BIGINT)), {8 if call.values[0].type is INT32 else 16}))"
+
+
+def _encode(call: SqlCall) -> str:
+    data, encoding = call.values
+    if encoding.constant == "base64":
+        return rf"regexp_replace(base64({data.sql}), '.{{75}}[^=]', '\0' || chr(10), 'g')"
+    if encoding.constant != "hex" and not encoding.placeholder:
+        raise unsupported("an encoding other than 'hex' and 'base64'")
+    return f"lower(hex({data.sql}))"
+
+
+_function = partial(TableSqlFunction, description="", example="")
+_OWN = (
+    replace(FUNCTIONS["upper"], build=_upper, repeats=True),
+    _function("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
+    _function("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
+    _function("chr", (Parameter("code", (INT32,)),), STRING, _chr, fallible=True, repeats=True),
+    _function("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex),
+    _function("encode", (Parameter("data", (BLOB,)), string_parameter("format")), STRING, _encode),
+)
+POSTGRES_STRING_FUNCTIONS = {
+    **{name: FUNCTIONS[name] for name in ("length", "lower", "ltrim", "rtrim", "replace", "strpos", "starts_with")},
+    **dict.fromkeys(("char_length", "character_length"), FUNCTIONS["length"]),
+    **{function.name: function for function in (*STRING_FUNCTIONS, *_OWN)},
+    "btrim": FUNCTIONS["trim"],
+}
+STRING_CALLS = {
+    "concat": _concat,
+    "concat_ws": _concat,
+    "substr": _substring,
+    "substring": _substring,
+}

@@ -1,0 +1,1 @@
+"""Makes the relations and functions of `tables.pg_catalog` available to PostgreSQL queries."""

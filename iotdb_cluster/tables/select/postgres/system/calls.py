@@ -1,0 +1,147 @@
+"""Translates calls of the system functions."""
+
+from __future__ import annotations
+
+import json
+import typing
+from collections.abc import Callable
+from dataclasses import replace
+
+from sqlglot import exp
+
+from iotdb_cluster.common.postgres_types import TYPES_BY_NAME
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS
+from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+from iotdb_cluster.tables.select.arrays.elements import element_type, output_text
+from iotdb_cluster.tables.select.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.postgres.numerics import ALL_INTEGERS, WHOLE
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, is_unknown, no_function
+from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
+from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_name, type_of_oid
+from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    INDEXED_ELEMENT,
+    INT16,
+    INT32,
+    INT64,
+    OBJECT_TYPES,
+    OID,
+    STRING,
+    STRING_TYPES,
+    ArrayType,
+    QueryType,
+    Type,
+)
+from iotdb_cluster.tables.select.values import NULL, SqlValue, computed_value, constant, widen
+
+_RECORD_FIELDS: dict[str, Type] = {"x": INT16, "n": INT32}
+
+
+def _rules(compiler: SqlCompiler) -> CatalogRules:
+    return typing.cast("CatalogRules", compiler.rules)
+
+
+def _system_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    rules, values = _rules(compiler), compiler.arguments(node)
+    for function in SYSTEM_FUNCTIONS[node.name]:
+        if (names := function.parameter_types(len(values))) is None:
+            continue
+        arguments = [_argument(rules, value, name) for value, name in zip(values, names, strict=True)]
+        if None in arguments:
+            continue
+        returns = type_of_oid(TYPES_BY_NAME[function.returns].oid)
+        if function.compute is None:
+            return widen(NULL, returns)
+        return rules.call(function.compute, list(filter(None, arguments)), returns, strict=function.strict)
+    raise no_function(node.name, values)
+
+
+def _argument(rules: CatalogRules, value: SqlValue, parameter: str) -> SqlValue | None:
+    """Convert an argument to the type of a parameter, or return None if there is no implicit conversion."""
+    if parameter == "printed":
+        return output_text(value, rules.cast)
+    if value.is_untyped and parameter == "regclass":  # so that a parameter is described as text
+        value = rules.cast(value, STRING)
+    is_name = value.type in STRING_TYPES
+    target = (
+        STRING
+        if parameter == "any"
+        else (STRING if is_name else OID)
+        if parameter == "key"
+        else type_of_name(parameter)
+    )
+    is_accepted = (
+        parameter == "any"
+        or converts_implicitly(value, target)
+        or (target in OBJECT_TYPES and is_name)
+        or (target is OID and value.type in OBJECT_TYPES)
+        or (target is INT64 and value.type == WHOLE)
+    )
+    return replace(rules.cast(value, target), placeholder=value.placeholder) if is_accepted else None
+
+
+def _type_of(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node, 1)
+    kind = TYPES_BY_NAME["unknown"] if is_unknown(value) else postgres_type(value.type)
+    return constant(kind.oid, QueryType.REGTYPE)
+
+
+def _json_object(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate json_build_object as far as catalog queries need it: for strings, integers and booleans.
+
+    There is no json type, so the result is text.
+    """
+    rules, values = _rules(compiler), compiler.arguments(node)
+    if not rules.system.is_used or any(value.type not in (*STRING_TYPES, *ALL_INTEGERS, BOOLEAN) for value in values):
+        raise unsupported("JSON")
+    if len(values) % 2 or not all(isinstance(key.constant, str) for key in values[::2]):
+        raise semantic_error("json_build_object needs pairs of a constant string and a value")
+    return rules.call(_json_text, values, STRING, strict=False)
+
+
+def _json_text(_catalog: SessionCatalog, *arguments: object) -> str:
+    items = [json.dumps(argument, ensure_ascii=False) for argument in arguments]
+    return "{" + ", ".join(f"{key} : {value}" for key, value in zip(items[::2], items[1::2], strict=True)) + "}"
+
+
+def _expand_array(workspace: Workspace, array: SqlValue) -> RowSet:
+    """Translate _pg_expandarray, which pairs each column number `x` of a key with its position `n`."""
+    if element_type(array) is not INT16:
+        raise unsupported("_pg_expandarray of this type")
+
+    def element(position: str, numbers: SqlValue) -> str:
+        return f"struct_pack(x := {numbers.sql}[{position} + 1], n := CAST({position} + 1 AS INTEGER))"
+
+    return array_rows(workspace, array)._replace(column=workspace.new_column(INDEXED_ELEMENT), element=element)
+
+
+def _partition_ancestors(workspace: Workspace, relation: SqlValue) -> RowSet:
+    """Return no rows, because no table is a partition."""
+    return array_rows(workspace, constant((), ArrayType(workspace.rules.cast(relation, QueryType.REGCLASS).type)))
+
+
+def qualified_value(compiler: SqlCompiler, node: exp.Dot) -> SqlValue:
+    """Translate a function with its schema, or a field of a record."""
+    if isinstance(node.expression, exp.Anonymous) and node.this.name in (PG_CATALOG, INFORMATION_SCHEMA):
+        return compiler.value(node.expression)
+    if isinstance(node.this, exp.Paren) and node.name in _RECORD_FIELDS:
+        record = compiler.value(node.this)
+        if record.type is INDEXED_ELEMENT:
+            return computed_value(f"struct_extract({record.sql}, '{node.name}')", _RECORD_FIELDS[node.name])
+    raise unsupported(f"the field or function {node.name}")
+
+
+SYSTEM_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    **dict.fromkeys(SYSTEM_FUNCTIONS, _system_call),
+    "pg_typeof": _type_of,
+    "json_build_object": _json_object,
+    "_pg_expandarray": SetFunction(_expand_array, (1,)),
+    "pg_partition_ancestors": SetFunction(_partition_ancestors, (1,)),
+}

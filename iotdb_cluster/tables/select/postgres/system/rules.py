@@ -1,0 +1,84 @@
+"""The type rules of the reg* types, which are OIDs that convert to and from names, and calls of catalog functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from iotdb_cluster.tables.pg_catalog.object_names import OBJECT_CLASSES
+from iotdb_cluster.tables.select.arrays.elements import build_array, reserve_copy
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.postgres.rules import PostgresRules
+from iotdb_cluster.tables.select.postgres.type_names import postgres_type
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    INDEXED_ELEMENT,
+    OBJECT_TYPES,
+    OID,
+    SQL_TYPES,
+    STRING,
+    STRING_TYPES,
+    Type,
+)
+from iotdb_cluster.tables.select.values import NULL, SqlValue, computed_value, constant, widen
+
+
+class CatalogRules(PostgresRules):
+    """PostgreSQL's type rules, with the conversions that read the catalog."""
+
+    def call(
+        self, compute: Callable[..., Any], values: Sequence[SqlValue], returns: Type, *, strict: bool = True
+    ) -> SqlValue:
+        """Apply a Python function of the catalog and of strings, integers or booleans.
+
+        It runs now if all arguments are constants, and otherwise when DuckDB calls it.
+        """
+        catalog = self.system.read_catalog()
+        if any(value.placeholder for value in values):  # a sample value would not name an object
+            return widen(NULL, returns)
+        if all(value.constant is not None for value in values):
+            result = compute(catalog, *(value.constant for value in values))
+            return widen(NULL, returns) if result is None else constant(result, returns)
+        kinds = tuple(value.type for value in values)
+
+        def evaluate(strings: Sequence[str | None]) -> str | None:
+            return None if strict and None in strings else _encode(compute(catalog, *map(_decode, strings, kinds)))
+
+        name = self.system.register((compute, kinds), evaluate)
+        arguments = build_array([computed_value(f"CAST({value.sql} AS VARCHAR)", STRING) for value in values], STRING)
+        has_strings = any(value.type in STRING_TYPES and value.constant is None for value in values)
+        sql = f"call_python('{name}', {reserve_copy(arguments) if has_strings else arguments.sql})"
+        return computed_value(f"CAST({sql} AS {SQL_TYPES[returns]})", returns)
+
+    def cast(self, value: SqlValue, target: Type) -> SqlValue:
+        source = value.type
+        if source is None or source == target or (value.placeholder and source in STRING_TYPES):
+            return super().cast(value, target)
+        if target in OBJECT_TYPES and source in STRING_TYPES:
+            return self.call(OBJECT_CLASSES[postgres_type(target).name].parse, [value], target)
+        if source in OBJECT_TYPES and target in STRING_TYPES:
+            return self.cast(self.call(OBJECT_CLASSES[postgres_type(source).name].format, [value], STRING), target)
+        if target in OBJECT_TYPES:
+            return replace(self.cast(value, OID), type=target)
+        return super().cast(replace(value, type=OID) if source in OBJECT_TYPES else value, target)
+
+    def comparable(self, left: SqlValue, right: SqlValue, context: str) -> tuple[SqlValue, SqlValue]:
+        first, second = (replace(side, type=OID) if side.type in OBJECT_TYPES else side for side in (left, right))
+        return super().comparable(first, second, context)
+
+    def output(self, value: SqlValue) -> SqlValue:
+        if value.type is INDEXED_ELEMENT:
+            raise unsupported("a record in the result")
+        return self.cast(value, STRING) if value.type in OBJECT_TYPES else super().output(value)
+
+
+def _decode(text: str | None, kind: Type) -> str | int | None:
+    return text if text is None or kind in STRING_TYPES else text == "true" if kind is BOOLEAN else int(text)
+
+
+def _encode(result: Any) -> str | None:
+    """Return a result in the form that DuckDB casts to its type."""
+    if isinstance(result, tuple):
+        return "[" + ",".join('"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"' for text in result) + "]"
+    return None if result is None else str(result)

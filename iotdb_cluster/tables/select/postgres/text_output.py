@@ -1,0 +1,47 @@
+"""SQL that casts values to text in PostgreSQL's formats."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from iotdb_cluster.tables.select.postgres.numerics import numeric_text
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.types import (
+    BLOB,
+    FLOAT,
+    FLOATS,
+    LOCAL_TIMESTAMP,
+    MICRO_TIMESTAMP,
+    NUMERIC,
+    TIME_OF_DAY,
+)
+from iotdb_cluster.tables.select.values import SqlValue, bind
+
+
+def text_of(value: SqlValue, calendar: Calendar) -> str:
+    """Return SQL for the text of a value that is not an interval or array. Instants must be in microseconds."""
+    kind = value.type
+    if kind is BLOB:
+        return rf"'\x' || lower(hex({value.sql}))"
+    if kind in FLOATS:
+        return bind(_float_text(6 if kind is FLOAT else 15), t=f"CAST({value.sql} AS VARCHAR)")
+    if kind is LOCAL_TIMESTAMP:
+        return f"CAST(make_timestamp({value.sql}) AS VARCHAR)"
+    if kind is TIME_OF_DAY:
+        return f"CAST(to_microseconds({value.sql}) AS VARCHAR)"
+    if kind is MICRO_TIMESTAMP:
+        offset = "regexp_replace(CAST(to_microseconds(abs(epoch_us(w) - t)) AS VARCHAR), '(:00)+$', '')"
+        text = f"CAST(w AS VARCHAR) || CASE WHEN epoch_us(w) < t THEN '-' ELSE '+' END || {offset}"
+        return bind(bind(text, w=replace(calendar, precision="us").local("t")), t=value.sql)
+    return numeric_text(value) if kind is NUMERIC else f"CAST({value.sql} AS VARCHAR)"
+
+
+def _float_text(plain_digits: int) -> str:
+    """Return SQL that rewrites DuckDB's text `t`, which uses an exponent only from 17 digits before the point."""
+    exponent = "strpos(ltrim(t, '-'), '.') - 2"
+    mantissa = r"rtrim(regexp_replace(rtrim(replace(t, '.', ''), '0'), '[0-9]', '\0.'), '.')"
+    return (
+        "CASE WHEN contains(t, 'nan') THEN 'NaN' WHEN contains(t, 'inf') THEN replace(t, 'inf', 'Infinity') "
+        f"WHEN {exponent} >= {plain_digits} THEN {mantissa} || printf('e+%02d', {exponent}) "
+        "ELSE regexp_replace(t, '[.]0$', '') END"
+    )

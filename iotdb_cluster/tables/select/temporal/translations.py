@@ -1,0 +1,77 @@
+"""The time functions and syntax that both dialects list."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler
+from iotdb_cluster.tables.select.temporal.arguments import time_argument, zone_argument
+from iotdb_cluster.tables.select.temporal.binning import date_bin, date_trunc, time_bucket
+from iotdb_cluster.tables.select.temporal.constructors import (
+    age,
+    current_time,
+    interval_literal,
+    justify,
+    make_date,
+    make_interval,
+    make_timestamp,
+)
+from iotdb_cluster.tables.select.temporal.conversions import to_instant, to_local
+from iotdb_cluster.tables.select.temporal.fields import date_part, extract
+from iotdb_cluster.tables.select.temporal.idioms import clock_window, epoch_window
+from iotdb_cluster.tables.select.temporal.patterns import parse_time, to_char
+from iotdb_cluster.tables.select.types import LOCAL_TIMESTAMP, TIMESTAMP
+from iotdb_cluster.tables.select.values import SqlValue
+
+
+def _in_zone(compiler: SqlCompiler, value: SqlValue, zone: SqlValue) -> SqlValue:
+    """Convert an instant to a zone's wall-clock time, or such a time to its instant."""
+    rules = compiler.rules
+    value, calendar = time_argument(value, rules, "AT TIME ZONE"), zone_argument(zone, rules)
+    if value.type is LOCAL_TIMESTAMP:
+        return to_instant(value, calendar)
+    local = to_local(to_instant(value, rules.calendar), calendar)
+    if value.type is TIMESTAMP:
+        compiler.workspace.time_keys.local_times[local.sql] = value.sql, calendar
+    return local
+
+
+def _at_time_zone(compiler: SqlCompiler, node: exp.AtTimeZone) -> SqlValue:
+    return _in_zone(compiler, compiler.value(node.this), compiler.value(node.args["zone"]))
+
+
+def _timezone(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    zone, value = compiler.arguments(node, 2)
+    return _in_zone(compiler, value, zone)
+
+
+TIME_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+    exp.Add: lambda compiler, node: clock_window(compiler, node) or COMMON_NODES[exp.Add](compiler, node),
+    exp.Mul: lambda compiler, node: epoch_window(compiler, node) or COMMON_NODES[exp.Mul](compiler, node),
+    exp.AtTimeZone: _at_time_zone,
+    exp.Extract: extract,
+    exp.Interval: interval_literal,
+}
+TIME_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    **dict.fromkeys(("now", "current_timestamp", "current_date"), current_time),
+    **dict.fromkeys(("date_bin", "date_bin_gapfill"), date_bin),
+    **dict.fromkeys(("time_bucket", "time_bucket_gapfill"), time_bucket),
+    **dict.fromkeys(("to_date", "to_timestamp"), parse_time),
+    "date_part": date_part,
+    "date_trunc": date_trunc,
+    "make_date": make_date,
+    "timezone": _timezone,
+    "to_char": to_char,
+}
+POSTGRES_TIME_CALLS = {
+    **TIME_CALLS,
+    **dict.fromkeys(("transaction_timestamp", "statement_timestamp", "clock_timestamp"), current_time),
+    **dict.fromkeys(("localtimestamp", "localtime"), current_time),
+    **dict.fromkeys(("make_timestamp", "make_timestamptz"), make_timestamp),
+    **dict.fromkeys(("justify_hours", "justify_days", "justify_interval"), justify),
+    "age": age,
+    "make_interval": make_interval,
+}

@@ -1,0 +1,283 @@
+"""Browser tests of browsing and charting tables and fleets, on one node with nanosecond timestamps."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+import pytest
+
+from tests.support.browser import MARKUP, console_tab, expect_texts, log_in, saved_csv, search_field, start_page, zoom
+from tests.support.commands import run_nodetool
+from tests.support.http_calls import HttpCaller
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.slow(seconds=25)
+
+DEVICES, SILENT = 5_000, (17, 4_711)  # the silent ones send only at the first tick
+START_NS, TICK_NS, TICKS = 1_700_006_400 * 10**9, 3_600 * 10**9, 3  # hourly from 2023-11-15T00:00:00Z
+REGIONS = ("eu", "us")
+ODD_TABLE = '"o""d <b>.d"'
+
+
+def speed(device: int, tick: int) -> float:
+    return device * 7_919 % 5_003 + tick / 4
+
+
+def senders(tick: int) -> list[int]:
+    return [device for device in range(DEVICES) if tick == 0 or device not in SILENT]
+
+
+def post(port: int, path: str, **body: Any) -> None:
+    with closing(HttpCaller(port)) as caller:
+        response = caller.call("POST", path, json.dumps(body))[1]
+    assert response["code"] == 200, response
+
+
+def write_lines(port: int, database: str, lines: Iterable[str]) -> int:
+    with closing(HttpCaller(port)) as caller:
+        return caller.call("POST", f"/write?db={database}", "\n".join(lines))[0]
+
+
+def execute(port: int, *statements: str) -> None:
+    for sql in statements:
+        post(port, "/rest/table/v1/nonQuery", sql=sql, database="depot")
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+    with Processes(tmp_path_factory.mktemp("node"), nodes=1, timestamp_precision="ns") as processes:
+        yield processes
+
+
+@pytest.fixture(scope="module")
+def port(node: Processes) -> int:
+    """Write the same fleet to the table depot.trucks and to root.fleet, and return the web port."""
+    web_port = int(node.member(1).web_port)
+    for tick in range(TICKS):
+        devices, time = senders(tick), START_NS + tick * TICK_NS
+        lines = (f"trucks,name=truck{n},region={REGIONS[n % 2]} speed={speed(n, tick)} {time}" for n in devices)
+        assert write_lines(web_port, "depot", lines) == 204
+        post(
+            web_port,
+            "/rest/v2/insertRecords",
+            devices=[f"root.fleet.truck{device}" for device in devices],
+            timestamps=[time] * len(devices),
+            measurements_list=[["speed"]] * len(devices),
+            data_types_list=[["DOUBLE"]] * len(devices),
+            values_list=[[speed(device, tick)] for device in devices],
+            is_aligned=False,
+        )
+    return web_port
+
+
+@pytest.fixture(scope="module")
+def tab(port: int) -> Iterator[Any]:
+    with console_tab(port) as new_tab:
+        yield new_tab
+
+
+@pytest.fixture
+def page(tab: Any) -> Iterator[Any]:
+    with start_page(tab):
+        yield tab
+
+
+def browse(page: Any, *names: str) -> None:
+    """Follow a path through the sidebar, and click its last row."""
+    scope = page.locator(".tree")
+    for name in names:
+        row = scope.get_by_text(name, exact=True).locator("..")
+        if row.get_attribute("aria-expanded") != "true":
+            row.click()
+        scope = row.locator("..")
+
+
+def press(page: Any, text: str) -> None:
+    page.locator(".stage, .answer").get_by_text(text, exact=True).click()
+
+
+def expect_lines(page: Any, labels: Iterable[str]) -> None:
+    expect_texts(page.locator(":not(.busy) > .legend .key"), list(labels))
+
+
+def charted_values(page: Any) -> list[list[float | None]]:
+    return [[float(cell) if cell else None for cell in row[1:]] for row in saved_csv(page)[1:]]
+
+
+def mean_and_range(devices: Iterable[int], tick: int) -> list[Any]:
+    speeds = [speed(device, tick) for device in devices]
+    return [pytest.approx(fmean(speeds), rel=1e-12), min(speeds), max(speeds)]
+
+
+def run(page: Any, sql: str) -> None:
+    page.get_by_label("SQL").fill(sql)
+    page.get_by_label("SQL").press("Control+Enter")
+    page.locator(".answer:not(.busy)").wait_for()
+
+
+def test_written_lines_are_charted_by_keyboard_and_stay_live(page: Any, port: int) -> None:
+    assert write_lines(port, "telegraf", ["cpu,host=web10 usage=10.5", "cpu,host=web2 usage=2.5"]) == 204
+    search_field(page).fill("CPU")
+    page.locator(".tree").get_by_text("telegraf.cpu").wait_for()
+    page.locator(".tree").get_by_text("usage").wait_for()
+    for key in ("ArrowDown", "ArrowDown", "ArrowDown", "Enter"):  # the table, its time column, the field
+        page.keyboard.press(key)
+    expect_lines(page, ["web2", "web10"])
+    assert charted_values(page) == [[2.5, 10.5]]
+    assert write_lines(port, "telegraf", ["cpu,host=web2 usage=7"]) == 204
+    expect_texts(page.locator(".legend td:nth-child(5)"), ["7", "10.5"])  # the highest charted values
+
+
+@pytest.mark.parametrize(
+    ("path", "device_label", "suffix"),
+    [
+        (("depot", "trucks", "speed"), "truck{} · {}", ""),
+        (("fleet", "All devices", "speed"), "root.fleet.truck{}", ".speed"),
+    ],
+    ids=["table", "tree"],
+)
+def test_fleet_is_charted_as_mean_top_pages_and_silent_devices(
+    page: Any, path: tuple[str, ...], device_label: str, suffix: str
+) -> None:
+    def labels(devices: Iterable[int], ending: str = suffix) -> list[str]:
+        return [device_label.format(device, REGIONS[device % 2]) + ending for device in devices]
+
+    browse(page, *path)
+    expect_lines(page, ["speed"])
+    assert page.locator(".total").inner_text() == "5,000 devices"
+    assert charted_values(page) == [mean_and_range(senders(tick), tick) for tick in range(TICKS)]
+    zoom(page, 0.4, 0.6)
+    page.wait_for_url("**from=*")
+    assert charted_values(page) == [mean_and_range(senders(1), 1)]
+
+    ranked = sorted(senders(1), key=lambda device: speed(device, 1))
+    press(page, "Top N")
+    expect_lines(page, labels(ranked[:-6:-1]))
+    page.get_by_label("Ranking").select_option(label="with the lowest value")
+    expect_lines(page, labels(ranked[:5]))
+
+    press(page, "Per device")
+    page.get_by_label("Next page").click()
+    expect_lines(page, labels(range(20, 40)))
+    assert charted_values(page) == [[speed(device, 1) for device in range(20, 40)]]
+
+    press(page, "Silent devices")
+    page.get_by_text("5,000 of 5,000 devices").wait_for()
+    page.get_by_label("Silent until").select_option(label="until the latest data")
+    expect_texts(page.locator(".silent .link"), labels(SILENT, ""))
+    page.locator(".silent .link").last.click()
+    expect_lines(page, labels(SILENT[1:]))
+
+
+def test_search_finds_one_device_in_either_model_and_tags_group_the_mean(page: Any) -> None:
+    for text in ("root.fleet.truck4711.speed", "root.fleet.truck4712", "root.**.truck4713.speed"):
+        search_field(page).fill(text)
+        expect_texts(page.locator(".found .name"), [f"fleet.{text.split('.')[2]}.speed"])
+    search_field(page).fill("truck4710")
+    browse(page, "truck4710")
+    expect_lines(page, ["truck4710 · eu"])
+    page.get_by_label("Remove name = truck4710").click()
+    page.get_by_label("Group by").select_option(label="by region")
+    page.reload()
+    expect_lines(page, REGIONS)
+    assert charted_values(page)[0] == [*mean_and_range(senders(0)[::2], 0), *mean_and_range(senders(0)[1::2], 0)]
+
+
+def test_mean_of_a_pattern_covers_all_depths_and_numeric_types(page: Any, port: int) -> None:
+    post(port, "/rest/v2/nonQuery", sql="CREATE TIMESERIES root.mix.a.v WITH DATATYPE=INT32")
+    for device, value in (("a", 1), ("`b.1`", 3.5), ("c.d", 7.5), ("c.e", "'text'")):
+        post(port, "/rest/v2/nonQuery", sql=f"INSERT INTO root.mix.{device}(time, v) VALUES (1, {value})")
+    search_field(page).fill("root.mix.**")
+    search_field(page).press("Enter")
+    press(page, "Fleet mean")
+    assert charted_values(page) == [[4, 1, 7.5]]
+    press(page, "Top N")
+    expect_lines(page, ["root.mix.c.d.v", "root.mix.`b.1`.v", "root.mix.a.v"])
+
+
+def test_results_have_a_line_per_device_in_any_row_order(page: Any) -> None:
+    page.get_by_role("link", name="Query", exact=True).click()
+    windows = f"GROUP BY ([{START_NS}, {START_NS + TICKS * TICK_NS}), 1h)"
+    run(
+        page,
+        f"SELECT avg(speed) FROM root.fleet.truck10, root.fleet.truck2 {windows} ORDER BY TIME DESC ALIGN BY DEVICE",
+    )
+    press(page, "Chart")
+    last_values = [f"{speed(device, TICKS - 1):,}" for device in (2, 10)]
+    expect_lines(page, ["root.fleet.truck2", "root.fleet.truck10"])
+    expect_texts(page.locator(".legend td.at"), last_values)
+
+    run(page, "USE depot; SELECT * FROM trucks WHERE name IN ('\\', ';', 'truck2', 'truck10') ORDER BY time DESC, name")
+    assert page.get_by_label("Database").input_value() == "depot"
+    expect_lines(page, ["truck2 · eu", "truck10 · eu"])
+    expect_texts(page.locator(".legend td.at"), last_values)
+    assert saved_csv(page)[1] == ["2023-11-15T02:00:00Z", "truck10", "eu", str(speed(10, 2))]
+    press(page, "name")
+    expect_lines(page, ["eu"])
+    expect_texts(page.locator(".legend td.at"), [f"{fmean([speed(2, 2), speed(10, 2)]):,}"])
+
+
+def test_completion_and_examples_follow_the_selected_database(page: Any) -> None:
+    page.get_by_role("link", name="Query", exact=True).click()
+    page.get_by_label("Database").select_option("depot")
+    editor = page.get_by_label("SQL")
+    for typed, word in (("select date_b", "date_bin"), ("1h, time), spe", "speed"), (" from tru", "trucks")):
+        editor.focus()
+        page.keyboard.insert_text(typed)
+        page.locator(".choices li:first-child", has_text=word).wait_for()
+        editor.press("Tab")
+    assert editor.input_value() == "select date_bin(1h, time), speed from trucks"
+    page.get_by_text("List tables").wait_for()
+    for example in page.locator(".examples button").all():
+        example.click()
+        page.locator(".answer:not(.busy) .rows").wait_for()
+
+
+def test_cluster_page_shows_disk_use_rejected_writes_rollups_and_the_last_backup(
+    page: Any, port: int, node: Processes, tmp_path: Path
+) -> None:
+    query = "SELECT date_bin(1d, time) AS time, region, avg(speed) AS speed FROM trucks GROUP BY 1, 2"
+    execute(port, f"CREATE MATERIALIZED VIEW daily AS {query}", "REFRESH MATERIALIZED VIEW daily")
+    assert run_nodetool(node, "backup", tmp_path / "backup").returncode == 0
+    assert write_lines(port, "depot", [f"trucks speed={MARKUP}"]) == 400
+    page.get_by_role("link", name="Cluster").click()
+    page.locator(".rejected").get_by_text("Line protocol", exact=True).wait_for()
+    page.locator(".storage").get_by_text("root.fleet").wait_for()
+    page.locator(".rollups tr", has_text="depot.daily").get_by_text("current").wait_for()
+    page.locator(".tile", has_text="Last backup").get_by_text("ago").wait_for()
+    page.locator(".storage").get_by_text("depot.trucks", exact=True).press("Enter")
+    expect_lines(page, ["speed"])
+
+
+def test_user_with_one_table_charts_unusual_names_and_values(page: Any, port: int) -> None:
+    future_ns = 4_102_444_800 * 10**9
+    tags = ["null", "''", "'null'", f"'{MARKUP}'", "'it''s\\'"]
+    rows = ", ".join(f"({future_ns}, {tag}, {index}, '{MARKUP}')" for index, tag in enumerate(tags))
+    execute(
+        port,
+        "CREATE DATABASE odd",
+        f'CREATE TABLE odd.{ODD_TABLE} (ts TIME, "grö\'ße" TAG, "select" INT64, note STRING)',
+        f"INSERT INTO odd.{ODD_TABLE} VALUES {rows}",
+        "CREATE USER viewer 'secret-1843'",
+        f"GRANT SELECT ON odd.{ODD_TABLE} TO USER viewer",
+    )
+    page.get_by_label("Log out").click()
+    log_in(page, "viewer", "secret-1843")
+    try:
+        browse(page, "grö'ße", "(null)")
+        expect_texts(page.locator(".model > .branch > .row .name"), ["odd"])
+        for value in ("(empty)", MARKUP, "it's\\"):
+            browse(page, value)
+        expect_lines(page, ["(empty)", "(null)", MARKUP, "it's\\"])
+        assert saved_csv(page)[1] == ["2100-01-01T00:00:00Z", "1", "0", "3", "4"]
+        browse(page, "note")
+        page.get_by_label("Remove select").click()
+        expect_texts(page.locator(".legend td.at"), [MARKUP] * 4)
+    finally:
+        page.get_by_label("Log out").click()
+        log_in(page, "root", "root")

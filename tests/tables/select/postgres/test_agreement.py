@@ -1,0 +1,90 @@
+"""Queries on the PostgreSQL port give the same results as on a real PostgreSQL. `make agree-postgres` runs more."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.tables.select.postgres.agree import Verdict, compare, loaded_servers, run, set_zone
+from tests.tables.select.postgres.analyst_queries import QUERIES
+from tests.tables.select.postgres.dataset import ZONES
+from tests.tables.select.postgres.generator import GeneratedQuery, generate
+
+pytestmark = pytest.mark.slow(seconds=18)
+
+SEED = 1
+QUERIES_PER_ZONE = 50
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    with loaded_servers(tmp_path_factory.mktemp("agreement"), SEED) as connections:
+        yield connections
+
+
+def listed_queries():
+    for line in Path(__file__).with_name("queries.sql").read_text(encoding="utf-8").splitlines():
+        if line and not line.startswith("--"):
+            text, _, parameters = line.partition(" USING: ")
+            yield GeneratedQuery(text, parameters=tuple(parameters.split(",")) if parameters else ())
+
+
+def test_listed_queries_give_the_same_rows_or_sqlstate(servers):
+    set_zone(servers, "America/New_York")
+    outcomes = {query.text: compare(*servers, query) for query in listed_queries()}
+    same = Verdict.SAME_ROWS, Verdict.SAME_ERROR
+    assert [f"{text}: {why}" for text, (verdict, why) in outcomes.items() if verdict not in same] == []
+
+
+def test_time_functions_and_analytic_clauses_give_the_same_rows(servers):
+    set_zone(servers, "America/New_York")
+    # Unordered results are compared with the tolerance that sums of products need.
+    outcomes = {text: compare(*servers, GeneratedQuery(text, is_ordered="regr_" not in text)) for text in QUERIES}
+    assert [f"{text}: {why}" for text, (verdict, why) in outcomes.items() if verdict is not Verdict.SAME_ROWS] == []
+
+
+@pytest.mark.parametrize("zone", ZONES)
+def test_generated_queries_give_the_same_results(servers, zone):
+    set_zone(servers, zone)
+    queries = [generate(SEED, len(ZONES) * index + ZONES.index(zone)) for index in range(QUERIES_PER_ZONE)]
+    outcomes = [(query, *compare(*servers, query)) for query in queries]
+    assert [f"{query}: {why}" for query, verdict, why in outcomes if verdict is Verdict.DIFFERENT] == []
+    assert sum(verdict is Verdict.SAME_ROWS for _, verdict, _ in outcomes) > 0.8 * QUERIES_PER_ZONE
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT substring('abcd' FROM 'a|abc')",
+        "SELECT regexp_replace('abc', 'b*', '-', 'g')",
+        r"SELECT 'aa' ~ '(a)\1'",
+        "SELECT 'a'::char(3)",
+        "SELECT '{}'::jsonb -> 'a'",
+        "SELECT json_agg(n) FROM readings",
+        "SELECT timestamptz '2025-01-01 10:00 EST'",
+        "SELECT 1e2000",
+        "SELECT big::numeric * big * big FROM readings",
+        "SELECT (SELECT max(r.n)) FROM readings r",
+        "SELECT n FROM readings ORDER BY n FETCH FIRST 1 ROW WITH TIES",
+    ],
+)
+def test_valid_queries_that_would_give_another_result_are_refused(servers, text):
+    assert [run(server, GeneratedQuery(text)).sqlstate for server in servers] == ["", "0A000"]
+
+
+@pytest.mark.parametrize(
+    ("text", "pushed"),
+    [
+        ("SELECT n FROM readings WHERE time >= '1970-01-01 00:00:01.0004Z'", "Pushed time range: time >= 1001"),
+        ("SELECT n FROM readings WHERE time::date = '1970-01-05'", "Pushed time range"),
+        ("SELECT n FROM readings WHERE site = 'north'::varchar", "Pushed device filter: site IN ('north')"),
+        ("SELECT n FROM readings WHERE site ILIKE 'N%' AND meter ~ '1'", "Devices selected: 1"),
+        ("SELECT n FROM readings WHERE power > 2.5", "Pushed value ranges: power [2.5, inf]"),
+        ("SELECT site, avg(n), sum(big) FROM readings GROUP BY 1", "Pushed aggregates by site: rows, n (count, sum)"),
+        ("SELECT sum(n * 0.5), stddev(n) FROM readings", "Pushed aggregates: expressions over n"),
+        ("SELECT n FROM readings ORDER BY time DESC LIMIT 3", "Pushed early stop: after the newest 3 rows"),
+    ],
+)
+def test_conditions_and_aggregates_are_pushed_down(servers, text, pushed):
+    assert pushed in "\n".join(line for (line,) in servers[1].execute(f"EXPLAIN {text}"))
