@@ -89,3 +89,27 @@ def test_having_accepts_count_if_with_a_keep_argument(database: NaiveDatabase) -
 def test_count_time_with_group_by_level_is_rejected(database: NaiveDatabase) -> None:
     with pytest.raises(CallerError, match="group by level is not supported"):
         table(database, "SELECT count_time(*) FROM root.p.* GROUP BY LEVEL = 1")
+
+
+@pytest.mark.parametrize(
+    ("items", "expected"),
+    [
+        ("sum(e.w), sum(f.w)", (116,)),
+        ("sum(e.w), sum(f*.w)", (116,)),
+        ("sum(e.w), sum(*.w)", (116,)),  # e.w counts once
+        ("count(e.*), count(f.*)", (3,)),
+        ("sum(e.w) AS e, sum(*.w) AS total", (16, 116)),
+        ("sum(e.w) - sum(f.w)", (-84,)),
+    ],
+)
+def test_group_by_level_merges_items_with_one_name(database: NaiveDatabase, items: str, expected: Any) -> None:
+    database.create("root.p.f.w", DataType.INT32)
+    database.points["root.p.f.w"] = {20: 100}
+    ((_, *values),) = table(database, f"SELECT {items} FROM root.p GROUP BY LEVEL = 1")
+    assert tuple(dict.fromkeys(values)) == expected
+
+
+def test_group_by_level_rejects_different_expressions_with_one_name(database: NaiveDatabase) -> None:
+    database.create("root.p.f.w", DataType.INT32)
+    with pytest.raises(CallerError, match="name each with AS"):
+        table(database, "SELECT sum(e.w) + 1, sum(f.w) + 1 FROM root.p GROUP BY LEVEL = 1")

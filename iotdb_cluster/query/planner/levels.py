@@ -73,9 +73,13 @@ def compares_strings(query: Query, matched: FleetMatch) -> bool:
 
 def counts_twice(query: Query, context: QueryContext, matched: FleetMatch) -> bool:
     """Return whether two items that may be merged into one column match the same series."""
-    groups: dict[str, set[int]] = {}
-    for call in aggregate_calls(query) if context.dialect.query.selects_series else ():
-        groups.setdefault(call.name, set()).update(map(matched.paths.index, paths_of(call)))
+    groups: dict[tuple[str, bool], set[int]] = {}
+    by_series = context.dialect.query.selects_series
+    unnamed = structs.replace(query, items=tuple(item for item in query.items if not item.alias), having=None, order=())
+    for call in aggregate_calls(query if by_series else unnamed):
+        for path in paths_of(call):
+            has_starred_name = not by_series and _merges_measurements(query, context, path)
+            groups.setdefault((call.name, has_starred_name), set()).add(matched.paths.index(path))
     for merged in (merged for merged in groups.values() if len(merged) > 1):
         for measurement_set in interruptible(matched.fleet.sets):
             positions = [

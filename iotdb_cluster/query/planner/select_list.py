@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from iotdb_cluster.common.errors import CallerError
@@ -73,6 +73,30 @@ def level_name(path: str, levels: Sequence[int], last: str) -> str:
     """Return the path with `last` as its last node, and `*` for the others that are not at these levels."""
     nodes = split_path(path)[:-1]
     return join_path([*(node if level == 0 or level in levels else "*" for level, node in enumerate(nodes)), last])
+
+
+def merge_level_columns(
+    query: Query, context: QueryContext, columns: Sequence[ResultColumn], merge: NameMerger
+) -> list[ResultColumn]:
+    """Make the columns to which GROUP BY LEVEL gives the same name aggregate the series of all their select items.
+
+    Clients look columns up by name, so such columns cannot differ. Raises CallerError if they cannot be merged.
+    """
+    by_name: dict[str, list[ResultColumn]] = {}
+    for column in interruptible(columns):
+        if query.items[column.item].alias is None:
+            by_name.setdefault(column.name, []).append(column)
+    merged: dict[str, CompiledValue] = {}
+    for name, (first, *others) in interruptible(by_name.items()):
+        if all(other.value.leaves == first.value.leaves for other in others):
+            continue
+        expression = query.items[first.item].expression
+        if single_path(expression) is None:
+            raise invalid_query(f"GROUP BY LEVEL gives different columns the name {name}: name each with AS")
+        calls = [column.value.aggregate for column in (first, *others) if column.value.aggregate is not None]
+        members = [(value.series, "") for call in calls for value in call.arguments if value.series is not None]
+        (merged[name],) = compiler_for(lambda _: members, context, merge).values(expression)  # noqa: B023
+    return [replace(column, value=merged[column.name]) if column.name in merged else column for column in columns]
 
 
 # --- lists of series (`QueryOptions.selects_series`) ------------------------------------------------------------------

@@ -60,6 +60,7 @@ from iotdb_cluster.query.planner.select_list import (
     compiler_for,
     level_name,
     lists_series,
+    merge_level_columns,
     series_columns,
 )
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
@@ -421,6 +422,8 @@ def _compile_select(
         return cached
     by_series = context.dialect.query.selects_series and lists_series(query)
     columns = series_columns(query, context, find) if by_series else compile_columns(query, compiler)
+    if query.levels and not query.stored:
+        columns = merge_level_columns(query, context, columns, merge_by_level(query.levels))
     aggregation = is_aggregation(query)
     if (
         aggregation
