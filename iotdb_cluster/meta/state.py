@@ -205,6 +205,11 @@ class MetaState:
         """Return the database that contains a device or series, even if it is being dropped, or None."""
         return self._databases.at_or_above(path)
 
+    def live_database_of(self, path: str) -> DatabaseRecord | None:
+        """Return the database that contains a device or series, or None if there is none or it is being dropped."""
+        database = self._databases.at_or_above(path)
+        return None if database is None or database.dropping else database
+
     def database(self, identifier: int) -> DatabaseRecord | None:
         return self._databases.by_id(identifier)
 

@@ -174,8 +174,7 @@ class PrivilegeChecker:
 
     def needs_database(self, path: str) -> bool:
         """Return whether creating a series at this path may create a database, or re-create a dropped one."""
-        database = self._meta.state.database_of(path)
-        return database is None or database.dropping
+        return self._meta.state.live_database_of(path) is None
 
     def require_databases(self, session: Session, paths: Iterable[str]) -> None:
         """Raise 602 if creating these series would create a database that the user may not create."""

@@ -108,8 +108,8 @@ class RoutingContext:
         for pattern in patterns:
             if prefix and pattern.startswith(prefix):
                 continue
-            database = self.node.meta.state.database_of(pattern)
-            if database is None or database.dropping:
+            database = self.node.meta.state.live_database_of(pattern)
+            if database is None:
                 by_path |= {touched.path: touched for touched in self.catalog.databases_touched(read.parse(pattern))}
             else:
                 by_path[database.path], prefix = database_ref(database), f"{database.path}."

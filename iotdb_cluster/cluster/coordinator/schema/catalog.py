@@ -129,8 +129,8 @@ class SchemaCatalog:
         """Return a device's database, creating it if allowed. With `hidden`, the device may belong to a table."""
         if hidden and is_table_path(device):
             return self.table_storage(device)
-        record = self._node.meta.state.database_of(device)
-        if record is None or record.dropping:  # another node may have acknowledged the creation or the drop
+        record = self._node.meta.state.live_database_of(device)
+        if record is None:  # another node may have acknowledged the creation or the drop
             await self._node.meta.barrier(deadline)
             record = self._node.meta.state.database_of(device)
         if record is None:
