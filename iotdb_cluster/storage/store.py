@@ -754,7 +754,7 @@ class Store:
         durable = [tombstone for tombstone in shard.tombstones if tombstone.position <= shard.flushed]
         tombstones = active_tombstones(durable, infos.values())
         next_file = max(infos, default=0) + 1
-        state = ManifestState(shard.opened, shard.flushed, next_file, infos, tombstones)
+        state = ManifestState(shard.opened, shard.flushed, next_file, infos, tombstones, shard.state.before_move)
         reader = self._open_reader(shard, shard.files, ())
         name = posixpath.basename(shard.directory)
         return PinnedShard(name, shard.flushed, manifest_bytes(state), tuple(infos.values()), reader.close)

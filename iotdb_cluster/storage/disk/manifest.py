@@ -24,13 +24,22 @@ HEADER = struct.pack("<8sHxx", b"ITSMANIF", VERSION)
 
 @dataclass(slots=True)
 class ManifestState:
-    """The content of a shard's manifest: its positions, its files by number, and its tombstones."""
+    """The content of a shard's manifest: its positions, its files by number, and its tombstones.
+
+    `before_move` is the shard's `last_change` in the group from which it was moved, if that was recorded.
+    """
 
     opened: Position = (0, 0)
     flushed: Position = (0, 0)
     next_file: int = 1
     files: dict[int, FileInfo] = field(default_factory=dict)
     tombstones: list[Tombstone] = field(default_factory=list)
+    before_move: Position | None = None
+
+    @property
+    def last_change(self) -> Position:
+        """The position as of which the shard has its flushed content. Unlike `flushed`, it is kept by a slot move."""
+        return self.before_move if self.before_move and self.flushed == self.opened else self.flushed
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -41,6 +50,7 @@ class ManifestState:
             "next_file": self.next_file,
             "files": [_file_to_json(number, info) for number, info in self.files.items()],
             "tombstones": [tombstone.to_json() for tombstone in self.tombstones],
+            **({} if self.last_change == self.flushed else {"before_move": list(self.last_change)}),
         }
 
     def apply(self, record: dict[str, Any], directory: str) -> None:
@@ -49,6 +59,7 @@ class ManifestState:
             raise CorruptData(f"{directory}: a manifest record has the unknown kind {record['kind']!r}")
         self.opened = (record["opened"][0], record["opened"][1])
         self.flushed = (record["flushed"][0], record["flushed"][1])
+        self.before_move = (position[0], position[1]) if (position := record.get("before_move")) else None
         self.next_file = record["next_file"]
         for number in record.get("removed", ()):
             del self.files[number]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import threading
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from itertools import count
 from typing import NamedTuple
 
@@ -127,7 +128,7 @@ class Shard:
         if flushed is not None:
             tombstones, flushed_position = [*tombstones, *flushed.tombstones], max(flushed_position, flushed.high)
         kept = active_tombstones(tombstones, files.values()) if tombstones else []
-        return ManifestState(state.opened, flushed_position, state.next_file, files, kept)
+        return ManifestState(state.opened, flushed_position, state.next_file, files, kept, state.before_move)
 
     def memtables(self) -> list[Memtable]:
         """Return the sealed memtables and the active one, in write order."""
@@ -164,5 +165,5 @@ class Shard:
         with self.lock:
             state = self.state
             number = state.next_file
-            self.state = ManifestState(state.opened, state.flushed, number + 1, state.files, state.tombstones)
+            self.state = replace(state, next_file=number + 1)
             return number

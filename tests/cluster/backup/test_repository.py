@@ -54,6 +54,32 @@ def test_only_changed_shards_are_copied_after_compaction_restarts_and_a_leader_c
         }
 
 
+@pytest.mark.slow(seconds=2)
+def test_a_moved_shard_is_copied_again_only_if_it_changed_before_or_after_the_move() -> None:
+    def join(number: int) -> None:
+        plant.numbers.append(number)
+        plant.add(number)
+        plant.until(lambda: len(plant.state().groups) == number and plant.state().change is None)
+        assert any(machine.data.shards() for machine in plant.machines(number).values())
+
+    with Plant() as plant:
+        plant.write(range(12))
+        plant.job("backup")
+        stored = chunks(plant)
+        join(2)
+        plant.execute("FULL MERGE")
+        plant.restart_all()
+        plant.job("backup")
+        assert chunks(plant) == stored
+        plant.sql("DELETE FROM m WHERE site = 's1'")
+        plant.model = {key: value for key, value in plant.model.items() if key[1] != "s1"}
+        join(3)
+        snapshot, model = plant.job("backup")["snapshot"], plant.model
+        plant.write(range(12), 1)
+        plant.job("backup")
+        assert (plant.restored_rows(snapshot), plant.restored_rows()) == (model, plant.model)
+
+
 def test_a_copy_of_a_cluster_shares_no_shard_that_only_has_the_same_log_position() -> None:
     with Plant() as original:
         original.write([0])

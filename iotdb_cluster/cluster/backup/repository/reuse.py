@@ -67,7 +67,7 @@ class BaseSnapshot:
 
 
 def _shard_version(shard: ArchivedShard) -> Hashable:
-    return shard.id, directory_number(shard.directory) >> GENERATION_SHIFT, shard.state().flushed
+    return shard.id, directory_number(shard.directory) >> GENERATION_SHIFT, shard.state().last_change
 
 
 def _file_version(shard: ArchivedShard, info: FileInfo) -> Hashable:
