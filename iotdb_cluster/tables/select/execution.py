@@ -80,7 +80,8 @@ class TableQueryOptions:
 
     @property
     def calendar(self) -> Calendar:
-        return Calendar(self.times.zone, self.times.precision, self.dialect.is_postgres)
+        date_style = "MDY" if self.session is None else self.session.settings.get("datestyle", "MDY")
+        return Calendar(self.times.zone, self.times.precision, self.dialect.is_postgres, date_style[-3:])
 
     def workspace(self, statement: QueryText) -> Workspace:
         if self.parameters:

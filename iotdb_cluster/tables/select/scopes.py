@@ -40,6 +40,7 @@ class RelationField:
     qualifier: tuple[str, ...] = ()
     hidden: bool = False
     is_time: bool = False
+    is_system: bool = False  # a hidden column that an alias keeps and `alias.*` omits
 
     def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
         return self.qualifier[-len(qualifier) :] == qualifier if qualifier else not self.hidden

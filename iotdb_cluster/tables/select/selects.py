@@ -231,7 +231,7 @@ class SelectTranslator:
             if isinstance(star, exp.Star):
                 allow_only(star)
                 qualifier = qualifier_of(node) if isinstance(node, exp.Column) else ()
-                fields = [field for field in self._source.fields if field.belongs_to(qualifier)]
+                fields = [field for field in self._source.fields if field.belongs_to(qualifier) and not field.is_system]
                 if not fields:
                     raise semantic_error(f"{shorten('.'.join((*qualifier, '*')))} matches no table in FROM")
                 items += [_Item(field.label, field) for field in fields]

@@ -39,6 +39,7 @@ class Calendar:
     zone: tzinfo
     precision: str
     is_postgres: bool = False
+    date_order: str = "MDY"  # from DateStyle, for input such as 1/2/2025
 
     @property
     def per_second(self) -> int:

@@ -262,6 +262,7 @@ class _Translator:
             RelationField(label, field.value, qualifier, is_time=field.is_time)
             for field, label in zip(fields, labels, strict=True)
         ]
+        fields += [replace(field, qualifier=qualifier) for field in relation.fields if field.is_system]
         return replace(relation, fields=fields)
 
     def _scan(self, table: Table) -> Relation:

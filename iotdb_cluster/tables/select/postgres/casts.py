@@ -193,7 +193,7 @@ def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if text is not None and kind is INTERVAL:
         return constant(parse_interval(text), INTERVAL)
     if text is not None:
-        return convert(parse_input(text, kind, calendar.zone), target, calendar)
+        return convert(parse_input(text, kind, calendar.zone, calendar.date_order), target, calendar)
     if kind is BLOB:
         escapes = failure("a cast to bytea of text with backslashes is only supported for constants")
         return computed_value(bind(rf"CASE WHEN contains(v, '\') THEN {escapes} ELSE encode(v) END", v=value.sql), BLOB)

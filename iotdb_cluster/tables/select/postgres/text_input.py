@@ -53,14 +53,15 @@ _OTHER_TIME_FORMATS = re.compile(r"\d|now|today|tomorrow|yesterday|infinity|allb
 _BYTE_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
 
 
-def parse_input(text: str, kind: Type, zone: tzinfo) -> SqlValue:
+def parse_input(text: str, kind: Type, zone: tzinfo, date_order: str = "MDY") -> SqlValue:
     """Return the constant that a text denotes in a type other than an interval or array. Raises CallerError."""
     if kind is BLOB:
         return constant(_bytes(text), BLOB)
     word = text.strip(BLANKS).lower()
     if kind in (DATE, MICRO_TIMESTAMP, LOCAL_TIMESTAMP, TIME_OF_DAY):
         try:
-            return constant(_time("1970-01-01 00:00Z" if word == "epoch" else text.strip(BLANKS), kind, zone), kind)
+            iso_text = "1970-01-01 00:00Z" if word == "epoch" else _with_iso_date(text.strip(BLANKS), date_order)
+            return constant(_time(iso_text, kind, zone), kind)
         except (ValueError, OverflowError):
             raise semantic_error(f'date/time field value out of range: "{shorten(text)}"', "22008") from None
     if kind is BOOLEAN and word in (*TRUE_WORDS, *FALSE_WORDS):
@@ -104,16 +105,19 @@ def _invalid(text: str, kind: Type, sqlstate: str = "22P02") -> CallerError:
     return semantic_error(f'invalid input syntax for type {postgres_type(kind).sql_name}: "{shorten(text)}"', sqlstate)
 
 
-def _with_iso_date(text: str) -> str:
+def _with_iso_date(text: str, order: str) -> str:
     """Rewrite a leading date such as 3/9/2025, March 9, 2025 or 9-Mar-2025."""
     if parts := _YEAR_LAST.match(text):
-        month, day = (parts[2], parts[1]) if parts[2].isalpha() else (parts[1], parts[2])
+        if order == "YMD" and (parts[1] + parts[2]).isdigit():
+            raise ValueError(text)
+        is_day_first = parts[2].isalpha() or (order == "DMY" and parts[1].isdigit())
+        month, day = (parts[2], parts[1]) if is_day_first else (parts[1], parts[2])
         return f"{parts[3]}-{_MONTHS.get(month.lower(), month)}-{day}{text[parts.end() :]}"
     return text
 
 
 def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
-    parts = _DATE_TIME.fullmatch(_with_iso_date(text))
+    parts = _DATE_TIME.fullmatch(text)
     if parts is None or not (parts["hour"] if kind is TIME_OF_DAY else parts["year"] or parts["compact"]):
         if _OTHER_TIME_FORMATS.search(text):
             raise semantic_error(
