@@ -188,7 +188,7 @@ def test_slot_move_batches_are_limited_by_shards_and_bytes() -> None:
     slots = list(range(5_000))
     assert next_slot_batch(slots, {}) == tuple(range(MOVE_EMPTY_SLOTS_MAX))
     held = dict.fromkeys(range(4990), (1, 10))
-    assert next_slot_batch(slots, held) == tuple(range(4_990, 5_000))
+    assert next_slot_batch(slots, held) == (*range(MOVE_SHARDS_MAX), *range(4_990, 5_000))
     held = dict.fromkeys(slots, (1, 10))
     assert next_slot_batch(slots, held) == tuple(range(MOVE_SHARDS_MAX))
     assert next_slot_batch(slots, dict.fromkeys(slots, (1, MOVE_BYTES_MAX // 2))) == (0, 1)
