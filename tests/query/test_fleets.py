@@ -152,6 +152,7 @@ def test_multi_device_plans_match_series_by_series_plans(
     for module in (pushdown, part_rows, aggregation):
         monkeypatch.setattr(module, "SLICE_CELLS", 100)
     monkeypatch.setattr(aggregation, "SEPARATE_SERIES_MAX", 0)
+    monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.SORTED_ROWS_MIN", 1)
     for module in (pushdown, aggregation):
         monkeypatch.setattr(module, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
     assert_same(table(database, text), expected, text)

@@ -14,7 +14,7 @@ from hypothesis import strategies as some
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
-from iotdb_cluster.query.aggregation.device_states import StateCollector, segments_of
+from iotdb_cluster.query.aggregation.device_states import StateCollector, segments_of, sort_by_group
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
@@ -211,3 +211,20 @@ def test_device_rows_are_segmented_at_window_boundaries(gap: int, width: int, sc
             expected.setdefault((device, (time + 1_000) // width), []).append(time * scale)
     assert list(zip(devices.tolist(), numbers.tolist(), strict=True)) == list(expected)
     assert [part.tolist() for part in np.split(kept.times, bounds[1:-1])] == list(expected.values())
+
+
+@pytest.mark.parametrize("group_count", [1, 7])
+@pytest.mark.parametrize("widths", [(10,), (3, 11, 6)])
+def test_rows_of_short_windows_are_sorted_by_group_and_window(group_count: int, widths: tuple[int, ...]) -> None:
+    random = np.random.default_rng(group_count)
+    edges = np.cumsum(np.resize(widths, 300)) - 900
+    starts, ends, groups = edges[:-1], edges[1:] - 1, 3 * random.integers(0, group_count, 200)
+    by_device = [np.unique(random.integers(-400, 400, random.integers(1, 200))) for _ in range(100)]
+    rows = DeviceRows(np.arange(0, 200, 2), np.cumsum([0, *map(len, by_device)]), np.concatenate(by_device), [])
+    expected: dict[int, list[int]] = {}
+    for row, (device, time) in enumerate(zip(rows.devices.repeat(np.diff(rows.starts)), rows.times, strict=True)):
+        expected.setdefault(groups[device] * len(starts) + np.count_nonzero(ends < time), []).append(row)
+    order, bounds, keys = sort_by_group(rows, groups, starts, ends)
+    runs = [run.tolist() for run in np.split(order, bounds[1:-1])]
+    assert list(zip(keys.tolist(), runs, strict=True)) == sorted(expected.items())
+    assert sort_by_group(rows, groups, starts, ends - 1) is None  # some rows are between the windows

@@ -197,6 +197,7 @@ def test_statistics_and_redundant_conditions_change_no_result(seed: int, monkeyp
     for name, limit in SMALL_LIMITS.items():
         monkeypatch.setattr(f"iotdb_cluster.storage.{name}", limit)
     monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.BISECTED_ROWS_MIN", 4)
+    monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.SORTED_ROWS_MIN", 1)
     with Trial(seed, nodes=1, replication=1, partition_interval_ms=SHARD_TICKS * TICK) as trial:
         history = History(trial, seed)
         for change in (history.load, history.disturb, history.compact_and_expire):

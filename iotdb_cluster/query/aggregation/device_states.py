@@ -14,6 +14,9 @@ from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import StateKind, States, concat_states, merge_states
 
 BISECTED_ROWS_MIN = 16  # from this many rows per device and window, window edges are found by binary search
+SORTED_ROWS_MIN = 4_096  # smaller slices are not sorted by group and window
+SORTED_SEGMENT_ROWS_MAX = 24  # with more rows per device and window, merging their states is cheaper than sorting rows
+SORTED_KEYS_MAX = 1 << 16  # numpy sorts 16-bit integers in linear time
 UNREDUCED_BYTES = 4 << 20  # states are collected up to this size before they are first reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece
 
@@ -115,6 +118,44 @@ def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> 
     bounds = np.flatnonzero(marks)
     devices = np.repeat(rows.devices, np.diff(np.searchsorted(bounds, rows.starts)))
     return WindowSegments(rows, bounds, devices, windows[bounds[:-1]])
+
+
+class GroupRuns(NamedTuple):
+    """Rows sorted by key (group * windows + window): the rows `order[bounds[i]:bounds[i + 1]]` have `keys[i]`."""
+
+    order: Int64Array
+    bounds: Int64Array
+    keys: Int64Array
+
+
+def sort_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends: Int64Array) -> GroupRuns | None:
+    """Sort rows by group and window, or return None if a state per device and window is cheaper.
+
+    `groups` has the group of each device. The requirements of `segments_of` apply. A run is not in time order.
+    """
+    if len(starts) == 1 or len(rows) < SORTED_ROWS_MIN:
+        return None
+    firsts = ends.searchsorted(rows.times[rows.starts[:-1]])
+    stops = ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1
+    segment_count = min(int((stops - firsts).sum()), len(rows))
+    if segment_count * SORTED_SEGMENT_ROWS_MAX < len(rows):
+        return None
+    first, stop = int(firsts.min()), int(stops.max())
+    present, ranks = np.unique(groups[rows.devices], return_inverse=True)
+    width = stop - first
+    has_gaps = (starts[first + 1 : stop] - 1 != ends[first : stop - 1]).any() or rows.times.min() < starts[first]
+    if has_gaps or len(present) * width > min(SORTED_KEYS_MAX, segment_count // 2):
+        return None
+    local_keys = _window_indexes(rows.times, starts.item(first), ends[first:stop]).astype(np.uint16)
+    if len(present) > 1:
+        local_keys += (ranks * width).astype(np.uint16).repeat(np.diff(rows.starts))
+    order = local_keys.argsort(kind="stable")
+    bounds = np.append(
+        local_keys.searchsorted(np.arange(len(present) * width, dtype=np.uint16), sorter=order), len(rows)
+    )
+    (filled,) = np.diff(bounds).nonzero()
+    keys = present[filled // width] * len(starts) + filled % width + first
+    return GroupRuns(order, np.append(bounds[filled], len(rows)), keys)
 
 
 # --- merging ----------------------------------------------------------------------------------------------------------

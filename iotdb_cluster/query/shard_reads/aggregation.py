@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice, product
 
 import numpy as np
@@ -10,7 +10,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, WindowSegments, segments_of
+from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.sets import names_at
 from iotdb_cluster.query.expressions.serialization import expression_from_json
@@ -27,6 +27,7 @@ from iotdb_cluster.query.shard_reads.rows import (
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import (
+    DeviceRows,
     DeviceTotals,
     ScanCounters,
     ShardReader,
@@ -45,6 +46,8 @@ CACHED_TOTALS_MAX = 128  # series times shards whose cached totals are looked up
 CACHED_DEVICES_MAX = 8  # with more, filling that cache would cost much more than one scan
 BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
 BLOCK_STATE_BYTES = 270  # working memory for each such state
+
+_Compute = Callable[[Int64Array, Sequence[Column]], Sequence[Column]]
 
 
 def aggregate(
@@ -95,7 +98,7 @@ class _Aggregation:
 
     def _add_rows(self, part: DevicePart) -> None:
         """Aggregate a part by scanning its rows."""
-        request, groups = self._request, groups_of(part)
+        groups = groups_of(part)
         compute = computed_columns(part) if part.computed else None
         for rows in part_rows(
             self._shards,
@@ -105,22 +108,26 @@ class _Aggregation:
             presence_only=_presence_only(part),
             counters=self._counters,
         ):
-            segments = segments_of(rows, request.starts, request.ends)
-            computed = compute(segments.rows.times, segments.rows.columns) if compute and len(segments.rows) else []
-            self._reduce(part, groups, segments, computed)
+            self._reduce(part, groups, rows, compute)
 
-    def _reduce(
-        self, part: DevicePart, groups: Int64Array, segments: WindowSegments, computed: Sequence[Column] = ()
-    ) -> None:
-        rows, bounds, devices, windows = segments
+    def _reduce(self, part: DevicePart, groups: Int64Array, rows: DeviceRows, compute: _Compute | None = None) -> None:
+        """Add the states of one slice of a scan."""
+        request = self._request
+        runs = None if request.with_times else sort_by_group(rows, groups, request.starts, request.ends)
+        if runs is None:
+            rows, bounds, devices, windows = segments_of(rows, request.starts, request.ends)
+            keys = groups[devices] * self._window_count + windows
+        else:
+            _, bounds, keys = runs
         if not len(rows):
             return
-        keys, times = groups[devices] * self._window_count + windows, rows.times if self._request.with_times else None
+        times = rows.times if request.with_times else None
         if times is None and len(begin := run_starts(keys)) < len(keys):  # adjacent devices of one group are one run
             bounds, keys = np.append(bounds[begin], bounds[-1]), keys[begin]
-        columns = [*rows.columns, *computed]
+        columns = [*rows.columns, *(compute(rows.times, rows.columns) if compute else ())]
         for position, needs, output_index in interruptible(part.outputs):
-            states = reduce_points(times, columns[position], bounds, keys + output_index * self._window_count, needs)
+            column = columns[position] if runs is None else columns[position][runs.order]
+            states = reduce_points(times, column, bounds, keys + output_index * self._window_count, needs)
             self.collector.add((states.partials.type, needs), states)
 
     def _add_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
@@ -151,8 +158,7 @@ class _Aggregation:
             for piece in interruptible(summary):
                 if not isinstance(piece, DeviceTotals):
                     reservation.resize(slice_bytes(piece))
-                    rows = round_rows(piece, part, presence_only)
-                    self._reduce(part, groups, segments_of(rows, request.starts, request.ends))
+                    self._reduce(part, groups, round_rows(piece, part, presence_only))
                     continue
                 keys = groups[piece.devices] * self._window_count + piece.windows + expired
                 if not piece.blocks:
