@@ -57,6 +57,8 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
         yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
     if scan.rows_each:
         yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
+    if scan.top is not None:
+        yield f"Pushed limit: top {scan.top.rows} rows"
     if (limit := scan.limit) is not None:
         end, counted = "newest" if limit.newest else "oldest", "rows" if limit.bins is None else "groups"
         yield f"Pushed early stop: after the {end} {limit.rows} {counted}"

@@ -1,4 +1,4 @@
-"""Builds the fragment of a scan from its pushed filters and aggregates."""
+"""Builds the fragment of a scan from its pushed filters, limit and aggregates."""
 
 from __future__ import annotations
 
@@ -19,13 +19,14 @@ SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Fragment | None:
     """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
     reduction = scan.reduction
-    if reduction is None and not scan.filters:
+    if reduction is None and scan.top is None and not scan.filters:
         return None
     body = f"FROM {INPUT}" + (f" WHERE {' AND '.join(test.sql for test in scan.filters)}" if scan.filters else "")
     if reduction is None:
         time = next(name for name, column in scan.columns.items() if column.category is Category.TIME)
         fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
         sql, outputs = f"SELECT {', '.join((DEVICE, time, *fields))} {body}", {TIME: TIMESTAMP, **fields}
+        sql += "" if scan.top is None else f"{scan.top.order_by} LIMIT {scan.top.rows}"
     else:
         keys = [DEVICE, *(f"{key} AS {name}" for key, name in reduction.keys.items())]
         body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"

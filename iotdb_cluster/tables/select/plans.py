@@ -59,6 +59,14 @@ class TimeLimit:
     labels: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class TopRows:
+    """A LIMIT pushed into a fragment: each run returns its first `rows` rows under the clause `order_by`."""
+
+    order_by: str
+    rows: int
+
+
 @dataclass(slots=True)
 class StateScanPlan:
     """A scan that returns the aggregation states of plain columns, by group of devices and window.
@@ -110,7 +118,7 @@ class ScanPlan:
 
     `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
     of each scan in `joined_on_time` also applies to this one. For `rows_each` and `rows_max`, see `scans.RowScan`.
-    `fragment` is built last, from `filters`, `bounds` and `reduction`; it excludes `partials`.
+    `fragment` is built last, from `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
     """
 
     name: str
@@ -124,6 +132,7 @@ class ScanPlan:
     rows_each: int = 0
     rows_max: int = 0
     limit: TimeLimit | None = None
+    top: TopRows | None = None
     bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
     filters: list[RowPredicate] = field(default_factory=list)
     partials: StateScanPlan | None = None

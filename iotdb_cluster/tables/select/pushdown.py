@@ -15,12 +15,13 @@ from iotdb_cluster.tables.select.expressions import COMPARISONS
 from iotdb_cluster.tables.select.fragment_sql import fragment_of
 from iotdb_cluster.tables.select.operators import narrow_bounds
 from iotdb_cluster.tables.select.parser import Conversion, Operator
-from iotdb_cluster.tables.select.plans import DevicePredicate, RowPredicate, ScanPlan, TimeLimit
-from iotdb_cluster.tables.select.scopes import ColumnOrigin, OrderTerm, Relation, Workspace
+from iotdb_cluster.tables.select.plans import DevicePredicate, RowPredicate, ScanPlan, TimeLimit, TopRows
+from iotdb_cluster.tables.select.scopes import ColumnOrigin, OrderTerm, Relation, Workspace, order_by
 from iotdb_cluster.tables.select.types import SQL_TYPES
-from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
+from iotdb_cluster.tables.select.values import SqlValue, is_volatile, names_in, substitute
 
 ROWS_EACH_MAX = 100_000  # a larger LIMIT is not applied to each device
+TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
 BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, per scan
 
@@ -142,7 +143,14 @@ def push_limit(
     """Read only the rows that can be among the first `rows` in this order, given the coordinator's conditions."""
     scan, rows = source.scan, max(rows, 1)
     key = next((key for key in order if not is_per_device(key.sql, source.origins)), None)
-    if scan is None or (key is not None and not (key.sql in source.origins and source.origins[key.sql].is_time)):
+    if scan is None:
+        return
+    if key is not None and not (key.sql in source.origins and source.origins[key.sql].is_time):
+        clause = order_by([term for term in order if names_in(term.sql)])  # a constant would be read as a position
+        is_portable = all(is_local(term.sql, source) and not is_volatile(term.sql) for term in order)
+        is_small = rows <= TOP_ROWS_MAX and len(clause) <= FRAGMENT_CHARS_MAX
+        if workspace.push_fragments and is_portable and is_small and not remaining:
+            scan.top = TopRows(clause, rows)
         return
     newest = key is not None and key.descending
     if rows <= ROWS_EACH_MAX and keeps_whole_devices(source, remaining):

@@ -60,6 +60,7 @@ PLANS = {
     "SELECT date_bin(1h, time), site, count(d) FROM m GROUP BY 1, 2 ORDER BY 1 DESC LIMIT 5": [
         "early stop: after the newest 5 groups", "aggregates by site, 3600000ms window: rows, d (count)",
     ],
+    "SELECT i FROM m ORDER BY d DESC LIMIT 2 OFFSET 1": ["columns: i, d", "limit: top 3 rows"],
     "SELECT DISTINCT site FROM m": ["latest values: time"],
     "SELECT min(time), max(time) FROM m": ["earliest and latest values: time"],
     "SELECT site, b, stddev(p) FROM (SELECT *, d * f AS p FROM m) GROUP BY 1, 2": [
@@ -92,6 +93,15 @@ def test_explain_shows_what_is_pushed_down(db: MemoryTables, text):
     header, lines = db.query(f"EXPLAIN {text}")
     assert header == ["distribution plan:TEXT"]
     assert [line.removeprefix("  Pushed ") for (line,) in lines if "Pushed" in line] == PLANS[text]
+
+
+@pytest.mark.parametrize(
+    "order", ["d DESC", "d NULLS FIRST", "site DESC, abs(i)", "nine, f", "d + (SELECT max(i) FROM n)"]
+)
+@pytest.mark.parametrize("condition", ["true", "l > 0", "i IN (SELECT i FROM n)", "diff(i) > 0"])
+def test_top_rows_are_the_first_rows_of_the_whole_result(db: MemoryTables, order, condition):
+    text = f"SELECT time, site, unit, 9 AS nine FROM m WHERE {condition} ORDER BY {order}, time, site, unit"
+    assert db.query(f"{text} LIMIT 4 OFFSET 2")[1] == db.query(text, pushdown=False)[1][2:6] != []
 
 
 CHART_ROWS = [(-3, "a", 1), (4, "a", 2), (5, "a", 5), (14, "a", None), (25, "a", 7), (6, "b", 9)]
