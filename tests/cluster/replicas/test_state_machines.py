@@ -320,6 +320,10 @@ class CheckpointHarness:
             log=SimpleNamespace(
                 submit=lambda records, _: self.submitted.extend(records),
                 bytes_pinned=lambda: 0,
+                bytes_written=0,
+                has_grown=False,
+                pins_old_segment=lambda _: False,
+                shrink=lambda: None,
                 pins=lambda: self.pins,
             ),
             machines=machines,
