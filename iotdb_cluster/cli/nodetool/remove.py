@@ -36,6 +36,7 @@ CONNECT_TIMEOUT_MS = 2_000
 LEAVE_TIMEOUT_MS = 20_000
 REQUEST_TIMEOUT_MS = 5_000
 POLL_S = 0.5
+STALLED_S = 2.0  # after this long without progress, show what the removal is waiting for
 SILENCE_S_MAX = 60.0  # give up if no member responds for this long
 DEFAULT_TIMEOUT_S = 86_400.0
 
@@ -188,7 +189,7 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
 async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str, Any]], timeout_s: float) -> int:
     """Print the progress of a removal until it completes or times out. Return the exit code."""
     started_at = last_response_at = time.monotonic()
-    last_line = ""
+    last_line, last_work_left, progressed_at = "", None, started_at
     while True:
         now = time.monotonic()
         try:
@@ -201,7 +202,9 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str,
                         "ms)"
                     )
                 return DONE
-            line = _progress_line(status)
+            if (work_left := (status["slots_left"], status.get("bytes_left"))) != last_work_left:
+                last_work_left, progressed_at = work_left, now
+            line = _stalled_line(status) if now - progressed_at > STALLED_S else format_work_left(status)
             if line != last_line:
                 last_line = line
                 print(line, flush=True)
@@ -219,7 +222,7 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str,
         await asyncio.sleep(POLL_S)
 
 
-def _progress_line(status: dict[str, Any]) -> str:
+def _stalled_line(status: dict[str, Any]) -> str:
     parts = [format_work_left(status)]
     if status["steps"]:
         parts.append(f"next: {status['steps'][0]}")

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeAlias
@@ -49,6 +50,8 @@ QUICK_ROUND_MS, QUICK_ROUNDS = 40, 15  # the rounds after a change of members, w
 CALL_TIMEOUT_MS = 2_000
 STEP_TIMEOUT_MS = 5_000
 LAG_ENTRIES_MAX = 256  # a learner may be promoted while it lacks this many entries, which it receives quickly
+
+_NUMBER = re.compile(r"[0-9]+")  # a wait is not logged again just because a count has changed
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +129,7 @@ class Reconfiguration:
         for group_id in [group_id for group_id in self._waiting if group_id not in steps]:
             del self._waiting[group_id]
         for group_id, reason in zip(steps, await asyncio.gather(*steps.values()), strict=True):
-            if reason and self._waiting.get(group_id) != reason:
+            if reason and _NUMBER.sub("", self._waiting.get(group_id, "")) != _NUMBER.sub("", reason):
                 logger.info("group %d: reconfiguration is waiting: %s", group_id, reason)
             if reason:
                 self._waiting[group_id] = reason
