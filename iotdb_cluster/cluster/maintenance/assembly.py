@@ -60,7 +60,13 @@ class Maintenance:
             receiver.forget,
             checkpointer.forget,
         )
-        leadership = Leadership(node.world, node.driver, node.id, admission.lacks_space, gossip.has_applied, is_leaving)
+
+        def is_moving(group_id: int) -> bool:
+            return any(group_id in (move.source, move.target) for move in node.meta.state.moves)
+
+        leadership = Leadership(
+            node.world, node.driver, node.id, admission.lacks_space, gossip.has_applied, is_leaving, is_moving
+        )
         expiry = Expiry(node, gossip, checkpointer)
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]

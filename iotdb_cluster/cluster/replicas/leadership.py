@@ -9,7 +9,7 @@ preferred, since writes and strong reads would wait for that.
 Otherwise a group's header should lead it, which balances the leaders. This is not urgent: the header must have been
 reachable for `STEADY_MS` and have applied nearly all entries, the group must have had its leader for `STEADY_MS`, and
 the last attempt must be `RETRY_MS` ago. Each round transfers at most one such group, so that a returning node takes
-over its groups one by one.
+over its groups one by one. A group keeps its leader during a slot move, which a new leader might have to repeat.
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ class Leadership:
     """Transfers leadership of groups that this node should not lead.
 
     `lacks_space(node)` returns whether a node is low on disk space, `has_applied(node, group)` whether it has applied
-    nearly all of a group's log, and `is_leaving(group, replica)` whether a replica is about to be removed.
+    nearly all of a group's log, `is_leaving(group, replica)` whether a replica is about to be removed, and
+    `is_moving(group)` whether a group is the source or target of a slot move.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Leadership:
         lacks_space: Callable[[int], bool],
         has_applied: Callable[[int, int], bool],
         is_leaving: Callable[[int, int], bool] = lambda *_: False,
+        is_moving: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self._world = world
         self._driver = driver
@@ -65,6 +67,7 @@ class Leadership:
         self._lacks_space = lacks_space
         self._has_applied = has_applied
         self._is_leaving = is_leaving
+        self._is_moving = is_moving
         self._tenures: dict[int, _Tenure] = {}
         self._reachable_since_ms: dict[int, float] = {}
         self._low_disk_since_ms: float | None = None  # since when this node has been low on disk space
@@ -93,7 +96,7 @@ class Leadership:
             if not group.id or group.raw.transferee:
                 continue
             target = self._best_successor(group) if disk_is_low or self._is_leaving(group.id, group.replica) else 0
-            if not target and not offered:
+            if not target and not offered and not self._is_moving(group.id):
                 target = self._ready_header(group, tenure, now)
                 if target:
                     offered, tenure.offered_ms = True, now

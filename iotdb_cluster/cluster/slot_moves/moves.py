@@ -190,33 +190,35 @@ class SlotMoves:
         """Raise CallerError unless a majority of the target's voters has the files of the move's READY log entry.
 
         READY may come from an attempt that timed out, or from the previous leader, and may have been committed after
-        new rounds had begun. Then the move waits here until the source's fence times out.
+        new rounds had begun. If that has left a majority without the files, the move is cancelled.
         """
         imported = self._node.machines[move.target].data.imports().get(move.id)
         ready = None if imported is None else imported.ready
         request = messages.StagedMove(move.target, move.id, group.applied)
 
-        async def has_files(node: int) -> bool:
+        async def has_files(node: int) -> bool | None:
             try:
                 staged = await self._node.send(node, messages.MOVE_STAGED, request, STEP_MS)
             except CallerError as error:
                 logger.info("move %d: cannot check the staged files of node %d: %s", move.id, node, error.message)
-                return False
+                return None
             return ready is not None and staged == ready
 
         nodes = group.voter_nodes()
         checks = [asyncio.get_running_loop().create_task(has_files(node)) for node in nodes]
-        count = 0
+        outcomes: list[bool | None] = []
         try:
             for completed in asyncio.as_completed(checks):
-                count += await completed
-                if 2 * count > len(nodes):
+                outcomes.append(await completed)
+                if 2 * outcomes.count(True) > len(nodes):
                     return
         finally:
             await cancel_and_wait(*checks)
+        if 2 * outcomes.count(False) >= len(nodes):  # clients need not wait for the fence to time out
+            await self._decide(move, "giver")
         raise CallerError(
             Status.PARTITION_NOT_READY,
-            f"only {count} of {len(nodes)} voters have the files: the slots will stay with the source",
+            f"only {outcomes.count(True)} of {len(nodes)} voters have the files: the slots will stay with the source",
         )
 
     async def _hand_over(self, move: Move, group: RaftGroup, progress: MoveProgress) -> bool:

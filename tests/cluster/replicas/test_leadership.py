@@ -26,6 +26,7 @@ class Balancers:
         self.moves: list[tuple[int, int]] = []
         self.tasks: dict[int, asyncio.Task[None]] = {}
         self.behind: set[tuple[int, int]] = set()  # (node, group) pairs with an apply backlog
+        self.moving: set[int] = set()  # groups with a slot move
         cluster.leader_changed = self.changed
 
     def changed(self, node: int, group: RaftGroup) -> None:
@@ -39,6 +40,7 @@ class Balancers:
             node,
             lambda _: False,
             lambda *replica: replica not in self.behind,
+            is_moving=self.moving.__contains__,
         )
         balancer.header_of = lambda group: group.id - 6  # type: ignore[method-assign]
         self.tasks[node] = asyncio.create_task(balancer.run())
@@ -88,7 +90,7 @@ def test_leadership_balances_across_nodes_and_stays_stable(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_leadership_is_not_transferred_to_a_replica_with_an_apply_backlog(seed: int) -> None:
+def test_leadership_is_not_transferred_during_an_apply_backlog_or_a_slot_move(seed: int) -> None:
     async def main() -> None:
         cluster = RaftCluster(seed, group_count=3)
         balancers = Balancers(cluster)
@@ -102,6 +104,10 @@ def test_leadership_is_not_transferred_to_a_replica_with_an_apply_backlog(seed: 
         await asyncio.sleep(2 * STEADY_S)
         assert balancers.leaders() == {7: leader, 8: 2, 9: 3}
         balancers.behind.clear()
+        balancers.moving.add(7)
+        await asyncio.sleep(2)
+        assert balancers.leaders()[7] == leader
+        balancers.moving.clear()
         await asyncio.sleep(2)
         assert balancers.leaders() == {7: 1, 8: 2, 9: 3}
         await balancers.end()
