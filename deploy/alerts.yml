@@ -93,13 +93,22 @@ groups:
             Every insert waits for a log sync. `iotdb doctor` measures the disk; consider a faster one for wal_dir.
 
       - alert: IotdbBackupOld
-        expr: min without (instance) (iotdb_backup_age_seconds) > 26 * 3600
+        expr: min without (instance) (iotdb_backup_age_seconds) > 26 * 3600 < +Inf
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "The cluster has had no successful backup for over a day"
           description: >-
-            `journalctl -u iotdb-backup` shows why the scheduled backup failed. docs/backup.md explains how to set it up.
+            `journalctl -u iotdb-backup` shows why the scheduled backup failed.
+
+      - alert: IotdbBackupMissing
+        expr: min without (instance) (iotdb_backup_age_seconds) == +Inf
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has never been backed up"
+          description: >-
+            docs/backup.md explains how to schedule backups. Remove this rule if the cluster needs none.
 
       - alert: IotdbClockWrong
         expr: abs(iotdb_clock_offset_seconds) > 1
