@@ -11,11 +11,12 @@ from typing import Any
 import click
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.cli.nodetool.sizes import format_size
 from iotdb_cluster.server.exit_codes import REFUSED
 
 POLL_S = 0.2
 POLL_TIMEOUT_S = 60.0
+CANCEL_TIMEOUT_S = 600.0  # the job waits for its running transfers
 LISTING_TIMEOUT_S = 600.0
 CONTENT_TIMEOUT_S = 3_600.0  # the digest reads all data
 _RESTORED = {
@@ -46,10 +47,6 @@ def _require_one_location(options: dict[str, Any]) -> None:
         raise click.UsageError("give either DIRECTORY or --repository")
 
 
-def _size(size: int) -> str:
-    return f"{size / MIB:.1f} MiB"
-
-
 @click.command()
 @click.argument("directory", required=False)
 @_repository_option()
@@ -57,12 +54,16 @@ def _size(size: int) -> str:
 def backup(client: NodetoolClient, /, **options: Any) -> None:
     """Add a snapshot to a repository, or back up to a new directory on the connected node"""
     _require_one_location(options)
-    result = _run_job(client, "backup", options)
+    _run_job(client, "backup", options)
+
+
+def _backup_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
     groups = "1 group" if result["groups"] == 1 else f"{result['groups']} groups"
-    lines = [f"backup of {groups}, {_size(result['bytes'])}, in {options['directory'] or options['repository']}"]
+    location = arguments.get("repository") or result["directory"]
+    lines = [f"backup of {groups}, {format_size(result['bytes'])}, in {location}"]
     if "snapshot" in result:
-        lines.append(f"snapshot {result['snapshot']} added {_size(result['added_bytes'])}")
-    client.show(result, lines)
+        lines.append(f"snapshot {result['snapshot']} added {format_size(result['added_bytes'])}")
+    return lines
 
 
 @click.command()
@@ -75,7 +76,9 @@ def backups(client: NodetoolClient, repository: str) -> None:
     lines = [row("Snapshot", "Taken (UTC)", "Cluster", "Size", "Added")]
     for item in response.get("snapshots", ()):
         taken = f"{datetime.fromtimestamp(item['taken_ms'] // 1000, UTC):%Y-%m-%d %H:%M:%S}"
-        lines.append(row(item["id"], taken, item["cluster_id"], _size(item["bytes"]), _size(item["added_bytes"])))
+        lines.append(
+            row(item["id"], taken, item["cluster_id"], format_size(item["bytes"]), format_size(item["added_bytes"]))
+        )
     client.show(response, lines + [f"{name}  corrupt" for name in response.get("corrupt_snapshots", ())])
 
 
@@ -85,18 +88,18 @@ def backups(client: NodetoolClient, repository: str) -> None:
 @click.pass_obj
 def verify(client: NodetoolClient, /, **options: Any) -> None:
     """Read the snapshots of a backup repository and report missing or corrupt objects"""
-    result = _run_job(client, "verify", options)
+    _run_job(client, "verify", options)
+
+
+def _verify_report(result: dict[str, Any], _arguments: dict[str, Any]) -> list[str]:
     lines = [
         *result["problems"],
         *(f"snapshot {name} cannot be restored in full" for name in result["corrupt_snapshots"]),
     ]
     outcome = "all intact" if result["ok"] else f"{result['problem_count']} missing or corrupt"
-    lines.append(
-        f"verified {result['snapshots']} snapshots, {result['objects']} objects, {_size(result['bytes'])}: {outcome}"
-    )
-    client.show(result, lines)
-    if not result["ok"]:
-        sys.exit(REFUSED)
+    size = format_size(result["bytes"])
+    lines.append(f"verified {result['snapshots']} snapshots, {result['objects']} objects, {size}: {outcome}")
+    return lines
 
 
 @click.command()
@@ -111,13 +114,15 @@ def verify(client: NodetoolClient, /, **options: Any) -> None:
 @click.pass_obj
 def prune(client: NodetoolClient, /, **options: Any) -> None:
     """Remove old snapshots and unused objects from a backup repository"""
-    result = _run_job(client, "prune", options)
-    verb = "would remove" if options["dry_run"] else "removed"
+    _run_job(client, "prune", options)
+
+
+def _prune_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
+    verb = "would remove" if arguments.get("dry_run") else "removed"
     lines = [f"{verb} snapshot {name}" for name in result["removed"]]
-    lines.append(
-        f"{verb} {result['objects']} objects, {_size(result['freed_bytes'])}; snapshots kept: {len(result['kept'])}"
-    )
-    client.show(result, lines)
+    size = format_size(result["freed_bytes"])
+    lines.append(f"{verb} {result['objects']} objects, {size}; snapshots kept: {len(result['kept'])}")
+    return lines
 
 
 @click.command()
@@ -141,8 +146,12 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     _require_one_location(options)
     if options["snapshot"] and not options["repository"]:
         raise click.UsageError("--snapshot needs --repository")
-    result = _run_job(client, "restore", options)
-    subject = ", ".join(result.get("restored", ())) or f"{result.get('storage_groups')} databases"
+    _run_job(client, "restore", options)
+
+
+def _restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
+    database = arguments.get("new_database") or arguments.get("database")
+    subject = ", ".join(result.get("restored", ())) or database or f"{result.get('storage_groups')} databases"
     lines = [
         f"restored {subject}, {result.get('series')} series, "
         f"{result.get('points')} points; content matches the backup: {'yes' if result.get('equal') else 'NO'}"
@@ -159,7 +168,9 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
         names = ", ".join(skipped) + (f" and {more} more" if more else "")
         lines.append(f"skipped because they were created or deleted during the backup: {names}")
         lines.append("everything else written before the backup began is restored; send later writes again")
-    client.show(result, lines)
+    if views := result.get("stopped_views"):
+        lines.append(f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(views)}")
+    return lines
 
 
 @click.command()
@@ -170,14 +181,31 @@ def content(client: NodetoolClient) -> None:
     client.show(response, [f"{digest}  {path}" for path, digest in sorted(response.get("storage_groups", {}).items())])
 
 
-COMMANDS = (backup, backups, verify, prune, restore, content)
+@click.command()
+@click.option("--cancel", is_flag=True, help="Stop the running job instead.")
+@click.pass_obj
+def job(client: NodetoolClient, cancel: bool) -> None:
+    """Follow or cancel the connected node's latest backup, restore, verify or prune"""
+    state = client("cancel-job", timeout_s=CANCEL_TIMEOUT_S) if cancel else client("job")
+    if cancel and state.get("failure"):
+        client.show(state, [f"cancelled the {state['name']}"])
+    else:
+        _follow_job(client, state, state.get("arguments", {}))
 
 
-def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> dict[str, Any]:
-    """Start a job on the node, show its progress and return its result. Exit with code 3 if it fails."""
+COMMANDS = (backup, backups, verify, prune, restore, job, content)
+_REPORTS = {"backup": _backup_report, "verify": _verify_report, "prune": _prune_report, "restore": _restore_report}
+
+
+def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> None:
+    arguments = {name: value for name, value in options.items() if value}
+    _follow_job(client, client(command, **arguments), arguments)
+
+
+def _follow_job(client: NodetoolClient, state: dict[str, Any], arguments: dict[str, Any]) -> None:
+    """Show a job's progress and then its result. Exit with code 3 if it fails or finds corrupt data."""
     from iotdb_cluster.cli.nodetool.job_progress import progress_display  # slow to load
 
-    state = client(command, **{name: value for name, value in options.items() if value})
     if state.get("forming"):
         client.show(state, [])
         sys.exit(REFUSED)
@@ -187,8 +215,8 @@ def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> d
             if state["total"]:  # a job has no total before its first phase
                 display.show(state)
             time.sleep(POLL_S)
-            state = client("job", timeout_s=POLL_TIMEOUT_S)
-            if state["job"] != job_id:
+            state = client("job", job=job_id, timeout_s=POLL_TIMEOUT_S)
+            if state["job"] != job_id:  # older nodes report only their latest job
                 click.echo(
                     f"error: another {state['name']} has started since, so the result of this one is unknown", err=True
                 )
@@ -196,4 +224,6 @@ def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> d
     if state["failure"]:
         click.echo(f"error: {state['failure']}", err=True)
         sys.exit(REFUSED)
-    return dict(state["result"])
+    client.show(state["result"], _REPORTS[state["name"]](state["result"], arguments))
+    if not state["result"].get("ok", True):
+        sys.exit(REFUSED)

@@ -18,6 +18,8 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
+from iotdb_cluster.cli.nodetool.sizes import format_size
+
 LINE_INTERVAL_S = 3.0  # if the output is not a terminal
 
 
@@ -43,7 +45,9 @@ class _LineDisplay:
         phase, now = str(state["phase"]), time.monotonic()
         if not self._quiet and (phase != self._last[0] or now - self._last[1] >= LINE_INTERVAL_S):
             self._last = (phase, now)
-            click.echo(f"{phase}: {state['done']} of {state['total']} {state['unit']}", err=True)
+            done, total, unit = state["done"], state["total"], state["unit"]
+            amount = f"{format_size(done)} of {format_size(total)}" if unit == "bytes" else f"{done} of {total} {unit}"
+            click.echo(f"{phase}: {amount}", err=True)
 
 
 class _BarDisplay:

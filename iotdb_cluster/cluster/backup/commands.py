@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import count
 from typing import Any, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.backup.archive import Archive
@@ -15,7 +17,7 @@ from iotdb_cluster.cluster.backup.jobs import Job, JobRunner
 from iotdb_cluster.cluster.backup.repository.layout import Repository
 from iotdb_cluster.cluster.backup.repository.locks import locked
 from iotdb_cluster.cluster.backup.repository.pruning import Pruning, Retention
-from iotdb_cluster.cluster.backup.repository.reader import SnapshotArchive, choose_snapshot
+from iotdb_cluster.cluster.backup.repository.reader import SnapshotArchive, choose_snapshot, find_snapshot
 from iotdb_cluster.cluster.backup.repository.stores import parse_location, redact_location
 from iotdb_cluster.cluster.backup.repository.uploads import Uploader
 from iotdb_cluster.cluster.backup.repository.verification import RepositoryVerification
@@ -32,13 +34,16 @@ from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import MetaState, commands
+from iotdb_cluster.meta.backups import CompletedBackup
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 _Json: TypeAlias = dict[str, Any]
 _LISTED_FIELDS = ("id", "taken_ms", "cluster_id", "bytes", "added_bytes")
+BACKUP_ATTEMPTS_MAX, BACKUP_RETRY_PAUSE_S = 3, 2.0
+_NODE_FAILURES = (Status.NO_CONNECTION, Status.TIME_OUT, Status.PARTITION_NOT_READY)  # a restart releases pinned files
 
 
 class BackupCommands:
@@ -64,6 +69,7 @@ class BackupCommands:
             "abort-restore": self._abort,
             "backups": self._list,
             "job": self._progress,
+            "cancel-job": lambda _: self._jobs.cancel(),
             "content": self._content,
         }
 
@@ -95,7 +101,7 @@ class BackupCommands:
                 "nodetool", "this machine", f"{name} job", request, _reporting_faults(work(request, job))
             )
 
-        return self._jobs.start(name, run).dump(self._world.clock.monotonic_ms())
+        return self._jobs.start(name, run, **request).dump(self._world.clock.monotonic_ms())
 
     async def _open(self, request: _Json, *, create: bool = False) -> Repository:
         return await blocking(
@@ -110,27 +116,40 @@ class BackupCommands:
 
     async def _backup(self, request: _Json, job: Job) -> _Json:
         node = self._node
-        writer: FullCopyWriter | SnapshotWriter
-        async with AsyncExitStack() as held:
-            if "repository" in request:
-                repository = await self._open(request, create=True)
-                lock = await held.enter_async_context(locked(repository, self._holder, job))
-                writer = await SnapshotWriter.prepare(node, repository, lock, job)
-            else:
-                writer = FullCopyWriter(node, request["directory"], job)
-                await blocking(self._world, writer.prepare)
-            capture = await held.enter_async_context(self._capturer.capture(job))
-            backup = await writer.write(capture)
+        if "repository" in request:
+            backup, groups = await self._add_snapshot(await self._open(request, create=True), job)
+        else:
+            writer = FullCopyWriter(node, request["directory"], job)
+            await blocking(self._world, writer.prepare)
+            backup, groups = await self._write_capture(writer, job)
         if node.meta.state.features.backup_repositories:
             record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
             try:
                 await node.meta.propose(record, node.deadline(BARRIER_MS))
             except CallerError as error:
                 logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
-        result = {"groups": len(capture.copies), "bytes": backup.bytes}
+        result = {"groups": groups, "bytes": backup.bytes}
         if not backup.snapshot:
             return {"directory": backup.location, **result}
         return {"repository": backup.location, "snapshot": backup.snapshot, "added_bytes": backup.added_bytes, **result}
+
+    async def _write_capture(self, writer: FullCopyWriter | SnapshotWriter, job: Job) -> tuple[CompletedBackup, int]:
+        """Capture the cluster and write it. Return the backup and its number of groups."""
+        async with self._capturer.capture(job) as capture:
+            return await writer.write(capture), len(capture.copies)
+
+    async def _add_snapshot(self, repository: Repository, job: Job) -> tuple[CompletedBackup, int]:
+        """Write a snapshot. If another node fails, capture the cluster again and reuse the objects already stored."""
+        async with locked(repository, self._holder, job) as lock:
+            writer, attempts = await SnapshotWriter.prepare(self._node, repository, lock, job), count(1)
+            while True:
+                try:
+                    return await self._write_capture(writer, job)
+                except CallerError as error:
+                    if error.code not in _NODE_FAILURES or next(attempts) == BACKUP_ATTEMPTS_MAX:
+                        raise
+                    logger.warning("retrying the backup: %s", error.message)
+                await asyncio.sleep(BACKUP_RETRY_PAUSE_S)
 
     async def _restore(self, request: _Json, job: Job) -> _Json:
         node, world, selection = self._node, self._world, _selection(request)
@@ -158,7 +177,12 @@ class BackupCommands:
             incomplete.append(state.restore_attempt.backup)
         cluster_id = cluster_id_of(state) if selection.database else ""
         snapshot = await blocking(self._world, choose_snapshot, repository, snapshot_id, incomplete, cluster_id)
-        return await blocking(self._world, SnapshotArchive, repository, snapshot)
+        archive = await blocking(self._world, SnapshotArchive, repository, snapshot)
+        if selection.database and not selection.is_in(archive.meta):
+            other = await blocking(self._world, find_snapshot, repository, cluster_id, selection.is_in)
+            advice = f"use --snapshot {other.id}, the newest that has it" if other else "no other snapshot has it"
+            raise selection.not_found(archive.meta, advice)
+        return archive
 
     async def _remove_scratch(self) -> None:
         await blocking(self._world, remove_scratch, self._world.files, scratch_directory(self._node))
@@ -174,7 +198,8 @@ class BackupCommands:
     async def _prune(self, request: _Json, job: Job) -> _Json:
         retention = Retention(*(request.get(name, 0) for name in Retention._fields))
         named, dry_run = request.get("snapshots", ()), bool(request.get("dry_run"))
-        return await Pruning(await self._open(request), retention, named, dry_run, job).run(self._holder)
+        in_use = _snapshots_in_use(self._node.meta.state)
+        return await Pruning(await self._open(request), retention, named, in_use, dry_run, job).run(self._holder)
 
     async def _list(self, request: _Json) -> _Json:
         repository = await _reporting_faults(self._open(request))
@@ -182,11 +207,17 @@ class BackupCommands:
         listed = [{name: getattr(snapshot, name) for name in _LISTED_FIELDS} for snapshot in snapshots]
         return {"snapshots": listed, "corrupt_snapshots": corrupt}
 
-    async def _progress(self, _: _Json) -> _Json:
-        return self._jobs.progress()
+    async def _progress(self, request: _Json) -> _Json:
+        return self._jobs.progress(request.get("job"))
 
     async def _content(self, _: _Json) -> _Json:
         return {"storage_groups": await self._contents.digests()}
+
+
+def _snapshots_in_use(state: MetaState) -> list[str]:
+    """Return the snapshots that the cluster's incomplete restores need in order to resume."""
+    full = [] if state.restore_attempt is None else [state.restore_attempt.backup]
+    return full + [restore.subject.snapshot for restore in state.partial_restores.pending]
 
 
 def _selection(request: _Json) -> RestoreSelection:

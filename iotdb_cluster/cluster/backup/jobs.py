@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -13,6 +14,8 @@ from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status,
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
 logger = logging.getLogger(__name__)
+
+JOBS_KEPT_MAX = 16  # a client may poll for its result after later jobs have started
 
 
 @dataclass(slots=True)
@@ -22,6 +25,7 @@ class Job:
     number: int
     name: str
     since_ms: float
+    arguments: dict[str, Any] = field(default_factory=dict)
     phase: str = "begins"
     done: int = 0
     total: int = 0
@@ -39,6 +43,7 @@ class Job:
         return {
             "job": self.number,
             "name": self.name,
+            "arguments": self.arguments,
             "seconds": round((now_ms - self.since_ms) / 1000, 3),
             "phase": self.phase,
             "done": self.done,
@@ -51,22 +56,24 @@ class Job:
 
 
 class JobRunner:
-    """Runs one job at a time, and keeps the last one. A failed job stops the node only if it violated an invariant."""
+    """Runs one job at a time, and keeps the latest ones. A job stops the node only if it violates an invariant."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._job: Job | None = None
+        self._jobs = deque[Job](maxlen=JOBS_KEPT_MAX)
         self._task: asyncio.Task[None] | None = None
 
-    def start(self, name: str, work: Callable[[Job], Awaitable[dict[str, Any]]]) -> Job:
-        """Start a job in the background. Raises 411 if another one is running."""
-        if self._job is not None and not self._job.ended:
+    def start(self, name: str, work: Callable[[Job], Awaitable[dict[str, Any]]], /, **arguments: Any) -> Job:
+        """Start a job in the background. `arguments` appear in its progress. Raises 411 if another one is running."""
+        if self._jobs and not self._jobs[-1].ended:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR,
-                f"a {self._job.name} is already running on this node: wait until it finishes",
+                f"a {self._jobs[-1].name} is already running on this node: "
+                "wait for it with `nodetool job`, or stop it with `nodetool job --cancel`",
             )
-        number = 1 if self._job is None else self._job.number + 1
-        job = self._job = Job(number, name, self._node.world.clock.monotonic_ms())
+        number = self._jobs[-1].number + 1 if self._jobs else 1
+        job = Job(number, name, self._node.world.clock.monotonic_ms(), arguments)
+        self._jobs.append(job)
         self._task = asyncio.get_running_loop().create_task(self._run(job, work))
         return job
 
@@ -83,18 +90,30 @@ class JobRunner:
             if isinstance(error, InvariantViolation):
                 self._node.fault(error)
         except asyncio.CancelledError:
-            job.failure = "the node stopped"
+            job.failure = f"the {job.name} was cancelled, or the node is stopping"
             raise
         finally:
             job.ended = True
             if job.failure:
                 logger.warning("%s failed: %s", job.name, job.failure)
 
-    def progress(self) -> dict[str, Any]:
-        """Return the progress of the running or last job. Raises 411 if there was none."""
-        if self._job is None:
+    def progress(self, number: int | None = None) -> dict[str, Any]:
+        """Return the progress of a job, by default the latest. Raises 411 if there is no such job."""
+        for job in reversed(self._jobs):
+            if number in (None, job.number):
+                return job.dump(self._node.world.clock.monotonic_ms())
+        if number is None:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "no job has been started on this node")
-        return self._job.dump(self._node.world.clock.monotonic_ms())
+        raise CallerError(Status.QUERY_PROCESS_ERROR, "the result of the job is unknown: the node may have restarted")
+
+    async def cancel(self) -> dict[str, Any]:
+        """Cancel the running job, and return its progress once it has released its resources."""
+        if self._task is None or self._task.done():
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "no job is running on this node")
+        job, task = self._jobs[-1], self._task
+        await asyncio.sleep(0)  # a task that is cancelled before its first step would never mark its job as ended
+        await cancel_and_wait(task)
+        return job.dump(self._node.world.clock.monotonic_ms())
 
     async def close(self) -> None:
         if self._task is not None:

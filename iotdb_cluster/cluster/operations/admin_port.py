@@ -37,6 +37,7 @@ class _Request(TypedDict, total=False):
     end: _Number
     from_now: bool
     group: _Number | None
+    job: _Count
     keep_daily: _Count
     keep_last: _Count
     keep_monthly: _Count

@@ -30,6 +30,7 @@ AUDITED_COMMANDS = frozenset(
     (
         "abort-restore",
         "backup",
+        "cancel-job",
         "force-group",
         "force-meta",
         "pause",

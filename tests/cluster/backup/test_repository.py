@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from datetime import UTC, datetime
 from itertools import count
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ from iotdb_cluster.cluster.backup.repository import locks
 from iotdb_cluster.cluster.backup.repository.pruning import Pruning, Retention
 from iotdb_cluster.cluster.backup.repository.stores import DirectoryStore
 from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter
+from iotdb_cluster.cluster.coordinator import DatabaseLoader
 from iotdb_cluster.meta import MetaState, levels
 from iotdb_cluster.runtime.world import replace_file
 from tests.cluster.backup.scenario import REPOSITORY, WEEK_MS, Plant
@@ -190,6 +192,61 @@ def test_overlapping_and_stalled_jobs_of_two_nodes_corrupt_no_snapshot() -> None
             assert "was lost" in wait_for_job(plant, 2)["failure"]
         assert (plant.job("verify")["ok"], len(plant.snapshots()), plant.files("locks")) == (True, 2, {})
         assert plant.restored_rows() == plant.model
+
+
+@pytest.mark.slow(seconds=2)
+def test_a_backup_continues_when_another_node_restarts_or_dies() -> None:
+    with Plant(3, replication=3) as plant:
+        for disturb in (lambda: plant.crash_and_restart(2, 100), lambda: plant.lose(3)):
+            plant.write(range(6))
+            with plant.stalled((SnapshotWriter, "write"), "backup"):
+                disturb()
+            assert not wait_for_job(plant)["failure"]
+        assert (len(plant.snapshots()), plant.restored_rows()) == (2, plant.model)
+
+
+def test_a_cancelled_job_releases_its_resources_and_a_prune_keeps_the_snapshot_to_resume() -> None:
+    with Plant() as plant:
+        plant.write([0])
+        with plant.stalled((SnapshotWriter, "_store"), "backup", calls=1):
+            cancelled = plant.send_command(1, "cancel-job")
+        assert (plant.snapshots(), plant.files("locks")) == ([], {})
+        plant.until(lambda: plant.machines(1)[1].data.store.idle, 1_000)
+        assert "no job is running" in plant.send_command(1, "cancel-job")["error"]
+        first, model = plant.job("backup")["snapshot"], plant.model
+        assert "cancelled" in plant.send_command(1, "job", job=cancelled["job"])["failure"]
+        with plant.stalled((DatabaseLoader, "insert"), "restore", database="plant", new_database="copy"):
+            plant.send_command(1, "cancel-job")
+        plant.write([1])
+        plant.job("backup")
+        assert plant.job("prune", keep_last=1)["removed"] == []
+        assert plant.restored_rows() == model
+        assert plant.job("prune", keep_last=1)["removed"] == [first]
+
+
+def test_verify_reports_an_object_on_a_bad_sector_and_reads_the_others() -> None:
+    def get(store: DirectoryStore, folder: str, name: str) -> bytes:
+        if path.endswith(name):
+            raise OSError(errno.EIO, "Input/output error")
+        return original(store, folder, name)
+
+    with Plant() as plant:
+        plant.write([0])
+        plant.job("backup")
+        (path,), original = chunks(plant), DirectoryStore.get
+        with patch.object(DirectoryStore, "get", get):
+            report = plant.job("verify")
+        assert (report["problem_count"], report["objects"]) == (1, len(plant.files("objects")))
+
+
+def test_a_restore_names_the_newest_snapshot_that_has_a_dropped_table() -> None:
+    with Plant() as plant:
+        plant.job("backup")
+        wanted = plant.job("backup")["snapshot"]
+        plant.sql("DROP TABLE m")
+        plant.job("backup")
+        assert f"--snapshot {wanted}" in plant.failure("restore", database="Plant", table="M")
+        assert "no other snapshot" in plant.failure("restore", database="root.plant")
 
 
 def test_retention_keeps_the_newest_snapshot_of_each_period_and_cluster() -> None:

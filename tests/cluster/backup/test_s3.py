@@ -50,6 +50,9 @@ def test_snapshots_in_s3_are_listed_pruned_restored_and_verified(
         files.take(next(key for key in files.sizes() if "/objects/" in key))
         verified = run_nodetool(cluster, "verify", *REPOSITORY)
         assert (verified.returncode, "is missing" in verified.stdout) == (3, True)
+        followed = run_nodetool(cluster, "job")
+        assert (followed.returncode, followed.stdout) == (3, verified.stdout)
+        assert "no job is running" in refusal(cluster, "job", "--cancel")
 
         cluster.kill(2)
         with patch.dict(os.environ, AWS_SECRET_ACCESS_KEY="wrong"):  # node 2 uploads its own group

@@ -101,6 +101,20 @@ def test_a_materialized_view_follows_its_restored_source_or_becomes_a_table() ->
         assert plant.state().tables.get("part", "h").rollup is None
 
 
+def test_a_view_keeps_expired_windows_without_the_ttl_and_is_reported_if_it_stays_stopped() -> None:
+    with Plant() as plant:
+        plant.write([0])
+        plant.sql("CREATE MATERIALIZED VIEW h AS SELECT date_bin(1h, time) AS time, count(v) AS n FROM m GROUP BY 1")
+        plant.sql("ALTER TABLE m SET PROPERTIES TTL = 86400000")
+        plant.sql("DELETE FROM m")  # like an expiry that no refresh has recorded yet
+        plant.job("backup")
+        assert plant.job("restore", database="plant", new_database="copy", without_ttl=True)["stopped_views"] == []
+        plant.sql("REFRESH MATERIALIZED VIEW copy.h")
+        assert plant.sql("SELECT n FROM copy.h") == plant.sql("SELECT n FROM h") == [(10,)]
+        plant.sql("DROP TABLE m")
+        assert plant.job("restore", database="plant", table="m")["stopped_views"] == ["plant.h"]
+
+
 def test_a_tree_database_is_unreachable_until_it_is_complete() -> None:
     with Plant() as plant:
         for statement in (

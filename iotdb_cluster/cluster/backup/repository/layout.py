@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -134,6 +135,10 @@ class Repository:
             data = self.store.get(OBJECTS, name)
         except FileNotFoundError:
             raise CorruptData(f"object {name} is missing") from None
+        except OSError as error:
+            if error.errno != errno.EIO:  # a bad sector concerns only this object
+                raise
+            raise CorruptData(f"object {name} is corrupt: {error}") from None
         if not name.startswith(hashlib.sha256(data).hexdigest()):
             raise CorruptData(f"object {name} is corrupt: it does not match its checksum")
         return data

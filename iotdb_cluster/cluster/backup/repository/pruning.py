@@ -51,14 +51,24 @@ class Retention(NamedTuple):
 
 
 class Pruning:
-    """One run of `nodetool prune`. It removes what `retention` does not keep, and the `named` snapshots."""
+    """One run of `nodetool prune`. It removes what `retention` does not keep, and the `named` snapshots.
+
+    The snapshots `in_use` are removed only if they are named.
+    """
 
     def __init__(
-        self, repository: Repository, retention: Retention, named: Sequence[str], dry_run: bool, job: Job
+        self,
+        repository: Repository,
+        retention: Retention,
+        named: Sequence[str],
+        in_use: Sequence[str],
+        dry_run: bool,
+        job: Job,
     ) -> None:
         self._repository = repository
         self._retention = retention
         self._named = sorted(set(named))
+        self._in_use = in_use
         self._dry_run = dry_run
         self._job = job
         self._needed = ObjectSet()
@@ -86,7 +96,8 @@ class Pruning:
         repository, world = self._repository, self._repository.world
         await blocking(world, self._keep_pending)  # first, because a pending snapshot may be published meanwhile
         snapshots, corrupt = await blocking(world, repository.snapshots)
-        removed = self._retention.expired([snapshot for snapshot in snapshots if snapshot.id not in self._named])
+        expired = self._retention.expired([snapshot for snapshot in snapshots if snapshot.id not in self._named])
+        removed = [snapshot_id for snapshot_id in expired if snapshot_id not in self._in_use]
         for snapshot_id in self._named:
             if snapshot_id not in (*corrupt, *(snapshot.id for snapshot in snapshots)):
                 raise repository.unknown_snapshot(snapshot_id)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+import logging
+from collections.abc import Callable, Collection, Iterator
 
 from iotdb_cluster.cluster.backup.archive import ArchivedFile
 from iotdb_cluster.cluster.backup.jobs import Job
@@ -11,6 +12,8 @@ from iotdb_cluster.cluster.backup.repository.stores import OBJECTS
 from iotdb_cluster.cluster.backup.workers import blocking
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.meta import MetaState
+
+logger = logging.getLogger(__name__)
 
 
 def choose_snapshot(
@@ -32,6 +35,20 @@ def choose_snapshot(
     if snapshot_id:
         raise repository.unknown_snapshot(snapshot_id)
     raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots")
+
+
+def find_snapshot(
+    repository: Repository, cluster_id: str, matches: Callable[[MetaState], bool]
+) -> BackupSnapshot | None:
+    """Return the newest snapshot whose meta state matches, preferring those of the cluster `cluster_id`. Blocks."""
+    newest_first = reversed(repository.snapshots()[0])
+    for snapshot in sorted(newest_first, key=lambda old: old.cluster_id != cluster_id):
+        try:
+            if matches(MetaState.load(repository.get_compressed(snapshot.meta))):
+                return snapshot
+        except CorruptData as error:
+            logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
+    return None
 
 
 class SnapshotArchive:

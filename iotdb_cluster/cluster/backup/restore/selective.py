@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.backup.restore.metadata import COMMAND_MS
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
+from iotdb_cluster.meta.continuous import NO_OWNER
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
@@ -36,6 +37,25 @@ class RestoreSelection(NamedTuple):
             for restore in state.partial_restores.pending
             if (restore.subject.database, restore.subject.table) in names
         ]
+
+    def is_in(self, backup: MetaState) -> bool:
+        """Return whether a backup has this table or database. For a tree database, the table is ignored."""
+        if any(database.path == self.database for database in backup.databases()):
+            return True
+        catalog, name = backup.tables, self.database.lower()
+        return (catalog.get(name, self.table.lower()) if self.table else catalog.database(name)) is not None
+
+    def not_found(self, backup: MetaState, advice: str = "choose another one") -> CallerError:
+        """Return the error for a backup that lacks this table or database. It lists those that the backup has."""
+        if (source := backup.tables.database(self.database.lower())) is not None:
+            subject = f"table {source.name}.{self.table.lower()}"
+            names = [table.name for table in backup.tables.tables(source.name)]
+        else:
+            subject = f"database {self.database}"
+            names = [database.name for database in backup.tables.databases()]
+            names += [database.path for database in backup.databases()]
+        shown = ", ".join(names[:NAMES_SHOWN_MAX] + ["..."] * (len(names) > NAMES_SHOWN_MAX)) or "none"
+        return _invalid(f"this backup has no {subject} (it has {shown}): {advice}")
 
 
 async def _propose(node: NodeContext, command: Callable[..., bytes], *arguments: Any) -> Any:
@@ -73,11 +93,19 @@ class SelectiveRestore:
         elif name in trees:
             raise _invalid(f"{name} is a database of the tree model and has no tables: omit --table")
         else:
-            raise _not_found(
-                "database", name, [*(database.name for database in self._backup.tables.databases()), *trees]
-            )
+            raise self._selection.not_found(self._backup)
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))
-        return await self._data.summary() | {"restored": restored}
+        return await self._data.summary() | {"restored": restored, "stopped_views": self._stopped_views(restored)}
+
+    def _stopped_views(self, restored: list[str]) -> list[str]:
+        """Return the materialized views without a source or owner that were restored, or whose source was."""
+        state, stopped = self._node.meta.state, []
+        for view in state.tables.materialized_views():
+            owner, old_source = view.rollup.owner if view.rollup else None, self._backup.tables.source_of(view)
+            is_affected = any(table.full_name in restored for table in (view, old_source) if table is not None)
+            if is_affected and (state.tables.source_of(view) is None or owner == NO_OWNER):
+                stopped.append(view.full_name)
+        return stopped
 
     async def _begin(self, sources: list[DatabaseRecord], database: str, table: str = "", tree_path: str = "") -> None:
         await self._data.prepare(sources)
@@ -88,19 +116,25 @@ class SelectiveRestore:
     def _check_attempt(self) -> None:
         self._node.meta.state.partial_restores.by_attempt(self._attempt)
 
+    def _without_ttl(self, table: Table) -> Table:
+        """Remove a table's TTL. A materialized view keeps the windows frozen that its source's TTL would freeze.
+
+        The view's own record of expired rows lags behind expiry, so a refresh could otherwise erase these windows.
+        """
+        rollup, source = table.rollup, self._backup.tables.source_of(table)
+        if rollup is not None and source is not None:
+            hidden_before = self._node.valid_from(self._node.world.clock.wall_ms(), source.ttl_ms)
+            rollup = structs.replace(rollup, expired_before=max(rollup.expired_before, hidden_before))
+        return structs.replace(table, ttl_ms=None, rollup=rollup)
+
     async def _restore_tables(self, source: Database) -> list[str]:
         name, target = self._selection.table.lower(), self._selection.new_database.lower() or source.name
         tables = [table for table in self._backup.tables.tables(source.name) if name in ("", table.name)]
         if name and not tables:
-            raise _not_found(
-                "table", f"{source.name}.{name}", [table.name for table in self._backup.tables.tables(source.name)]
-            )
+            raise self._selection.not_found(self._backup)
         database = source if target == source.name else Database(target, source.ttl_ms)
         if self._selection.without_ttl:
-            database, tables = (
-                structs.replace(database, ttl_ms=None),
-                [structs.replace(table, ttl_ms=None) for table in tables],
-            )
+            database, tables = structs.replace(database, ttl_ms=None), list(map(self._without_ttl, tables))
         self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
@@ -159,8 +193,3 @@ class SelectiveRestore:
 
 def _invalid(text: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, text)
-
-
-def _not_found(kind: str, name: str, existing: list[str]) -> CallerError:
-    names = ", ".join(existing[:NAMES_SHOWN_MAX] + ["..."] * (len(existing) > NAMES_SHOWN_MAX)) or "none"
-    return _invalid(f"this backup has no {kind} {name} (it has {names}): choose an earlier one with --snapshot")
