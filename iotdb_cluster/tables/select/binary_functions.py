@@ -123,6 +123,9 @@ BINARY_FUNCTIONS = (
     *(_of_bytes(f"hmac_{name}", BLOB, codec_sql(f"hmac_{name}", "{0}", "{1}"), f"The HMAC with {name.upper()}.")
       for name in DIGESTS),
     _of_bytes("murmur3", BLOB, codec_sql("murmur3", "{0}"), "The 128-bit MurmurHash3."),
+    _of_bytes("xxhash64", BLOB, codec_sql("xxhash64", "{0}"), "The 64-bit xxHash."),
+    *(_of_bytes(f"spooky_hash_v2_{bits}", BLOB, codec_sql(f"spooky_hash_v2_{bits}", "{0}"),
+                f"The {bits}-bit SpookyHash V2.") for bits in (32, 64)),
     _of_bytes("crc32", INT64, f"CAST(CAST({codec_sql('crc32', '{0}')} AS BIT) AS BIGINT)", "The CRC-32 checksum."),
 )
 # fmt: on

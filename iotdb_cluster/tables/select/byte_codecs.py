@@ -10,6 +10,8 @@ from collections.abc import Callable
 from functools import partial
 
 import mmh3
+import spookyhash
+import xxhash
 
 DIGESTS = ("md5", "sha1", "sha256", "sha512")
 
@@ -28,6 +30,9 @@ BYTE_CODECS: dict[str, Callable[[bytes, bytes], bytes]] = {
     "sha512": lambda data, _: hashlib.sha512(data).digest(),
     "crc32": lambda data, _: zlib.crc32(data).to_bytes(8),
     "murmur3": lambda data, _: mmh3.hash_bytes(data),
+    "xxhash64": lambda data, _: xxhash.xxh64_digest(data),
+    "spooky_hash_v2_32": lambda data, _: spookyhash.hash32(data).to_bytes(4),
+    "spooky_hash_v2_64": lambda data, _: spookyhash.hash64(data).to_bytes(8),
     "to_base32": lambda data, _: base64.b32encode(data),
     "from_base32": _from_base32,
     "reverse": lambda data, _: data[::-1],

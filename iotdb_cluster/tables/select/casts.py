@@ -39,6 +39,11 @@ _TYPES = {
     "REAL": FLOAT,
     "VARCHAR": STRING,
     "BOOL": BOOLEAN,
+    "INT4": INT32,
+    "INT8": INT64,
+    "FLOAT4": FLOAT,
+    "FLOAT8": DOUBLE,
+    "TIMESTAMPTZ": TIMESTAMP,
 }
 INTEGER_TEXT = "[-+]?[0-9]+"
 DECIMAL_TEXT = r" *[-+]?(([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?|NaN|Infinity) *"

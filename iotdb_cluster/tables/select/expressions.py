@@ -280,7 +280,9 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
         return _quantified(compiler, value, "=", node.args["query"], is_all=False)
     if not node.expressions:
         raise syntax_error("IN needs values or a subquery in parentheses")
-    return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.rules)
+    candidates = [compiler.value(item) for item in node.expressions]
+    test = operators.is_in(value, candidates, compiler.rules)
+    return compiler.workspace.time_keys.with_range_of_list(test, value, candidates, compiler.rules)
 
 
 def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:

@@ -82,7 +82,10 @@ class GroupByTranslator:
         return sql
 
     def device_keys(self) -> tuple[str, ...]:
-        """Return the keys that do not depend on time, which identify a series of groups."""
+        """Return the keys that identify a series of groups: all tags, or else those that do not depend on time."""
+        tags = self._workspace.device_of(" ".join(call.sql for call in self._select_state.aggregates.values()))
+        if tags and all(tag in self._names for tag in tags):  # a further key, such as a state, is not another device
+            return tags
         times = {field.value.sql for field in self._source.fields if field.is_time}
         return tuple(
             self._names[key.sql] for key in self._keys if key.type not in POINTS and times.isdisjoint(names_in(key.sql))

@@ -27,7 +27,7 @@ _TOKEN = re.compile(
     rf"|(?P<escaped>{ESCAPED_STRING}|{DOLLAR_STRING})"
     r"""
     |(?P<blob>X'[^']*+')
-    |(?P<typed>(?:DATE|TIMESTAMP)\s*+'[^']*+')
+    |(?P<typed>(?:DATE|TIMESTAMP|TIMESTAMPTZ)\s*+'[^']*+')
     |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
     |(?P<string>'(?>[^']++|'')*+')
     |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}

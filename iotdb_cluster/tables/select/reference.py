@@ -9,6 +9,7 @@ from iotdb_cluster.tables.select.types import (
     AS_NUMBER,
     AS_TIME,
     INTEGERS,
+    MICRO_TIMESTAMP,
     POSTGRES_STRINGS,
     STRING_TYPES,
     Type,
@@ -66,5 +67,5 @@ def _row(function: TableSqlFunction) -> str:
 
 def _types(parameter: Parameter) -> str:
     return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(
-        type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS
+        type_name(kind) for kind in parameter.accepts if kind not in (*POSTGRES_STRINGS, MICRO_TIMESTAMP)
     )

@@ -18,6 +18,17 @@ from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import ArrayType, Type
 from iotdb_cluster.tables.select.values import SqlValue, condition, unify, widen
 
+# What to write instead of common functions of other databases.
+_EQUIVALENTS = {
+    **dict.fromkeys(("strftime", "date_format"), "to_char(time, 'YYYY-MM-DD')"),
+    **dict.fromkeys(("date_diff", "datediff", "age"), "(t2 - t1) / 1h, or date(t2) - date(t1)"),
+    **dict.fromkeys(("date_add", "dateadd", "interval"), "time + n * INTERVAL '1 day'"),
+    **dict.fromkeys(("epoch", "unix_timestamp"), "EXTRACT(EPOCH FROM time)"),
+    "arg_max": "max_by",
+    "arg_min": "min_by",
+    "log": "ln or log10",
+}
+
 
 class TypeRules:
     """The type rules of table sessions, which other dialects override. An instance serves one translation.
@@ -65,7 +76,8 @@ class TypeRules:
         return values
 
     def unknown_function(self, name: str) -> CallerError:
-        return semantic_error(f"unknown function '{shorten(name)}'; see docs/table-functions.md")
+        advice = f": use {_EQUIVALENTS[name.lower()]}" if name.lower() in _EQUIVALENTS else ""
+        return semantic_error(f"unknown function '{shorten(name)}'{advice}; see docs/table-functions.md")
 
     def output(self, value: SqlValue) -> SqlValue:
         """Convert a result column to the form in which it leaves DuckDB."""

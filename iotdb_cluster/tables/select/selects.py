@@ -42,7 +42,7 @@ from iotdb_cluster.tables.select.scopes import (
     qualifier_of,
 )
 from iotdb_cluster.tables.select.state_pushdown import push_end_rows, push_states
-from iotdb_cluster.tables.select.types import INT64, NUMERIC
+from iotdb_cluster.tables.select.types import INT64, NUMERIC, STRING_TYPES
 from iotdb_cluster.tables.select.values import NULL, SqlValue, comparison_key, is_volatile, names_in, substitute, widen
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
@@ -492,8 +492,11 @@ class SelectTranslator:
                 outputs[names[sql]] = sql
             return names[sql]
 
+        # A constant string, as in SELECT 'export' AS direction, tells the sides of a union apart.
+        strings = [field.value.sql for field in fields if field.value.type in STRING_TYPES]
+        labels = [sql for sql in strings if not names_in(sql)]
         for name, field in zip(list(outputs), fields, strict=True):
-            keys = workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()
+            keys = *(workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()), *labels
             workspace.device_keys[name] = tuple(export(key) for key in keys if key in names or not self._distinct)
         return [key._replace(sql=export(key.sql)) for key in order]
 

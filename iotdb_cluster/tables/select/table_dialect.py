@@ -16,10 +16,12 @@ from iotdb_cluster.tables.select.grouping_sets import grouping_mask
 from iotdb_cluster.tables.select.literals import split_statement
 from iotdb_cluster.tables.select.operators import regex_search
 from iotdb_cluster.tables.select.parser import operands
+from iotdb_cluster.tables.select.row_comparisons import with_row_comparisons
 from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.temporal.fields import named_field
 from iotdb_cluster.tables.select.temporal.table_rules import TableRules
 from iotdb_cluster.tables.select.temporal.translations import TIME_CALLS, TIME_NODES
-from iotdb_cluster.tables.select.types import BLOB, INT64, STRING
+from iotdb_cluster.tables.select.types import BLOB, DATE, INT64, STRING
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant
 
 
@@ -30,6 +32,11 @@ def _label(node: exp.Expr) -> str | None:
 
 def _mod(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return compiler.rules.arithmetic("%", *compiler.arguments(node, 2))
+
+
+def _date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (time,), rules = compiler.arguments(node, 1), compiler.rules
+    return compiler.workspace.time_keys.record_cast(rules.cast(time, DATE), time, rules.calendar)
 
 
 def _of_string_or_blob(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -66,11 +73,13 @@ _SCALAR_DIALECT = SqlDialect(
     calls={
         **TIME_CALLS,
         **dict.fromkeys(("lpad", "rpad", "reverse"), _of_string_or_blob),
+        **dict.fromkeys(("year", "quarter", "month", "week", "day", "hour", "minute", "second"), named_field),
         "columns": matched_column,
+        "date": _date,
         "grouping": grouping_mask,
         "mod": _mod,
     },
     relations=(),
     label=_label,
 )
-TABLE_DIALECT = with_arrays(_SCALAR_DIALECT)
+TABLE_DIALECT = with_arrays(with_row_comparisons(_SCALAR_DIALECT))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import zip_longest
 
 from sqlglot import exp
 
@@ -157,7 +158,7 @@ class _Translator:
             source = self._values(node, context)
         elif isinstance(node, exp.SetOperation):
             allow_only(node, "this", "expression", "distinct", "with_", *_MODIFIERS)
-            source = self._set_operation(node, context)
+            source = self._set_operation(node, context, keeps_devices=derived and self._needs_order)
         elif isinstance(node, exp.Table | exp.Column | exp.Alias):
             raise syntax_error("expected a query")
         else:
@@ -309,9 +310,9 @@ class _Translator:
         names = ", ".join(field.value.sql for field in fields)
         return Relation(f"(SELECT * FROM (VALUES {cells}) AS cells({names}))", fields)
 
-    def _set_operation(self, node: exp.SetOperation, context: _Context) -> Relation:
+    def _set_operation(self, node: exp.SetOperation, context: _Context, *, keeps_devices: bool) -> Relation:
         operation = _SET_OPERATIONS[type(node)] + ("" if node.args.get("distinct") else " ALL")
-        left, right = (self.query(side, context, derived=False) for side in (node.this, node.expression))
+        left, right = (self.query(side, context, derived=keeps_devices) for side in (node.this, node.expression))
         if len(left.fields) != len(right.fields):
             raise semantic_error(
                 f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns", "42601"
@@ -325,6 +326,10 @@ class _Translator:
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             right_columns.append(values[1].sql)
+        if keeps_devices:
+            added = _merge_device_keys(self._workspace, fields, (left, right), may_add=operation == "UNION ALL")
+            left_columns += [f"CAST({key} AS VARCHAR) AS {name}" for (key, _), name in added.items()]
+            right_columns += [f"CAST({key} AS VARCHAR)" for _, key in added]
         left_list, right_list = ", ".join(left_columns), ", ".join(right_columns)
         sql = f"(SELECT {left_list} FROM {left.sql} {operation} SELECT {right_list} FROM {right.sql})"
         if operation != "UNION ALL" and any(field.value.type is NUMERIC for field in fields):
@@ -332,6 +337,30 @@ class _Translator:
                 operation, f"{left_list} FROM {left.sql}", f"{right_list} FROM {right.sql}", fields
             )
         return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
+
+
+def _merge_device_keys(
+    workspace: Workspace, fields: Sequence[RelationField], sides: Sequence[Relation], *, may_add: bool
+) -> dict[tuple[str, ...], str]:
+    """Record the columns that identify devices after a set operation.
+
+    If `may_add`, the keys that the sides do not select are paired in order. Return the new column of each pair.
+    """
+    selected = {
+        source.value.sql: field.value.sql for side in sides for source, field in zip(side.fields, fields, strict=True)
+    }
+    added: dict[tuple[str, ...], str] = {}
+    for index, field in enumerate(fields):
+        side_keys = [workspace.device_of(side.fields[index].value.sql) for side in sides]
+        hidden = ([key for key in keys if may_add and key not in selected] for keys in side_keys)
+        workspace.device_keys[field.value.sql] = (
+            *(selected[key] for keys in side_keys for key in keys if key in selected),
+            *(
+                added.setdefault(pair, workspace.new_column(None).sql)
+                for pair in zip_longest(*hidden, fillvalue="NULL")
+            ),
+        )
+    return added
 
 
 def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Context) -> _Context:

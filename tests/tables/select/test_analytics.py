@@ -54,6 +54,10 @@ def normalized(rows):
         "SELECT * FROM (SELECT site, count(*) FROM t GROUP BY ROLLUP (site)) WHERE site IS NULL",
         "SELECT site, count(*) FROM t WHERE time > 999 GROUP BY ROLLUP (site)",
         "SELECT site FROM t GROUP BY ROLLUP (site)",
+        "SELECT * FROM t WHERE (unit, time) IN (SELECT unit, max(time) FROM t GROUP BY 1) OR (unit, time) < ('b', 0)",
+        "SELECT coalesce(x, '0.5'), n * '2' FROM t WHERE x > '-9.5' AND n IN ('1', '2') OR (n > 5) = 'true'",
+        "SELECT concat_ws('/', site, n) FROM t WHERE n BETWEEN '1' AND '3' AND x <> 'NaN'",
+        "SELECT unit, quantile_cont(x, ARRAY[0.5, 0.9])[2] FROM t GROUP BY unit",
         "SELECT unit, (SELECT median(x) FROM t WHERE unit = o.unit) FROM t o GROUP BY unit",
         "SELECT n, string_agg(DISTINCT unit, '+' ORDER BY unit DESC) FROM t GROUP BY n",
         "SELECT unit, time, count(*) OVER () FROM t QUALIFY rank() OVER (PARTITION BY unit ORDER BY time DESC) <= 2",
@@ -173,7 +177,7 @@ ERRORS = {
     "percentile(x, 95) FROM t": "between 0 and 1", "percentile(x, n) FROM t": "constant number",
     "approx_percentile(x, -n, 0.5) FROM t": "negative", "sum(x) WITHIN GROUP (ORDER BY x) FROM t": "WITHIN GROUP",
     "upper(string_agg(repeat(unit, 200), '')) FROM t": "at most 16384", "time_weighted_avg(x, 'odd') FROM t": "method",
-    "increase(n) FROM (SELECT time, n FROM t UNION ALL SELECT 0, 1)": "group the rows by device",
+    "increase(n) FROM (SELECT time, n FROM t UNION SELECT 0, 1)": "group the rows by device",
     "1 FROM t WHERE counter_diff(n) > 0": "only allowed", "grouping(n) FROM t GROUP BY unit": "keys of GROUP BY",
     "1 FROM t GROUP BY CUBE (n, n, n, n, n, n, n)": "at most 64", "COLUMNS('q') FROM t": "no column",
     "COLUMNS('(') FROM t": "invalid", "COLUMNS('n') + COLUMNS('x') FROM t": "same argument",
@@ -188,3 +192,12 @@ ERRORS = {
 def test_invalid_calls_are_explained(db, text):
     with pytest.raises(CallerError, match=ERRORS[text]):
         db.query(f"SELECT {text}")
+
+
+def test_percentiles_beside_infinite_values_are_infinite():
+    db = MemoryTables().create("t", "x DOUBLE", enumerate([-np.inf, 1, np.inf, np.inf]))
+    assert db.query("SELECT percentile(x, 0.1), median(x), percentile(x, 0.9) FROM t")[1] == [(-np.inf, np.inf, np.inf)]
+
+
+def test_no_number_is_less_than_a_quoted_nan(db):
+    assert db.query("SELECT count(*) FROM t WHERE x < 'NaN'")[1] == [(0,)]

@@ -45,6 +45,19 @@ def test_functions_of_bytes(call):
 
 
 @pytest.mark.parametrize(
+    ("name", "digests"),
+    [
+        ("xxhash64", ["ef46db3751d8e999", "26c7827d889f6da3"]),
+        ("spooky_hash_v2_32", ["6bf50919", "d382e6ca"]),
+        ("spooky_hash_v2_64", ["232706fc6bf50919", "3768826ad382e6ca"]),
+        ("murmur3", ["0" * 32, "029bbd41b3a7d8cb191dae486a901e5b"]),
+    ],
+)
+def test_hashes_equal_published_values(name, digests):
+    assert results("STRING", ["", "hello"], f"to_hex({name}(v))") == digests
+
+
+@pytest.mark.parametrize(
     ("name", "layout"),
     [
         ("big_endian_32", ">i"),

@@ -23,7 +23,7 @@ CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest
 CONSTANT_ARGUMENTS = {
     "width": "1mo", "origin": "5", "skip_nulls": "true", "replacement": "'ab'", "flags": "'g'", "unit": "'day'",
     "zone": "'Asia/Tokyo'", "template": "'YYYY %s'", "fraction": "0.3", "method": "'linear'", "k": "2", "capacity": "9",
-    "glue": "','",
+    "glue": "','", "group": "0",
 }  # fmt: skip
 TIME, TEST = "CAST({} AS TIMESTAMP)", "CAST({} AS BOOLEAN)"
 # fmt: off

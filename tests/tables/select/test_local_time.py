@@ -59,6 +59,21 @@ def test_windows_follow_clock_changes_in_every_plan(name, change, precision):
         assert query(f"SELECT {folded}")[1] == [(starts[seconds.index(middle)],)], key
 
 
+@pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
+@pytest.mark.parametrize(("before", "after"), [(10, 10), (200, 10), (10, 200)])
+def test_gap_filling_has_exactly_the_windows_around_a_clock_change(name, change, precision, before, after):
+    zone, middle, unit = ZoneInfo(name), int(datetime.fromisoformat(change).timestamp()), PER_SECOND[precision]
+    seconds = range(middle - 60 * before, middle + 60 * after, 60)
+    local_times = [datetime.fromtimestamp(second, zone) for second in seconds]
+    starts = [(local - timedelta(minutes=(60 * local.hour + local.minute) % 18)).timestamp() for local in local_times]
+    db = MemoryTables().create("t", "v INT32", [(second * unit, 1) for second in seconds])
+    text = (
+        f"SELECT time_bucket_gapfill(18m, time, '{name}'), count(*) FROM t "
+        f"WHERE time >= {seconds.start * unit} AND time < {seconds.stop * unit} GROUP BY 1"
+    )
+    assert db.query(text, precision=precision)[1] == sorted(Counter(int(start) * unit for start in starts).items())
+
+
 @pytest.fixture
 def db():
     noon = int(datetime(2025, 3, 29, 12, tzinfo=BERLIN).timestamp()) * 1_000  # the clocks change in the next night
@@ -82,6 +97,13 @@ EXPRESSIONS = {
     "time = s AND time = '2025-03-29 05:30-0530' AND time = 2025-03-29T13:00:00+02": "true",
     "time + INTERVAL '1' QUARTER": "2025-06-29T12:00", "nullif(time - time, INTERVAL '0 s') IS NULL": "true",
     "to_char(time - 2025-03-28, 'HH24:MI')": "36:00", "to_timestamp('29.3.25', 'DD.MM.YY')": "2025-03-29T00:00",
+    "TIMESTAMP '2025-03-30 02:30' AT TIME ZONE 'Asia/Tokyo'": "2025-03-29T18:30", "hour(time) + day(date(time))": "41",
+    "timezone('UTC', '2025-03-01'::timestamp)": "2025-03-01T01:00", "2025-03-01 AT TIME ZONE 'UTC'": "2025-03-01T01:00",
+    "date(time)::timestamp AT TIME ZONE 'UTC'": "2025-03-29T01:00", "time + '1 day' - '2025-03-30'": "39600000",
+    "TIMESTAMPTZ '2025-03-01' AT TIME ZONE 'UTC'": "2025-02-28T23:00", "least(time, '2025-01-01')": "2025-01-01T00:00",
+    "2025-03-30T02:45Z AT TIME ZONE 'UTC' BETWEEN '2025-03-30 02:30' AND 2025-03-30T03:00": "true",
+    "extract(epoch FROM sum(time - 2025-03-29))": "43200.0", "avg(time - 2025-03-29) / INTERVAL '8 hours'": "1.5",
+    "approx_most_frequent(time AT TIME ZONE 'UTC', 1)": '{"2025-03-29T11:00":1}',
 }
 ERRORS = {
     "date_trunc('fortnight', time)": "no unit", "date_trunc(k, time)": "constant string", "INTERVAL 5": "write an",
@@ -89,7 +111,7 @@ ERRORS = {
     "INTERVAL '1 day' + 1": "cannot apply", "INTERVAL '999999999999 years'": "out of range",
     "time_bucket('0 s', time)": "must not be 0", "date_bin('1 us', time)": "whole ms", "to_char(time, 'RM')": "RM",
     "to_date(k, 'YYYY')": "does not match", "make_date(2025, v, 30)": "out of range", "to_timestamp(1e300)": "range",
-    "INTERVAL '1 day' / (v - 2)": "division by zero",
+    "INTERVAL '1 day' / (v - 2)": "division by zero", "time - '5'": "cannot apply", "age(time)": r"use \(t2 - t1\)",
 }
 # fmt: on
 
@@ -147,3 +169,9 @@ def test_time_keys_and_computed_bounds_are_pushed_down(db, method, key, window):
     assert f"time >= {low} AND time <= {high - 1}" in plan
     assert f"Pushed aggregates by {window} window" in plan
     assert query(text) == query(text, pushdown=False)
+
+
+@pytest.mark.parametrize("test", ["'2025-03-29' = date(time)", "date(time) IN ('2025-03-20', '2025-03-29')"])
+def test_local_dates_limit_the_scanned_times(db, test):
+    assert db.query(f"SELECT v FROM t WHERE {test}", zone=BERLIN)[1] == [(2,)]
+    assert db.requests[-1].high - db.requests[-1].low < 15 * 86_400_000

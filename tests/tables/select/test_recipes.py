@@ -75,3 +75,18 @@ def test_percentile_and_time_weighted_means(run, meter):
     assert dict(run(MEAN))[meter] == pytest.approx(np.average(power[:-1], weights=np.diff(times)))
     linear = dict(run(MEAN.replace(", 'previous'", "")))[meter]
     assert linear == pytest.approx(np.trapezoid(power, times) / np.ptp(times))
+
+
+@pytest.mark.parametrize(
+    ("rows", "factor"),
+    [
+        ("SELECT * FROM meters WHERE power < 5 UNION SELECT * FROM meters WHERE power > 3", 1),
+        (" UNION ALL ".join(f"SELECT time, kwh FROM meters WHERE floor(power / 3) = {n}" for n in range(3)), 1),
+        ("SELECT time, 'in' AS way, kwh FROM meters UNION ALL SELECT time, 'out', 2 * kwh FROM meters", 3),
+        ("SELECT time, max(kwh) AS kwh FROM meters GROUP BY time, meter, state", 1),
+    ],
+)
+def test_counters_keep_devices_apart_after_unions_and_groups(run, rows, factor):
+    steps = [(before[2], after[2]) for device in METERS.values() for before, after in pairwise(device)]
+    total = factor * sum(after if after < before else after - before for before, after in steps)
+    assert run(f"SELECT increase(kwh), sum(counter_diff(kwh)) FROM ({rows}) AS combined") == [(total, total)]

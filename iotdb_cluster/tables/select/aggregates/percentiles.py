@@ -76,6 +76,8 @@ def _continuous(fraction: str, call: SqlCall) -> str:
         step = scale_interval(SqlValue("(b - a)", INTERVAL), "*", SqlValue("f", DOUBLE), call.calendar).sql
     else:
         step = "f * (b - a)" if kind in FLOATS else "CAST(floor(f * (CAST(b AS HUGEINT) - a)) AS HUGEINT)"
+    if kind in FLOATS and not call.calendar.is_postgres:  # PostgreSQL gives NaN between infinite values
+        step = f"if(isinf(a), b, {step})"
     result = f"CASE WHEN f = 0 THEN a ELSE CAST(a + {step} AS {SQL_TYPES[kind]}) END"
     return bind(result, a=low, b=high, f=f"max({position}) % 1")
 
@@ -113,7 +115,8 @@ def _weighted(rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlVa
 
 
 _aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
-_FRACTION = Parameter("fraction", NUMBERS)
+_FRACTION = Parameter("fraction", (*NUMBERS, ArrayType(DOUBLE)))
+_WEIGHT = Parameter("weight", _FRACTION.accepts, optional=True)  # without one, the fraction is in this position
 # fmt: off
 PERCENTILES = (
     _aggregate("median", (_VALUE,), DOUBLE, None, "Same as `percentile_cont(x, 0.5)`.", "median(n) -> 4.0",
@@ -127,7 +130,7 @@ PERCENTILES = (
                "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
                "`WITHIN GROUP`.",
                "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete)),
-    _aggregate("approx_percentile", (_VALUE, Parameter("weight", NUMBERS, optional=True), _FRACTION), None, None,
+    _aggregate("approx_percentile", (_VALUE, _WEIGHT, _FRACTION), None, None,
                "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",
                "approx_percentile(n, 0.75) -> 7", compose=_weighted),
 )

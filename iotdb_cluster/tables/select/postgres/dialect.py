@@ -15,10 +15,10 @@ from iotdb_cluster.tables.select.postgres.math_functions import MATH_CALLS, MATH
 from iotdb_cluster.tables.select.postgres.names import column_label, decode_names
 from iotdb_cluster.tables.select.postgres.nodes import GENERAL_CALLS, POSTGRES_NODES
 from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN_OPERATORS
-from iotdb_cluster.tables.select.postgres.row_comparisons import with_row_comparisons
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
 from iotdb_cluster.tables.select.postgres.system.dialect import with_system_catalog
+from iotdb_cluster.tables.select.row_comparisons import with_row_comparisons
 from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
 
 

@@ -102,12 +102,16 @@ class Bins:
         A clock change divides its window into two parts with the same label.
         """
         calendar = self.calendar
-        first, last = calendar.micros_of(low), calendar.micros_of(high)
-        edges = first, *clock_changes(calendar.zone, first, last), last + 1
-        parts = np.hstack([self._between_changes(start, end - 1) for start, end in pairwise(edges)])
+        parts = np.hstack([self._between_changes(*period) for period in self._offset_periods(low, high)])
         starts, labels = parts // 1_000 if calendar.precision == "ms" else parts * calendar.units_of(1)
         starts[0] = low
         return starts, labels
+
+    def _offset_periods(self, low: int, high: int) -> list[tuple[int, int]]:
+        """Split a time range at the clock changes. Return inclusive bounds in microseconds."""
+        first, last = self.calendar.micros_of(low), self.calendar.micros_of(high)
+        edges = first, *clock_changes(self.calendar.zone, first, last), last + 1
+        return [(start, end - 1) for start, end in pairwise(edges)]
 
     def _between_changes(self, low: int, high: int) -> tuple[Int64Array, Int64Array]:
         """Return the result of `windows`, in microseconds, for a range without a clock change."""
@@ -180,8 +184,29 @@ class Bins:
             step = max(1, self.longest // 4)
             label = self.label_sql(f"least({bigint(low)} + n * {step}, {bigint(high)})")
             return f"SELECT DISTINCT {label} AS {name} FROM range({(high - low) // step + 2}) AS numbers(n)"
-        numbers = f"range({self._index(bigint(low))}, {self._index(bigint(high))} + 1)"
-        return f"SELECT DISTINCT {self.calendar.instant(self._local_start('n'))} AS {name} FROM {numbers} AS numbers(n)"
+        label = self.calendar.instant(self._local_start("n"))
+        return f"SELECT DISTINCT {label} AS {name} FROM {self._indexes_sql(low, high)}"
+
+    def _indexes_sql(self, low: int, high: int) -> str:
+        """Return a relation with the index `n` of each calendar window in a time range.
+
+        A clock change can skip windows, or go back to those before the window in which the range starts.
+        """
+        if low > high or not self.can_list(low, high):
+            return f"range({self._index(bigint(low))}, {self._index(bigint(high))} + 1) AS numbers(n)"
+        runs = sorted((self._index_at(start), self._index_at(end)) for start, end in self._offset_periods(low, high))
+        (lowest, highest), tests = runs[0], ["true"]
+        for first, last in runs:
+            if first > highest + 1:
+                tests.append(f"n NOT BETWEEN {highest + 1} AND {first - 1}")
+            highest = max(highest, last)
+        return f"range({lowest}, {highest + 1}) AS numbers(n) WHERE {' AND '.join(tests)}"
+
+    def _index_at(self, micros: int) -> int:
+        local = micros + offset_at(self.calendar.zone, micros)
+        if self.span_us:
+            return (local - self.origin) // self.span_us
+        return (_month_number(int(self._local_starts(local, local)[0])) - _month_number(self.origin)) // self.months
 
     def _local_start(self, index: str) -> str:
         if self.span_us:

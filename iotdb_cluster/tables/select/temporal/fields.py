@@ -79,8 +79,16 @@ def date_part(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return _field(compiler.workspace, text.lower(), value, as_double=True)
 
 
+def named_field(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate a call such as `hour(time)`, whose name is the field to extract."""
+    (value,) = compiler.arguments(node, 1)
+    return _field(compiler.workspace, node.name.lower(), value, as_double=False)
+
+
 def _field(workspace: Workspace, name: str, value: SqlValue, *, as_double: bool) -> SqlValue:
     calendar = workspace.calendar
+    if name == "epoch" and value.type is DOUBLE and not calendar.is_postgres:  # the sum or mean of durations
+        return _quotient(value, calendar.per_second)
     value = time_argument(value, workspace.rules, "EXTRACT", INTERVAL, TIME_OF_DAY, DURATION)
     if not calendar.is_postgres:
         return _table_field(workspace, name, value)

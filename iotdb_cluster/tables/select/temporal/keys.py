@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.tables.select.operators import narrow_bounds
+from iotdb_cluster.tables.select.operators import MIRRORED, any_of, narrow_bounds
 from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.temporal.bins import Bins, unit_bins
 from iotdb_cluster.tables.select.temporal.units import DAY_US
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
-from iotdb_cluster.tables.select.values import ConditionFacts, SqlValue, substitute
+from iotdb_cluster.tables.select.values import NULL, ConditionFacts, SqlValue, substitute
 
 
 @dataclass(slots=True)
@@ -58,8 +59,19 @@ class TimeKeys:
             self.dates[value.sql] = source.sql
         return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
 
+    def with_range_of_list(
+        self, test: SqlValue, key: SqlValue, candidates: Sequence[SqlValue], rules: TypeRules
+    ) -> SqlValue:
+        """Add to `key IN (candidates)` the range that it implies for the time, if the key is a window or local date."""
+        if key.is_column or (key.sql not in self.bins and key.sql not in self.dates):
+            return test
+        matches = [self.with_range(NULL, "=", key, candidate, rules) for candidate in candidates]
+        return replace(test, facts=any_of(matches).facts)
+
     def with_range(self, test: SqlValue, symbol: str, key: SqlValue, bound: SqlValue, rules: TypeRules) -> SqlValue:
         """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
+        if key.constant is not None:
+            symbol, key, bound = MIRRORED[symbol], bound, key
         if bound.constant is None or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
             return test
         day = rules.calendar.units_of(DAY_US)

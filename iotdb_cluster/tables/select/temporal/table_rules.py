@@ -1,20 +1,24 @@
-"""How intervals and wall-clock times combine with the stored types in table sessions."""
+"""How intervals, wall-clock times and string constants combine with the stored types in table sessions."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.calls import TableSqlFunction
+from iotdb_cluster.tables.select.quoted_literals import starts_with_date, typed_beside
 from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.temporal.arithmetic import negate_interval, time_arithmetic
-from iotdb_cluster.tables.select.temporal.conversions import ZERO, duration_from, micros_of, to_instant
+from iotdb_cluster.tables.select.temporal.conversions import ZERO, duration_from, micros_of, to_instant, to_local
 from iotdb_cluster.tables.select.temporal.intervals import interval_of, interval_text_sql, parse_interval
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (
+    BLOB,
     DATE,
+    DOUBLE,
     DURATION,
     INT64,
     INTERVAL,
@@ -29,10 +33,11 @@ from iotdb_cluster.tables.select.types import (
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant
 
 _UNSTORED = (INTERVAL, LOCAL_TIMESTAMP)
+_JOIN_STRINGS = ("concat_ws", "string_agg")
 
 
 class TableRules(TypeRules):
-    """The type rules of table sessions. Beside other types, an interval is a duration and a local time an instant."""
+    """The type rules of table sessions. Beside other types, an interval is a duration."""
 
     def _stored(self, value: SqlValue) -> SqlValue:
         if value.type is INTERVAL:
@@ -40,18 +45,31 @@ class TableRules(TypeRules):
         return to_instant(value, self.calendar) if value.type is LOCAL_TIMESTAMP else value
 
     def _compatible(self, *values: SqlValue) -> Sequence[SqlValue]:
-        kinds = {value.type for value in values} - {None}
-        return values if len(kinds) == 1 or kinds.isdisjoint(_UNSTORED) else [self._stored(value) for value in values]
+        """Convert string constants, intervals and wall-clock times to the types of the other values."""
+        if len({value.type for value in values} - {None}) <= 1:
+            return values
+        other = next((value.type for value in values if value.type not in (*STRING_TYPES, None)), None)
+        typed = [typed_beside(value, other, self.calendar) for value in values]
+        if len({value.type for value in typed} - {None}) == 1:
+            return typed
+        return [self._stored(value) for value in typed]
 
     def _sides(self, left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
-        """Convert the sides of a comparison. A string beside a duration or interval is an interval."""
-        first, second = self._compatible(
-            *(
-                self.cast(side, INTERVAL) if isinstance(side.constant, str) and other in (DURATION, INTERVAL) else side
-                for side, other in ((left, right.type), (right, left.type))
-            )
-        )
+        """Convert the sides of a comparison. A wall-clock time stays one, because the session's zone may skip it."""
+        if {left.type, right.type} in ({LOCAL_TIMESTAMP, TIMESTAMP}, {LOCAL_TIMESTAMP, DATE}):
+            return to_local(left, self.calendar), to_local(right, self.calendar)
+        first, second = self._compatible(left, right)
         return first, second
+
+    def _operand(self, value: SqlValue, symbol: str, other: Type) -> SqlValue:
+        """Convert a string constant in arithmetic. Beside a time, it is an interval unless it starts with a date."""
+        if not isinstance(value.constant, str) or (other in (DURATION, INTERVAL) and symbol not in "+-"):
+            return value
+        is_interval = other in (TIMESTAMP, LOCAL_TIMESTAMP) and not starts_with_date(value.constant)
+        # A bare number could mean seconds, the timestamp unit or a date.
+        if (is_interval or other is DURATION) and not re.search("[a-zA-Z:]", value.constant):
+            return value
+        return typed_beside(value, INTERVAL if is_interval else other, self.calendar)
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
         if target is INTERVAL and value.type not in (INTERVAL, None):
@@ -86,10 +104,12 @@ class TableRules(TypeRules):
         return super().quantified(symbol, is_all, *self._sides(value, column), relation)
 
     def arithmetic(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
+        left, right = self._operand(left, symbol, right.type), self._operand(right, symbol, left.type)
         kinds = {left.type, right.type}
         if kinds == {DATE, TIMESTAMP} and symbol == "-":
             return super().arithmetic(symbol, self.cast(left, TIMESTAMP), self.cast(right, TIMESTAMP))
-        is_ratio = symbol in "/%" and kinds <= {INTERVAL, DURATION}
+        # The sum or mean of durations is a DOUBLE.
+        is_ratio = symbol in "/%" and left.type in (INTERVAL, DURATION, DOUBLE) and right.type in (INTERVAL, DURATION)
         if is_ratio or (kinds.isdisjoint(_UNSTORED) and kinds != {DATE}):
             return super().arithmetic(symbol, self._stored(left), self._stored(right))
         left, right = (self._as_interval(value) if value.type is DURATION else value for value in (left, right))
@@ -103,7 +123,13 @@ class TableRules(TypeRules):
         return negate_interval(value) if value.type is INTERVAL else super().negative(value)
 
     def arguments(self, function: TableSqlFunction, values: Sequence[SqlValue]) -> Sequence[SqlValue]:
-        if not function.parameters or not any(value.type in _UNSTORED for value in values):
+        if function.name in _JOIN_STRINGS:
+            return [
+                value if value.type in (*STRING_TYPES, BLOB, None) else self.cast(value, STRING) for value in values
+            ]
+        if function.name == "approx_most_frequent":
+            return [self.output(value) for value in values]
+        if not function.parameters:
             return values
         if function.name == "nullif":
             return self._compatible(*values)

@@ -7,7 +7,11 @@ from typing import Any
 
 from sqlglot import exp
 
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.constants import literal_of
 from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler
+from iotdb_cluster.tables.select.parser import Conversion, operands
+from iotdb_cluster.tables.select.quoted_literals import is_wall_clock_time, typed_beside
 from iotdb_cluster.tables.select.temporal.arguments import time_argument, zone_argument
 from iotdb_cluster.tables.select.temporal.binning import date_bin, date_trunc, time_bucket
 from iotdb_cluster.tables.select.temporal.constructors import (
@@ -23,13 +27,30 @@ from iotdb_cluster.tables.select.temporal.conversions import to_instant, to_loca
 from iotdb_cluster.tables.select.temporal.fields import date_part, extract
 from iotdb_cluster.tables.select.temporal.idioms import clock_window, epoch_window
 from iotdb_cluster.tables.select.temporal.patterns import parse_time, to_char
-from iotdb_cluster.tables.select.types import LOCAL_TIMESTAMP, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue
+from iotdb_cluster.tables.select.types import DATE, LOCAL_TIMESTAMP, STRING, TIMESTAMP
+from iotdb_cluster.tables.select.values import SqlValue, constant
 
 
-def _in_zone(compiler: SqlCompiler, value: SqlValue, zone: SqlValue) -> SqlValue:
+def _zone_operand(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
+    """Translate the operand of AT TIME ZONE. As in standard SQL, a TIMESTAMP written without an offset is local."""
+    workspace, node = compiler.workspace, operands(node, exp.Paren)[0]
+    if workspace.calendar.is_postgres:
+        return compiler.value(node)
+    if isinstance(node, Conversion) and node.args["to"] == "TIMESTAMP" and not node.args["safe"]:
+        value = typed_beside(compiler.value(node.this), LOCAL_TIMESTAMP, workspace.calendar)
+        if value.type in (DATE, LOCAL_TIMESTAMP):
+            return to_local(value, workspace.calendar)
+        return compiler.rules.cast(value, TIMESTAMP)
+    if (literal := literal_of(node, workspace)) is not None and literal.kind in ("time", "typed"):
+        keyword, _, text = literal.text.rstrip("'").rpartition("'")
+        if keyword.strip().upper() in ("", "TIMESTAMP") and is_wall_clock_time(text):
+            return typed_beside(constant(text, STRING), LOCAL_TIMESTAMP, workspace.calendar)
+    return compiler.value(node)
+
+
+def _in_zone(compiler: SqlCompiler, node: exp.Expr, zone: SqlValue) -> SqlValue:
     """Convert an instant to a zone's wall-clock time, or such a time to its instant."""
-    rules = compiler.rules
+    rules, value = compiler.rules, _zone_operand(compiler, node)
     value, calendar = time_argument(value, rules, "AT TIME ZONE"), zone_argument(zone, rules)
     if value.type is LOCAL_TIMESTAMP:
         return to_instant(value, calendar)
@@ -40,12 +61,13 @@ def _in_zone(compiler: SqlCompiler, value: SqlValue, zone: SqlValue) -> SqlValue
 
 
 def _at_time_zone(compiler: SqlCompiler, node: exp.AtTimeZone) -> SqlValue:
-    return _in_zone(compiler, compiler.value(node.this), compiler.value(node.args["zone"]))
+    return _in_zone(compiler, node.this, compiler.value(node.args["zone"]))
 
 
 def _timezone(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    zone, value = compiler.arguments(node, 2)
-    return _in_zone(compiler, value, zone)
+    if len(node.expressions) != 2:
+        raise semantic_error("wrong number of arguments for timezone(zone, time)", "42883")
+    return _in_zone(compiler, node.expressions[1], compiler.value(node.expressions[0]))
 
 
 TIME_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
