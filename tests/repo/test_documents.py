@@ -56,6 +56,11 @@ def test_relative_documentation_links_resolve() -> None:
     assert not missing, "\n".join(missing)
 
 
+def test_readme_links_every_page_of_the_manual() -> None:
+    linked = set(LINK.findall((ROOT / "README.md").read_text()))
+    assert {name_of(page) for page in (ROOT / "docs").glob("*.md")} <= linked
+
+
 def anchors_of(text: str) -> set[str]:
     """Return the anchors that GitHub generates for the headings of a Markdown page."""
     anchors: set[str] = set()
