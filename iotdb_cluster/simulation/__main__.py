@@ -49,6 +49,7 @@ def _commit() -> str:
 @click.option("--keep-going", is_flag=True, help="Continue after a seed fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
 @click.option("--tables", is_flag=True, help="Run table clients in every seed of the swarm.")
+@click.option("--rollups", is_flag=True, help="Run the workloads of materialized views in every seed.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
 @click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
@@ -60,6 +61,7 @@ def main(
     keep_going: bool,
     growth: bool,
     tables: bool,
+    rollups: bool,
     zones: int | None,
     precision: str,
     level: str,
@@ -74,7 +76,9 @@ def main(
     began = time.monotonic()
     finished: list[SeedOutcome] = []
     scenario = (
-        partial(run_sequence, precision=precision) if growth else partial(run_seed, precision=precision, tables=tables)
+        partial(run_sequence, precision=precision, rollups=rollups)
+        if growth
+        else partial(run_seed, precision=precision, tables=tables, rollups=rollups)
     )
     if zones:
         scenario = partial(run_zone_loss, precision=precision, nodes=zones)

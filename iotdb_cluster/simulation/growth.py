@@ -46,7 +46,8 @@ from iotdb_cluster.simulation.nodes import (
     warm_up_parsers,
 )
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, repeat_command
-from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
+from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
+from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import RegisterClients, RegisterWorkload, registers
 from iotdb_cluster.simulation.world import Simulation
@@ -70,6 +71,7 @@ class GrowthScenario:
 
     seed: int
     precision: str = "ms"  # the nodes' timestamp precision
+    with_rollups: bool = False  # run the workloads of materialized views, whatever the seed draws
     event_log: list[str] = field(default_factory=list)
     running: dict[str, ClusterNode] = field(default_factory=dict)
 
@@ -174,10 +176,11 @@ class GrowthScenario:
         invariants = InvariantChecker(simulation, self.running)
         simulation.check_turn = invariants.turn
         tables = None
-        if random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
-            tables = TableClients(simulation, self.running, from_ms(self.partition_ms, self.precision))
+        if self.with_rollups or random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
+            models, bursts_max = (ROLLUP_MODELS, ROLLUP_BURSTS) if self.with_rollups else ((), TABLE_BURSTS_MAX)
+            tables = TableClients(simulation, self.running, from_ms(self.partition_ms, self.precision), models)
             simulation.run(tables.set_up(self.members[0]), FORMED_MS)
-            bursts = takewhile(lambda _: not self._stop_clients, repeat(FLEET_PAUSE_S, TABLE_BURSTS_MAX))
+            bursts = takewhile(lambda _: not self._stop_clients, repeat(FLEET_PAUSE_S, bursts_max))
             self._tasks.append(simulation.spawn(tables.run(self.members, bursts)))
         for number in range(CLIENTS):
             self._tasks.append(simulation.spawn(self._client(simulation, f"client{number}")))
@@ -350,9 +353,10 @@ class GrowthScenario:
     def _failure_report(self, simulation: Simulation, error: BaseException) -> str:
         lines = [f"sequence {self.seed}: {type(error).__name__}: {error}"]
         lines += ["actions:", *self.event_log, "the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
-        return "\n".join([*lines, f"repeat it with: {repeat_command('sim-membership', self.seed, self.precision)}"])
+        target = "sim-membership ROLLUPS=1" if self.with_rollups else "sim-membership"
+        return "\n".join([*lines, f"repeat it with: {repeat_command(target, self.seed, self.precision)}"])
 
 
-def run_sequence(seed: int, precision: str = "ms", *, debug: bool = False) -> SwarmResult:
+def run_sequence(seed: int, precision: str = "ms", *, rollups: bool = False, debug: bool = False) -> SwarmResult:
     """Run the membership scenario for one seed. Raises SwarmFailure."""
-    return GrowthScenario(seed, precision).run(debug=debug)
+    return GrowthScenario(seed, precision, rollups).run(debug=debug)

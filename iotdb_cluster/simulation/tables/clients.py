@@ -19,6 +19,7 @@ from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, measurement_name
 from iotdb_cluster.tables.parsing.parser import table_parser
 
 MODELS_PER_SEED = 2
+ROLLUP_BURSTS = 24  # in a run that has only the workloads of materialized views
 CLIENTS = 3  # they run the same workload at the same time, so that their requests race
 REQUESTS_MAX = 3  # per client and burst
 CRASH_SHARE = 0.25  # fraction of the bursts that crash a coordinator
@@ -59,9 +60,9 @@ class TableClients:
 
     async def set_up(self, node: str) -> None:
         with self._session(node) as session:
-            for statement in ("CREATE DATABASE plant", *(text for model in self._models for text in model.setup)):
-                if not (request := await session.execute(statement)).succeeded:
-                    raise AssertionError(f"a statement failed before the faults: {request}")
+            await session.execute_all("CREATE DATABASE plant")
+            for model in self._models:
+                await model.set_up(session)
 
     async def run(
         self,

@@ -6,6 +6,8 @@ import asyncio
 import random
 from abc import ABC, abstractmethod
 from collections import Counter
+from contextlib import closing
+from datetime import UTC, datetime
 from itertools import combinations, count, product
 
 from iotdb_cluster.simulation.history import Action, ClientOperation, DeleteCells, ReadCells, SeriesHistory, WriteCell
@@ -13,8 +15,10 @@ from iotdb_cluster.simulation.linearizability import check_history
 from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedTableSession
 
 DEVICES = ("a", "b", "c", "d", "e")
-CENTURY_MS = 100 * 365 * 86_400_000  # no row expires under this TTL, but devices without rows do
-REFRESH_SHARE = 0.25  # of the reads of a materialized view
+DAY_MS = 86_400_000
+CENTURY_MS = 100 * 365 * DAY_MS  # no row expires under this TTL, but devices without rows do
+REFRESH_SHARE = 0.5  # of the reads of a materialized view
+EXPIRED_S = 7  # until each group has had a round of expiry
 DROPPED_S = 2  # until all groups have applied a drop
 
 
@@ -34,6 +38,9 @@ class TableWorkload(ABC):
     def __init__(self, partition: int) -> None:
         self._partition = partition
         self._numbers = count(1)
+
+    async def set_up(self, session: SimulatedTableSession) -> None:
+        await session.execute_all(*self.setup)
 
     @abstractmethod
     async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
@@ -274,9 +281,22 @@ class RollupWorkload(TableWorkload):
             await session.execute(f"UPDATE plant.raw SET kind = 'kind{rng.randrange(3)}' WHERE {selected}")
         else:
             if rng.random() < REFRESH_SHARE:
-                await session.execute("REFRESH MATERIALIZED VIEW plant.fine")
+                await self._check_refresh(session, rng.choice(times))
             visible = await session.select("SELECT time, n FROM plant.fine WHERE k = 'fixed'")
             _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
+
+    async def _check_refresh(self, session: SimulatedTableSession, time: int) -> None:
+        """Check that REFRESH reflects a late row and its deletion, before other changes can recompute its window."""
+        device = f"late{next(self._numbers)}"
+        for statement, expected in (
+            (f"INSERT INTO plant.raw (time, k, v) VALUES ({time}, '{device}', 1)", [(time - time % self._width, 1)]),
+            (f"DELETE FROM plant.raw WHERE k = '{device}' AND time = {time}", []),
+        ):
+            for text in (statement, "REFRESH MATERIALIZED VIEW plant.fine"):
+                if not (await session.execute(text)).succeeded:
+                    return
+            stored = await session.select(f"SELECT time, n FROM plant.fine WHERE k = '{device}'")
+            _require(stored == expected, "REFRESH has missed an acknowledged change", statement, stored)
 
     async def check(self, session: SimulatedTableSession) -> None:
         refresh = await session.execute("REFRESH MATERIALIZED VIEW plant.coarse")
@@ -297,4 +317,93 @@ class RollupWorkload(TableWorkload):
         await asyncio.sleep(DROPPED_S)
 
 
-MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload, RollupWorkload)
+class RollupExpiryWorkload(TableWorkload):
+    """Checks that materialized views outlive the TTL of their source, and stop when their owner may not read it.
+
+    A window has rows at its start and near its end, and TTLs end between them, further away than a clock can jump.
+    The views list the devices of each window's rows. `kept` belongs to the administrator, and `shared` to a user.
+    """
+
+    WINDOWS, WINDOW_DAYS, ROW_DAYS, CUTOFF_DAY = 3, 10, (0, 8), 4
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(partition)
+        self._start_ms = 0
+        self._required: list[set[str]] = [set() for _ in range(self.WINDOWS)]  # acknowledged before they could expire
+        self._expiring = 0  # the number of windows that a TTL may have reached
+        self._is_revoked = False
+
+    def _time(self, window: int, day: int) -> str:
+        time_ms = self._start_ms + (window * self.WINDOW_DAYS + day) * DAY_MS
+        return datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()
+
+    def _expire(self, windows: int) -> str:
+        """Return a statement that expires this many windows, the last one in part."""
+        self._expiring = max(self._expiring, windows)
+        days = (self.WINDOWS + 1 - windows) * self.WINDOW_DAYS - self.CUTOFF_DAY
+        return f"ALTER TABLE plant.recent SET PROPERTIES TTL={days * DAY_MS}"
+
+    async def set_up(self, session: SimulatedTableSession) -> None:
+        self._start_ms = session.world.clock.wall_ms() - self.WINDOWS * self.WINDOW_DAYS * DAY_MS
+        rows = (f"({self._time(window, day)}, 'fixed')" for window, day in product(range(self.WINDOWS), self.ROW_DAYS))
+        query = (
+            f"SELECT date_bin({self.WINDOW_DAYS}d, time, {self._time(0, 0)}) AS time, "
+            "string_agg(k, ' ' ORDER BY k) AS devices FROM plant.recent GROUP BY 1"
+        )
+        await session.execute_all(
+            "CREATE TABLE plant.recent (k TAG, v DOUBLE)",
+            f"INSERT INTO plant.recent (time, k) VALUES {', '.join(rows)}",
+            f"CREATE MATERIALIZED VIEW plant.kept AS {query}",
+            "CREATE USER anna 'anna'",
+            "GRANT CREATE, SELECT ON DATABASE plant TO USER anna",
+        )
+        with closing(session.as_user("anna")) as owner:
+            await owner.execute_all(f"CREATE MATERIALIZED VIEW plant.shared AS {query}")
+        await session.execute_all("REFRESH MATERIALIZED VIEW plant.kept", "REFRESH MATERIALIZED VIEW plant.shared")
+
+    async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
+        (kind,) = rng.choices(("insert", "ttl", "flush", "revoke", "read"), (10, 4, 1, 1, 3))
+        if kind == "insert":
+            await self._insert(session, rng.randrange(self.WINDOWS), rng.choice(self.ROW_DAYS))
+        elif kind == "ttl":
+            await session.execute(self._expire(rng.randint(0, min(self._expiring + 1, self.WINDOWS - 1))))
+        elif kind == "flush":
+            await session.execute("FLUSH", may_be_rejected=True)
+        elif kind == "revoke":
+            request = await session.execute("REVOKE SELECT ON DATABASE plant FROM USER anna")
+            self._is_revoked |= request.succeeded
+        else:
+            await self._read(session, rng.choice(("kept", "shared")))
+
+    async def _insert(self, session: SimulatedTableSession, window: int, day: int) -> None:
+        device = f"{'secret' if self._is_revoked else 'open'}{next(self._numbers)}"
+        statement = f"INSERT INTO plant.recent (time, k) VALUES ({self._time(window, day)}, '{device}')"
+        if (await session.execute(statement, may_be_rejected=True)).succeeded and window >= self._expiring:
+            self._required[window].add(device)
+
+    async def _read(self, session: SimulatedTableSession, view: str) -> list[list[str]]:
+        """Return the devices in each window of a view, after checking what must hold at any time."""
+        windows = [text.split() for (text,) in await session.select(f"SELECT devices FROM plant.{view} ORDER BY time")]
+        is_complete = [devices.count("fixed") for devices in windows] == [len(self.ROW_DAYS)] * self.WINDOWS
+        _require(is_complete, f"the view {view} has lost expired rows", windows)
+        _require(view == "kept" or "secret" not in str(windows), "a view has rows that its owner may not read", windows)
+        return windows
+
+    async def check(self, session: SimulatedTableSession) -> None:
+        await self._insert(session, self.WINDOWS - 1, 0)
+        await session.execute_all(self._expire(self.WINDOWS))
+        await session.execute("FLUSH", may_be_rejected=True)  # it fails if a node stays down
+        await asyncio.sleep(EXPIRED_S)
+        await session.execute_all(self._expire(0))
+        for window in range(self.WINDOWS):
+            await self._insert(session, window, self.ROW_DAYS[-1])
+        await session.execute_all("REFRESH MATERIALIZED VIEW plant.kept")
+        for required, devices in zip(self._required, await self._read(session, "kept"), strict=True):
+            _require(required <= set(devices), "a row expired before it reached the view", sorted(required), devices)
+        await self._read(session, "shared")
+        await session.execute_all("DROP MATERIALIZED VIEW plant.kept", "DROP MATERIALIZED VIEW plant.shared")
+        await asyncio.sleep(DROPPED_S)
+
+
+ROLLUP_MODELS = (RollupWorkload, RollupExpiryWorkload)
+MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload, *ROLLUP_MODELS)

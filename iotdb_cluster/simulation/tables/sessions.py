@@ -48,13 +48,29 @@ class SimulatedTableSession:
     """A table client of one simulated node. Line protocol calls the handler directly, since HTTP is not simulated."""
 
     def __init__(
-        self, simulation: Simulation, nodes: Mapping[str, ClusterNode], node: str, events: Iterator[int]
+        self,
+        simulation: Simulation,
+        nodes: Mapping[str, ClusterNode],
+        node: str,
+        events: Iterator[int],
+        user: str = "root",
     ) -> None:
         self.node = node
         self.events = events
         self._simulation = simulation
         self._nodes = nodes
-        self._client = SimulatedClient(simulation.world("tables"), node, CLIENT_PORT, TIMEOUT_MS, tables=True)
+        self.world = simulation.world("tables")
+        self._client = SimulatedClient(self.world, node, CLIENT_PORT, TIMEOUT_MS, user=user, password=user, tables=True)
+
+    def as_user(self, user: str) -> SimulatedTableSession:
+        """Return a new session on the same node, for a user whose password is the same as the name."""
+        return SimulatedTableSession(self._simulation, self._nodes, self.node, self.events, user)
+
+    async def execute_all(self, *statements: str) -> None:
+        """Execute statements while there are no faults. Raises AssertionError if one fails."""
+        for statement in statements:
+            if not (request := await self.execute(statement)).succeeded:
+                raise AssertionError(f"a statement failed without faults: {request}")
 
     def close(self) -> None:
         self._client.disconnect()
