@@ -6,7 +6,6 @@ replicated state, so a change and its record are applied atomically.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
@@ -27,12 +26,11 @@ DEVICE_CHARS_MAX = 200_000  # names of devices with changed attributes; beyond t
 class TrackedSource(msgspec.Struct, frozen=True):
     """The data that a view depends on. If any field changes, all of the view's windows are out of date.
 
-    Inserts are recorded as whole cells of a time grid with this `width` and `origin`. `prefix` is the path below which
-    the view reads, `attributes` are the keys that it uses, and `version` covers whatever else affects its rows.
+    Inserts are recorded as whole cells of a time grid with this `width` and `origin`. `attributes` are the keys that
+    the view uses, and `version` covers whatever else affects its rows.
     """
 
     databases: tuple[int, ...]
-    prefix: str
     attributes: tuple[str, ...]
     width: int
     origin: int
@@ -62,7 +60,7 @@ class ChangeTracker(msgspec.Struct):
     """One data group's record of the changes that a view may not reflect yet.
 
     `claim` is the node, start number and sequence of the last claim's request id. Changes since then are pending, and
-    earlier ones are claimed. Expiry may have deleted source rows before `expired_before`.
+    earlier ones are claimed.
     """
 
     source: TrackedSource
@@ -71,7 +69,6 @@ class ChangeTracker(msgspec.Struct):
     claimed: Intervals = ()
     pending_devices: tuple[str, ...] = ()
     claimed_devices: tuple[str, ...] = ()
-    expired_before: int = INT64_MIN
 
     def add_ranges(self, ranges: Intervals) -> None:
         self.pending = _merge(self.pending, ranges)
@@ -121,12 +118,6 @@ def _occupied_cells(block: Block, low: int, high: int, source: TrackedSource) ->
     )
 
 
-def _may_match_below(pattern: str, prefix: str) -> bool:
-    """Return whether the pattern of a path TTL names a path below `prefix`, or covers the prefix itself."""
-    samples = (f"{prefix}.series", f"{prefix}.device.series")
-    return re.escape(f"{prefix}.") in pattern or any(re.fullmatch(pattern, sample) for sample in samples)
-
-
 class ChangeTrackers:
     """The trackers of one data group. `watching` lists, by database id, the (view, tracker) pairs that it affects."""
 
@@ -159,13 +150,10 @@ class ChangeTrackers:
                 if key in devices_by_key:
                     tracker.add_devices(devices_by_key[key])
 
-    def record_expiry(self, database_id: int, before: int, pattern: str | None = None) -> None:
-        """Record that old rows were deleted, from all series or from those that match the pattern of a path TTL."""
-        for view, tracker in self.watching.get(database_id, ()):
-            if view == database_id:  # a longer TTL brings these windows back
-                tracker.add_ranges(((INT64_MIN, before - 1),))
-            elif pattern is None or _may_match_below(pattern, tracker.source.prefix):
-                tracker.expired_before = max(tracker.expired_before, before)
+    def record_expiry(self, database_id: int, before: int) -> None:
+        """Record the expiry of a view's own rows, which a longer TTL brings back. Expiry in a source is ignored."""
+        if (tracker := self.by_view.get(database_id)) is not None:
+            tracker.add_ranges(((INT64_MIN, before - 1),))
 
     # --- refreshes ----------------------------------------------------------------------------------------------------
 
@@ -205,7 +193,6 @@ class ChangeTrackers:
             tracker.add_ranges(other.pending)
             tracker.claimed = _merge(tracker.claimed, other.claimed)
             tracker.add_devices(other.pending_devices + other.claimed_devices)
-            tracker.expired_before = max(tracker.expired_before, other.expired_before)
         for database_id in arriving:
             for view, tracker in self.watching.get(database_id, ()):
                 if view not in imported.by_view or imported.by_view[view].source != tracker.source:

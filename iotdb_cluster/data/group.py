@@ -736,7 +736,6 @@ class DataGroup:
     def _expire_paths(self, index: int, header: EntryHeader, body: ExpirePaths, is_duplicate: bool) -> Any:
         self._state.check_exists(header.database_id)
         self.last_deletions[header.database_id] = index
-        self._state.trackers.record_expiry(header.database_id, body.before, body.pattern)
         for shard_key in () if is_duplicate else body.partitions:
             shard = self._state.shards.get((header.database_id, shard_key))
             if shard is not None and not (slot := self._state.slots[shard.slot]).fence:

@@ -6,9 +6,13 @@ from collections.abc import Callable, Iterable
 
 from msgspec import structs
 
+from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.limits import TTL_RULES_MAX
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.errors import semantic_error
+
+EXPIRED_PATHS_MAX = 4 * TTL_RULES_MAX  # per view; beyond that, the latest cutoff applies to all devices
 
 
 def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[[Table], Table | None]) -> Table:
@@ -21,7 +25,10 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
             f"the new query of '{old.full_name}' must have the same columns and windows as the old one: "
             "create a materialized view with another name"
         )
-    rollup = structs.replace(change.rollup, revision=old.rollup.revision + 1, expired_before=old.rollup.expired_before)
+    expired = old.rollup.expired
+    if change.rollup.source_id != old.rollup.source_id:  # the paths refer to the tags of the old source
+        expired = Cutoffs.uniform(expired.latest)
+    rollup = _with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
     source = source_of(new)
@@ -32,9 +39,18 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     return new
 
 
-def record_refresh(rollup: Rollup, change: changes.RecordRefresh) -> Rollup:
-    expired_before = max(rollup.expired_before, change.expired_before)
-    return structs.replace(rollup, expired_before=expired_before, stale_since_ms=change.stale_since_ms)
+def record_state(rollup: Rollup, change: changes.RecordRefresh | changes.RecordExpiry) -> Rollup:
+    if isinstance(change, changes.RecordExpiry):
+        return _with_expiry(rollup, Cutoffs(dict(change.cutoffs)))
+    return structs.replace(rollup, stale_since_ms=change.stale_since_ms)
+
+
+def _with_expiry(rollup: Rollup, cutoffs: Cutoffs) -> Rollup:
+    expired = rollup.expired | cutoffs
+    if len(expired.by_path) > EXPIRED_PATHS_MAX:
+        expired = Cutoffs.uniform(expired.latest)
+    (_, before), *by_path = expired.by_path.items()
+    return structs.replace(rollup, expired_before=before, expired_by_path=tuple(by_path))
 
 
 def with_owner_replaced(tables: Iterable[Table], old: str, new: str) -> list[Table]:

@@ -103,9 +103,9 @@ class TableCatalog:
             return self._create_table(change, keeps_backslashes)
         if isinstance(change, changes.DefineRollup):
             return self._define_rollup(change)
-        if isinstance(change, changes.RecordRefresh):
+        if isinstance(change, changes.RecordRefresh | changes.RecordExpiry):
             if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
-                self._store(structs.replace(view, rollup=rollups.record_refresh(view.rollup, change)))
+                self._store(structs.replace(view, rollup=rollups.record_state(view.rollup, change)))
             return [], None
         if isinstance(change, changes.DeclareLines):
             return self._declare_lines(change)

@@ -7,6 +7,7 @@ from functools import cached_property
 
 import msgspec
 
+from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.common.value_types import ClientType
@@ -74,7 +75,8 @@ class Rollup(msgspec.Struct, frozen=True):
     * The source is bound by id, and `source_columns` has the column id for each name in the query, so renames have no
       effect.
     * `revision` counts the replacements of the query.
-    * Expiry may have deleted source rows before `expired_before`.
+    * Expiry may have deleted source rows before `expired_before`, or before the times in `expired_by_path` for devices
+      of the tree that have other TTLs.
     * `stale_since_ms` is set during the first fill and after a failure, so that the lag survives a change of leader.
     """
 
@@ -88,6 +90,11 @@ class Rollup(msgspec.Struct, frozen=True):
     revision: int = 0
     expired_before: int = INT64_MIN
     stale_since_ms: int | None = None
+    expired_by_path: tuple[tuple[TagPath, int], ...] = ()
+
+    @property
+    def expired(self) -> Cutoffs:
+        return Cutoffs({(): self.expired_before, **dict(self.expired_by_path)})
 
 
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):

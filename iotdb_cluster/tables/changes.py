@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.cutoffs import TagPath
 from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
@@ -133,8 +134,14 @@ class RecordRefresh(CatalogChange, frozen=True):
     """Store the refresh state of a materialized view; see `Rollup`. Since level 6."""
 
     table_id: int
-    expired_before: int
     stale_since_ms: int | None
+
+
+class RecordExpiry(CatalogChange, frozen=True):
+    """Freeze the rows of a materialized view whose source rows before `cutoffs` may be deleted. Since level 6."""
+
+    table_id: int
+    cutoffs: tuple[tuple[TagPath, int], ...]
 
 
 AnyChange: TypeAlias = (
@@ -154,4 +161,5 @@ AnyChange: TypeAlias = (
     | DeclareLines
     | DefineRollup
     | RecordRefresh
+    | RecordExpiry
 )

@@ -18,7 +18,7 @@ from iotdb_cluster.data.change_tracking import (
 )
 
 SOURCE_ID, VIEW_ID = 5, 7
-SOURCE = TrackedSource((SOURCE_ID,), "root.a", ("1",), 10, 3, "")
+SOURCE = TrackedSource((SOURCE_ID,), ("1",), 10, 3, "")
 
 
 def rows_at(times: list[int]) -> list[Tablet]:

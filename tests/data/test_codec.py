@@ -18,6 +18,7 @@ from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
+from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
@@ -176,6 +177,8 @@ BODIES: list[EntryBody] = [
     CloseShards(3, ((-1, 17, 2),), (-1,)),
     RemoveDevices(3, ("root.sg.d",), with_attributes=True),
     EndCleanup(3, (-1,)),
+    ClaimChanges(TrackedSource((5,), ("2",), 10, 1, "v")),
+    ReleaseChanges((1, 2, 3), ((1, 10),), ((-5, 30),)),
     ListPartition(17),
     OpenShard(3, 4),
     DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d*"),), -5, 5, -1, 0),

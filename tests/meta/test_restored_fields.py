@@ -28,7 +28,7 @@ RESTORED = {
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
     "line_source keeps_backslashes imported_from rollup",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms",
+    "stale_since_ms expired_by_path",
     "TableColumn": "name type category id comment source spelling typed_weeks",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
@@ -48,7 +48,9 @@ QUERY = {"statement": "CREATE", "select": "SELECT", "zone": "UTC", "every": 10, 
 FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, comment="l/s")
 VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
 LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Flow", typed_weeks=(3, 4))
-ROLLUP = Rollup("SELECT ...", "Europe/Rome", (60, 5), "anna", "plant", 1, (("flow", 1),), 2, 300, 400)
+ROLLUP = Rollup(
+    "SELECT ...", "Europe/Rome", (60, 5), "anna", "plant", 1, (("flow", 1),), 2, 300, 400, ((("a", None), 500),)
+)
 TABLE_CHANGES = (
     changes.CreateDatabase("plant", 7_000),
     changes.CreateTable("plant", "pumps", (FIELD,), comment="all pumps"),

@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
+from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
@@ -78,7 +79,10 @@ class Coordinator:
             node, scheduler, queries, lambda: maintenance.gossip.median_clock_ms(node.registered), self._next_query_id
         )
         self.audit = audit = AuditLog(node.settings)
-        statements = TreeStatements(node, writes, changes, queries, *executors, continuous, audit)
+        rollup_guard = SourceChangeGuard(node, queries, self._next_query_id)
+        statements = TreeStatements(
+            node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, audit
+        )
         self.tables = tables = TableStatements(
             services, queries, changes, writes, statements, privileges, audit, scheduler, self._next_query_id
         )

@@ -86,6 +86,7 @@ class TreeStatements:
         accounts: AccountStatements,
         administration: Administration,
         continuous: ContinuousQueryRunner,
+        before_ttl_change: Callable[[Session, SetTtl | UnsetTtl], Awaitable[str]],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -96,6 +97,7 @@ class TreeStatements:
         self._maintenance = maintenance
         self._privileges = privileges
         self._continuous = continuous
+        self._before_ttl_change = before_ttl_change  # returns a warning, or an empty string
         self._audit = audit
         self._handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             Delete: self._delete,
@@ -107,8 +109,6 @@ class TreeStatements:
             AlterDatabase: self._alter_database,
             DeleteTimeseries: self._delete_timeseries,
             AlterTimeseries: self._alter_timeseries,
-            SetTtl: self._set_ttl,
-            UnsetTtl: self._unset_ttl,
             Flush: self._flush_statement,
             Merge: self._merge,
             ClearCache: self._clear_cache,
@@ -227,6 +227,8 @@ class TreeStatements:
         if isinstance(statement, CreateContinuousQuery):
             await self._audit.run_statement(session, statement, self._continuous.create(session, statement, deadline))
             return None
+        if isinstance(statement, SetTtl | UnsetTtl):
+            return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
         return await self._audit.run_statement(session, statement, self._handlers[type(statement)](statement, deadline))
 
     async def _narrow_to_grants(
@@ -305,15 +307,16 @@ class TreeStatements:
     async def _alter_timeseries(self, statement: AlterTimeseries, deadline: Deadline) -> None:
         await self._changes.alter(statement.path, _alteration(statement.change), deadline)
 
-    async def _set_ttl(self, statement: SetTtl, deadline: Deadline) -> None:
-        change = self._changes.set_path_ttl if statement.any_path else self._changes.set_ttl
-        await change(statement.path, statement.ttl, deadline)
-
-    async def _unset_ttl(self, statement: UnsetTtl, deadline: Deadline) -> None:
-        if statement.any_path:
-            await self._changes.unset_path_ttl(statement.path, deadline)
+    async def _change_ttl(self, session: Session, statement: SetTtl | UnsetTtl) -> Completion | None:
+        warning = await self._before_ttl_change(session, statement)
+        if isinstance(statement, SetTtl):
+            change = self._changes.set_path_ttl if statement.any_path else self._changes.set_ttl
+            await change(statement.path, statement.ttl, self._deadline())
+        elif statement.any_path:
+            await self._changes.unset_path_ttl(statement.path, self._deadline())
         else:
-            await self._changes.set_ttl(statement.path, None, deadline)
+            await self._changes.set_ttl(statement.path, None, self._deadline())
+        return Completion(warning) if warning else None
 
     # --- utilities ----------------------------------------------------------------------------------------------------
 

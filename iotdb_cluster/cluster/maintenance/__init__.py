@@ -5,10 +5,13 @@ from __future__ import annotations
 from iotdb_cluster.cluster.maintenance.assembly import Maintenance
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.digests import ContentDigests, corrupt_replica_error
+from iotdb_cluster.cluster.maintenance.freezing import SourceTtls, source_databases
 
 __all__ = [
     "Checkpointer",
     "ContentDigests",
     "Maintenance",
+    "SourceTtls",
     "corrupt_replica_error",
+    "source_databases",
 ]

@@ -15,13 +15,14 @@ import logging
 from functools import partial
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
+from iotdb_cluster.cluster.maintenance.freezing import unrecorded_expiry
 from iotdb_cluster.cluster.maintenance.path_expiry import PathExpiry
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import EntryHeader, Expire, ExpirePaths, encode
-from iotdb_cluster.meta import DatabaseRecord, TtlRules
+from iotdb_cluster.meta import DatabaseRecord, TtlRules, commands
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
@@ -56,8 +57,10 @@ class Expiry:
                 try:
                     await self._flush_expired(group)
                     await self._refresh_estimates(group)
-                    if group.leads and self._due_entries(group):
-                        await self._expire(group)
+                    clock_ms = self._gossip.median_clock_ms(group.nodes.values())
+                    if clock_ms is not None and group.leads and (due := self._due_entries(group, clock_ms)):
+                        await self._freeze_views({database.id for database, _ in due}, clock_ms)
+                        await self._expire(group, clock_ms)
                 except CallerError as error:
                     logger.debug("group %d: expiry failed, will retry: %s", group.id, error)
                 except CorruptData as error:  # the shard is marked, and skipped until it is repaired
@@ -120,15 +123,15 @@ class Expiry:
                 )
         self._by_path[group.id] = current
 
-    def _due_entries(self, group: RaftGroup) -> list[tuple[DatabaseRecord, Expire | ExpirePaths]]:
+    def _due_entries(self, group: RaftGroup, clock_ms: int) -> list[tuple[DatabaseRecord, Expire | ExpirePaths]]:
         """Return the entries that would free space under the current TTLs, each with its database."""
-        state, clock_ms = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
+        state = self._node.meta.state
         databases = [
             candidate
             for candidate in state.databases(hidden=True)
             if (state.ttl_rules or candidate.ttl_ms is not None) and not candidate.staged
         ]
-        if clock_ms is None or state.restoring or not databases:
+        if state.restoring or not databases:
             return []
         store, all_shards = self._node.machines[group.id].data.store, self._shards_by_database(group)
         valid_from = partial(self._node.valid_from, clock_ms)
@@ -145,7 +148,13 @@ class Expiry:
                 due += [(database, entry) for entry in path_expiry.due_entries(store, shards, valid_from)]
         return due[:ENTRIES_MAX]
 
-    async def _expire(self, group: RaftGroup) -> None:
+    async def _freeze_views(self, database_ids: set[int], clock_ms: int) -> None:
+        """Record in the materialized views of these databases which points are about to be deleted."""
+        node = self._node
+        for change in unrecorded_expiry(node, database_ids, clock_ms):
+            await node.meta.propose(partial(commands.change_tables, change=change), node.deadline(PROPOSAL_MS))
+
+    async def _expire(self, group: RaftGroup, clock_ms: int) -> None:
         """Read the current TTLs after a barrier, and immediately append expiry entries to the local log.
 
         The entries are neither forwarded nor retried: if the TTL were changed or unset in the meantime, a late entry
@@ -156,7 +165,9 @@ class Expiry:
         await self._node.meta.barrier(self._node.deadline(READ_TTL_MS))
         if self._node.world.clock.monotonic_ms() - began_ms > READ_TTL_MS or not group.leads_applied:
             return
-        due = self._due_entries(group)
+        due = self._due_entries(group, clock_ms)
+        if any(unrecorded_expiry(self._node, {database.id for database, _ in due}, clock_ms)):
+            return  # a view or a TTL has just changed; the next round records that
         requests = [self._node.requests.take() for _ in due]
         try:
             headers = [EntryHeader(request, database.id) for request, (database, _) in zip(requests, due, strict=True)]

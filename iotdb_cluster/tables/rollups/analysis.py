@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from sqlglot import exp
@@ -17,7 +17,6 @@ from iotdb_cluster.tables.select.execution import TableQueryOptions
 from iotdb_cluster.tables.select.parser import parse
 from iotdb_cluster.tables.select.scopes import GroupedSelect, Workspace
 from iotdb_cluster.tables.select.translator import translate
-from iotdb_cluster.tables.select.types import client_type
 from iotdb_cluster.tables.select.values import names_in
 
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort")
@@ -31,12 +30,17 @@ _OPERATION_NAMES = {
 
 @dataclass(frozen=True, slots=True)
 class RollupPlan:
-    """The analyzed query of a materialized view. `source_columns` has the name and id of each column that it reads."""
+    """The analyzed query of a materialized view.
+
+    `source_columns` has the name and id of each column that it reads. `tag_columns` maps the position of each source
+    tag that is a group key to the index of its column in the view.
+    """
 
     source: Table
     source_columns: tuple[tuple[str, int], ...]
     columns: tuple[TableColumn, ...]
     windows: RollupWindows
+    tag_columns: Mapping[int, int]
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -67,7 +71,10 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         )
     select, window = windows[0]
     source_columns = tuple((column.name, column.id) for column in scan.columns.values())
-    return RollupPlan(scan.table, source_columns, tuple(_columns(select, window)), RollupWindows(select.bins[window]))
+    columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
+    selected = {scan.columns.get(field.value.sql): index for index, field in enumerate(select.fields)}
+    tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
+    return RollupPlan(scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns)
 
 
 def _check_clauses(workspace: Workspace) -> None:
@@ -87,11 +94,11 @@ def _check_clauses(workspace: Workspace) -> None:
             raise _refusal(_OPERATION_NAMES.get(operation, operation.upper()))
 
 
-def _columns(select: GroupedSelect, window: str) -> Iterator[TableColumn]:
+def _columns(select: GroupedSelect, window: str, types: Sequence[ClientType]) -> Iterator[TableColumn]:
     """Yield the view's columns: the window is its time, the other keys are tags, and the rest are fields."""
     unselected = {key.sql for key in select.keys if names_in(key.sql)}
-    for position, field in enumerate(select.fields, 1):
-        sql, kind = field.value.sql, client_type(field.value.type)
+    for position, (field, kind) in enumerate(zip(select.fields, types, strict=True), 1):
+        sql = field.value.sql
         category = Category.FIELD if sql not in unselected else Category.TIME if sql == window else Category.TAG
         unselected.discard(sql)
         if field.label is None and category is not Category.TIME:

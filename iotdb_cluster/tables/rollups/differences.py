@@ -6,6 +6,7 @@ No cell of the result is ever deleted, so readers see either its old value or it
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import NamedTuple
 
 import numpy as np
@@ -13,13 +14,15 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows, pick
+from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.tables.arrays import from_arrow, to_arrow, to_int64
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.deletes import field_patterns
 from iotdb_cluster.tables.layout import devices_of_tags, measurement_name
+from iotdb_cluster.tables.rollups.analysis import RollupPlan
 from iotdb_cluster.tables.rows import stored_shape
 
 TABLET_BYTES = 2 * MIB
@@ -38,12 +41,7 @@ class _RowKeys:
     """Numbers the rows of a view by device and time. Equal `keys` mean the same row, and keys sort by device first."""
 
     def __init__(self, view: Table, times: Int64Array, tags: Sequence[Column]) -> None:
-        groups: Int64Array = _codes(tags[0], ClientType.STRING) if tags else np.zeros(len(times), np.int64)
-        for tag in tags[1:]:
-            codes = _codes(tag, ClientType.STRING)
-            groups = _codes(Column(DataType.INT64, groups * len(times) + codes), ClientType.INT64)
-        examples = np.zeros(int(groups.max()) + 1, np.int64)
-        examples[groups] = np.arange(len(groups))
+        groups, examples = _group_rows(tags, len(times))
         self.devices = devices_of_tags(view.storage_path, [tag[examples] for tag in tags], len(examples)).names
         self.times = np.sort(to_int64(to_arrow(Column(DataType.INT64, times), ClientType.INT64).unique()))
         self.keys = groups * len(self.times) + self.times.searchsorted(times)
@@ -64,6 +62,33 @@ class _RowKeys:
 
 def _codes(column: Column, kind: ClientType) -> Int64Array:
     return to_int64(to_arrow(column, kind).dictionary_encode(null_encoding="encode").indices)
+
+
+def _group_rows(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int64Array]:
+    """Number the distinct combinations of tags in `count` rows. Return each row's number, and a row for each number."""
+    groups: Int64Array = _codes(tags[0], ClientType.STRING) if tags else np.zeros(count, np.int64)
+    for tag in tags[1:]:
+        groups = _codes(Column(DataType.INT64, groups * count + _codes(tag, ClientType.STRING)), ClientType.INT64)
+    examples = np.zeros(int(groups.max()) + 1, np.int64)
+    examples[groups] = np.arange(count)
+    return groups, examples
+
+
+def keep_frozen_rows(
+    plan: RollupPlan, cutoffs: Cutoffs, computed: Sequence[RowBatch], stored: Sequence[RowBatch]
+) -> list[RowBatch]:
+    """Return the stored rows to which an expired source row can have contributed, and all other computed rows."""
+    if not sum(map(len, (*computed, *stored))):
+        return []
+    rows = concat_rows([*computed, *stored])
+    tags = [rows.columns[index] for index in plan.tag_columns.values()]
+    groups, examples = _group_rows(tags, len(rows))
+    values = [to_arrow(tag[examples], ClientType.STRING).to_pylist() for tag in tags]
+    group_cutoffs = cutoffs.of_groups(list(plan.tag_columns), zip(*values, strict=True) if tags else [()])
+    first_unfrozen = np.array(list(map(cache(plan.windows.first_start_from), group_cutoffs)), np.int64)
+    times = rows.columns[[column.category for column in plan.columns].index(Category.TIME)].values
+    is_stored = np.arange(len(rows)) >= sum(map(len, computed))
+    return [rows[np.flatnonzero((np.asarray(times) < first_unfrozen[groups]) == is_stored)]]
 
 
 def compare_rows(

@@ -104,9 +104,9 @@ def test_points_written_after_unset_ttl_survive_however_late_expiry_runs(
         if of_expiry:
             await pause()
 
-    def as_before(self: Expiry, group: Any) -> Any:
+    def as_before(self: Expiry, group: Any, clock_ms: int) -> Any:
         """Repeat the previous result, as on a node that has not yet applied the TTL change."""
-        result = seen.pop((self, group.id), None) or due(self, group)
+        result = seen.pop((self, group.id), None) or due(self, group, clock_ms)
         if result and late == "look" and not held:
             seen[self, group.id] = result
         return result

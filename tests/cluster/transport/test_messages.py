@@ -254,13 +254,11 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_RESPONSE),
     (
         "read tracker",
-        '{"tracker":{"source":{"databases":[5],"prefix":"root.a","attributes":["2"],"width":10,"origin":1,'
+        '{"tracker":{"source":{"databases":[5],"attributes":["2"],"width":10,"origin":1,'
         '"version":"v"},"claim":[1,2,3],"pending":[[1,10]],"claimed":[[21,30]],"pending_devices":["a"],'
-        '"claimed_devices":["b"],"expired_before":4},"is_receiving":false}',
+        '"claimed_devices":["b"]},"is_receiving":false}',
         rollups.TrackerResponse(
-            ChangeTracker(
-                TrackedSource((5,), "root.a", ("2",), 10, 1, "v"), (1, 2, 3), ((1, 10),), ((21, 30),), ("a",), ("b",), 4
-            ),
+            ChangeTracker(TrackedSource((5,), ("2",), 10, 1, "v"), (1, 2, 3), ((1, 10),), ((21, 30),), ("a",), ("b",)),
             False,
         ),
     ),

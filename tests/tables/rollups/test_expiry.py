@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
+from iotdb_cluster.dialects import V0_12
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -56,8 +57,9 @@ def test_partly_expired_window_is_not_recomputed_even_after_the_ttl_is_removed(t
     assert refreshed(sql) == frozen[2:]
 
 
+@pytest.mark.parametrize("clock_correction_ms", [0, -HOUR])
 def test_window_that_expires_during_its_refresh_keeps_its_rows(
-    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, clock_correction_ms: int
 ) -> None:
     start, computed_rows = start_of_next_hour(trial) - HOUR, RollupReads.computed_rows
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={2 * HOUR}")
@@ -67,12 +69,15 @@ def test_window_that_expires_during_its_refresh_keeps_its_rows(
 
     async def expire_first(*arguments: Any) -> Any:
         advance_clocks(trial, HOUR)
-        return await computed_rows(*arguments)
+        rows = await computed_rows(*arguments)
+        assert rows[0].columns[2].tolist() == [3]
+        advance_clocks(trial, clock_correction_ms)
+        return rows
 
     monkeypatch.setattr(RollupReads, "computed_rows", expire_first)
     insert(sql, [(start, "a", 0)])
     assert refreshed(sql) == [(start, "a", 1.5)]
-    assert sql("SELECT avg(kw) FROM meters") == [(3,)]
+    assert sql("SELECT avg(kw) FROM meters") == [(1.5 if clock_correction_ms else 3,)]
 
 
 def test_view_outlives_the_partitions_and_devices_of_its_source() -> None:
@@ -144,3 +149,82 @@ def test_restored_view_keeps_frozen_windows_and_catches_up(trial: Trial, sql: Sq
     with target_with(files, nodes=2) as target:
         assert not run_job(target, "restore")["failure"]
         assert refreshed(SqlSession(target, 2)) == [(now - 5 * HOUR, "a", 1.5), (now + WEEK, "added", 2)]
+
+
+def test_expiry_while_a_view_is_stopped_survives_a_restore(trial: Trial, sql: SqlSession) -> None:
+    start = start_of_next_hour(trial) - 5 * HOUR
+    insert(sql, quarter_hours(start, 1))
+    sql(CREATE_HOURLY.replace("GROUP", "WHERE note IS NULL GROUP"))
+    sql("REFRESH MATERIALIZED VIEW hourly")
+    sql("ALTER TABLE meters DROP COLUMN note")
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={2 * HOUR}")
+    wait_for_expiry(trial, sql)
+    assert not run_job(trial, "backup", repository="/backup")["failure"]
+    sql("DROP DATABASE plant")
+    assert not run_job(trial, "restore", repository="/backup", database="plant", without_ttl=True)["failure"]
+    sql(CREATE_HOURLY.replace("CREATE", "CREATE OR REPLACE"))
+    assert sql("SELECT * FROM meters") == []
+    assert refreshed(sql) == [(start, "a", 1.5)]
+
+
+def test_frozen_windows_survive_a_change_of_the_source(trial: Trial, sql: SqlSession) -> None:
+    now = start_of_next_hour(trial)
+    insert(sql, [(now - 5 * HOUR, "a", 1), (now, "a", 2)])
+    sql(CREATE_HOURLY)
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={2 * HOUR}")
+    sql("CREATE TABLE successor (meter TAG, kw DOUBLE)")
+    sql(CREATE_HOURLY.replace("CREATE", "CREATE OR REPLACE").replace("meters", "successor"))
+    assert refreshed(sql) == [(now - 5 * HOUR, "a", 1)]
+
+
+def test_shorter_ttl_of_a_view_waits_for_the_whole_chain(sql: SqlSession) -> None:
+    sql(CREATE_HOURLY)
+    sql(CREATE_HOURLY.replace("hourly", "daily").replace("meters", "hourly").replace("1h", "1d"))
+    assert refreshed(sql, "daily") == []
+    insert(sql, [(1, "a", 1)])
+    sql(f"ALTER MATERIALIZED VIEW hourly SET PROPERTIES TTL={WEEK}")
+    assert refreshed(sql, "daily") == [(0, "a", 1)]
+
+
+def test_statements_that_shorten_a_ttl_in_the_tree_wait_for_the_view(trial: Trial, sql: SqlSession) -> None:
+    tree, old_client = SqlSession(trial, tables=False), SqlSession(trial, tables=False, dialect=V0_12)
+    sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
+    sql(CREATE_HOURLY.replace("meters", "grid"))
+    tree("SET TTL TO root.grid.c INF")
+    assert refreshed(sql) == []
+    for meter, session, statement in (
+        ("a", tree, f"SET TTL TO root.grid.a {DAY}"),
+        ("b", old_client, f"SET TTL TO root.grid {DAY}"),
+        ("c", tree, "UNSET TTL FROM root.grid.c"),
+    ):
+        tree(f"INSERT INTO root.grid.{meter} (time, kw) VALUES (1, 5.0)")
+        session(statement)
+        assert sql("SELECT * FROM grid") == []
+    assert refreshed(sql) == [(0, meter, 5) for meter in "abc"]
+
+
+def test_ttl_of_a_device_freezes_only_the_rows_that_it_contributes_to(trial: Trial, sql: SqlSession) -> None:
+    tree, keys = SqlSession(trial, tables=False), {"devices": "meter, site,", "sites": "site,", "names": "meter,"}
+
+    def write(time: int, *devices: str) -> None:
+        for device in devices:
+            tree(f"INSERT INTO root.grid.{device} (time, kw) VALUES ({time}, 1.0)")
+
+    def counts() -> list[set[tuple[Any, ...]]]:
+        return [{row[1:] for row in refreshed(sql, view)} for view in (*keys, "total")]
+
+    write(1, "north.`a.1`", "north.b", "south.b")
+    sql("CREATE VIEW grid (site TAG, meter TAG, kw FIELD) AS root.grid.**")
+    for view, tags in (keys | {"total": ""}).items():
+        sql(f"CREATE MATERIALIZED VIEW {view} AS SELECT date_bin(1h, time), {tags} count(*) n FROM grid GROUP BY ALL")
+    tree(f"SET TTL TO root.grid.north.`a.1` {DAY}")
+    tree(f"SET TTL TO root.grid.south.b.** {DAY}")  # these devices are too deep for the view
+    write(2, "north.b", "south.b")
+    frozen = [{("a.1", "north", 1)}, {("north", 2)}, {("a.1", 1)}, {(3,)}]
+    current = [{("b", "north", 2), ("b", "south", 2)}, {("south", 2)}, {("b", 4)}, set()]
+    assert counts() == list(map(set.union, frozen, current))
+    wait_for_expiry(trial, sql)
+    tree("UNSET TTL FROM root.grid.north.`a.1`")
+    trial.restart_all()
+    tree("DELETE FROM root.grid.**")
+    assert counts() == frozen

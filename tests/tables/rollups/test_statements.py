@@ -63,6 +63,13 @@ def test_queries_that_cannot_be_maintained_are_refused_with_a_reason(sql: SqlSes
     refuses(sql, CREATE_HOURLY, "uses the tree model")
 
 
+def test_values_without_a_stored_type_are_kept_as_a_client_sees_them(sql: SqlSession) -> None:
+    insert(sql, [(1, "a", 1), (2, "a", 2)])
+    query = f"SELECT {WINDOW}, array_agg(kw ORDER BY kw) AS a, max(time) - min(time) AS d FROM meters GROUP BY 1"
+    sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
+    assert refreshed(sql) == sql(query)
+
+
 def test_view_is_listed_altered_and_dropped(trial: Trial, sql: SqlSession) -> None:
     sql("ALTER DATABASE plant SET PROPERTIES TTL=1000")
     sql(f"CREATE MATERIALIZED VIEW hourly COMMENT 'means' AS {HOURLY_QUERY};")

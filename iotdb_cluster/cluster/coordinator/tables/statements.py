@@ -30,6 +30,7 @@ from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.rollups.jobs import RollupJobs
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices
+from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
 from iotdb_cluster.cluster.coordinator.tables.rollups.statements import RollupStatements
 from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
@@ -87,6 +88,7 @@ class TableStatements:
             node, scheduler, queries, self.queries, services.catalog, schema, writes, next_query_id
         )
         self._rollups, self.rollup_jobs = RollupStatements(refreshing), RollupJobs(refreshing)
+        self._rollup_guard = SourceChangeGuard(node, queries, next_query_id)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -211,7 +213,7 @@ class TableStatements:
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
         if before is not None:
             st.check_kind(before, statement.kind)
-            warning = await self._rollups.prepare_change(call, before, change) or warning
+            warning = await self._rollup_guard.before_table_change(call, before, change) or warning
         deadline = self._deadline()
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier

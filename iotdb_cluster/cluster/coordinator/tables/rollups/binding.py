@@ -9,14 +9,15 @@ import msgspec
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.maintenance import SourceTtls, source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.meta import DatabaseRecord, MetaState
+from iotdb_cluster.meta import MetaState
 from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
-_REPLACE_ADVICE = "the view keeps its rows, and CREATE OR REPLACE MATERIALIZED VIEW resumes it"
+_REPLACE_ADVICE = "the view keeps its rows; CREATE OR REPLACE MATERIALIZED VIEW recomputes those that are not frozen"
 
 
 class RollupStopped(CallerError):
@@ -41,13 +42,9 @@ class RollupBinding:
     owner: str
     storage_id: int
     databases: tuple[int, ...]
-    ttls_ms: tuple[int | None, ...]  # the shortest of the source, its own, and that of the view
+    source_ttls: SourceTtls
+    ttl_ms: int | None  # the shorter of the TTL properties of the source and the view
     version: str
-
-    @property
-    def ttl_ms(self) -> int | None:
-        """The age from which windows are not refreshed, or None if there is no such limit."""
-        return _shortest(*self.ttls_ms)
 
 
 def current_view(state: MetaState, database: str, table_id: int) -> tuple[Table, Rollup]:
@@ -65,7 +62,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     if (storage := state.table_storage(view.storage_path)) is None:
         raise RollupStopped("its restore did not complete: drop the view")
     if source is None:
-        raise RollupStopped(f"its source was dropped or replaced: {_REPLACE_ADVICE}")
+        raise RollupStopped(f"its source was dropped, replaced or not restored: {_REPLACE_ADVICE}")
     if state.auth.password_of(owner) is None:
         raise RollupStopped(f"its owner was dropped: {_REPLACE_ADVICE}")
     if not state.auth.permits_table(owner, TablePrivilege.SELECT, GrantScope(source.database, source.name)):
@@ -86,41 +83,22 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         len(source.tags),
         owner,
         storage.id,
-        tuple(database.id for database in _databases(state, source)),
-        (source_ttl(state, source), source.ttl_ms, view.ttl_ms),
+        tuple(database.id for database in source_databases(state, source)),
+        SourceTtls.of(state, source),
+        min((table.ttl_ms for table in (source, view) if table.ttl_ms is not None), default=None),
         hashlib.sha256(msgspec.json.encode(inputs)).hexdigest()[:16],
     )
 
 
-def _shortest(*ttls: int | None) -> int | None:
-    return min((ttl for ttl in ttls if ttl is not None), default=None)
-
-
-def _databases(state: MetaState, source: Table) -> list[DatabaseRecord]:
-    if source.view is None:
-        return list(filter(None, [state.table_storage(source.storage_path)]))
-    prefix = f"{source.view.prefix}."
-    return [
-        database
-        for database in state.databases()
-        if prefix.startswith(f"{database.path}.") or database.path.startswith(prefix)
-    ]
-
-
-def source_ttl(state: MetaState, source: Table) -> int | None:
-    """Return the shortest TTL in ms that applies to any row of a table or of a view over the tree."""
-    if source.view is None:
-        return source.ttl_ms
-    prefix, rules = source.view.prefix, state.ttl_rules
-    ttls = [ttl for path, ttl in rules if path.startswith(f"{prefix}.")]
-    for database in _databases(state, source):
-        top, database_ttl = max(prefix, database.path, key=len), state.effective_ttl(database.ttl_ms)
-        ttls += rules.of(top, database.path, database_ttl), rules.below(top, database.path, database_ttl)
-    return _shortest(source.ttl_ms, *ttls)
+def hidden_before(node: NodeContext, source: Table) -> int:
+    """Return the time before which a TTL now hides the rows of some device of a table or of a view over the tree."""
+    now_ms = node.world.clock.wall_ms()
+    cutoffs = SourceTtls.of(node.meta.state, source).cutoffs(now_ms, node.settings.timestamp_precision)
+    return max(cutoffs.latest, node.valid_from(now_ms, source.ttl_ms))
 
 
 def frozen_before(node: NodeContext, view: Table) -> int:
-    """Return the time before which the source may have lost rows to expiry. Windows that start earlier are frozen."""
+    """Return the time before which the source may have lost rows to expiry. No window that starts later is frozen."""
     source = node.meta.state.tables.source_of(view)
-    hidden_before = node.valid_from(node.world.clock.wall_ms(), source_ttl(node.meta.state, source) if source else None)
-    return INT64_MIN if view.rollup is None else max(view.rollup.expired_before, hidden_before)
+    expired_before = INT64_MIN if view.rollup is None else view.rollup.expired.latest
+    return expired_before if source is None else max(expired_before, hidden_before(node, source))

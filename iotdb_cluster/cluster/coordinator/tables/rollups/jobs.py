@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 45_000
-PAUSE_PER_DURATION = 300  # costly refreshes run less often, because each one recomputes the whole current window
+PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one recomputes the whole current window
 RETRY_MS = 1_000
 CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
@@ -165,22 +165,19 @@ class RollupJobs:
         """Return the pause after a refresh. With a short TTL, each window must be refreshed before it freezes."""
         pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
         window_ms = refresher.windows.length / PER_MS[self._node.settings.timestamp_precision]
-        if (ttl_ms := refresher.binding.ttl_ms) is not None and ttl_ms > window_ms:
-            return min(pause_ms, max(ROUND_MS_MIN, (ttl_ms - window_ms) / 4))
-        return pause_ms
+        ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
+        margins_ms = [ttl_ms - window_ms for ttl_ms in ttls_ms if ttl_ms is not None and ttl_ms > window_ms]
+        return min([pause_ms, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
 
     async def _record(self, progress: ViewProgress) -> None:
-        """Store in the catalog what must outlast this leader and a restore, if it has changed."""
+        """Store in the catalog since when a view is stale, so that its lag outlasts this leader."""
         try:
             view, rollup = current_view(self._node.meta.state, progress.view.database, progress.view.id)
-            expired_before, stale_since_ms = rollup.expired_before, rollup.stale_since_ms
-            if progress.refresher is not None:
-                expired_before = max(expired_before, progress.refresher.expired_before)
+            stale_since_ms = rollup.stale_since_ms
             if progress.failure is not None or progress.completed == progress.finished:
                 stale_since_ms = progress.current_ms if progress.failure else None
-            is_changed = (expired_before, stale_since_ms) != (rollup.expired_before, rollup.stale_since_ms)
-            if is_changed and self._services.scheduler.is_active:
-                change = RecordRefresh(view.database, view.id, expired_before, stale_since_ms)
+            if stale_since_ms != rollup.stale_since_ms and self._services.scheduler.is_active:
+                change = RecordRefresh(view.database, view.id, stale_since_ms)
                 await change_catalog(self._node, change, self._deadline())
         except CallerError as error:
             logger.info("cannot record the state of materialized view %s: %s", progress.view.full_name, error.message)

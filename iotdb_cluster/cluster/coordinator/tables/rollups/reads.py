@@ -44,7 +44,10 @@ class _BoundReader(ClusterTableReader):
 
 
 class RollupReads:
-    """Runs the reads of one view as queries of its owner, at strong consistency."""
+    """Runs the reads of one view as queries of its owner, at strong consistency.
+
+    `latest_ms` is the highest wall-clock time at which a read has applied the TTLs.
+    """
 
     def __init__(
         self,
@@ -56,6 +59,7 @@ class RollupReads:
     ) -> None:
         self._node, self._executor, self._queries = node, executor, queries
         self._next_query_id, self._binding = next_query_id, binding
+        self.latest_ms = 0
         client, database = f"materialized view {binding.view.full_name}", binding.view.database
         self._session = Session(
             0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
@@ -65,10 +69,14 @@ class RollupReads:
         text, zone = text or self._binding.rollup.query, zone_info(self._session.zone)
         return StatementCall(self._session, text, zone, FETCH_ROWS, 0, self._next_query_id())
 
+    def _reader(self, table: Table, now_ms: int) -> _BoundReader:
+        self.latest_ms = max(self.latest_ms, now_ms)
+        return _BoundReader(self._node, self._session, table, now_ms)
+
     def plan(self) -> RollupPlan:
         """Analyze the view's query. Call this on a worker."""
         times = ParseContext(zone_info(self._session.zone), precision=self._node.settings.timestamp_precision)
-        reader = _BoundReader(self._node, self._session, self._binding.source, 0)
+        reader = self._reader(self._binding.source, 0)
         return plan_rollup(self._binding.rollup.query, times, reader.table)
 
     async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
@@ -82,7 +90,7 @@ class RollupReads:
     async def _select(
         self, call: StatementCall, table: Table, time_range: tuple[int, int], account: MemoryAccount
     ) -> list[RowBatch]:
-        reader_at = partial(_BoundReader, self._node, self._session, table)
+        reader_at = partial(self._reader, table)
         result, batches = await self._queries.execute_in_range(call, reader_at, time_range), []
         try:
             while (batch := await result.fetch(FETCH_ROWS)) is not None:
@@ -109,7 +117,7 @@ class RollupReads:
         """Return the time of the oldest or newest row in a range, or an empty list. `only` selects devices."""
 
         def steps(now_ms: int) -> Steps[list[int]]:
-            reader = ClusterTableReader(self._node, self._session, now_ms)
+            reader = self._reader(table, now_ms)
             unexpired = structs.replace(table, ttl_ms=None) if only else table  # a longer TTL can reveal their rows
             devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high))
             if only:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshSer
 from iotdb_cluster.cluster.coordinator.tables.rollups.trackers import TrackerClient
 from iotdb_cluster.cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.precision import from_ms
@@ -23,7 +24,7 @@ from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import attribute_key
-from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows
+from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows, keep_frozen_rows
 
 PHASE_MS = 10_000  # of each refresh, for new changes, for the backlog, and for windows that failed before
 FAILED_WINDOWS_MAX = 8  # per phase
@@ -52,22 +53,23 @@ class ViewRefresher:
         node = self._node = services.node
         self._services, self.binding, self._counters = services, binding, counters
         self._reads = RollupReads(node, services.executor, services.queries, services.next_query_id, binding)
-        self.windows = self._reads.plan().windows
+        self._plan = self._reads.plan()
+        self.windows = self._plan.windows
         self._trackers = TrackerClient(node, binding.storage_id)
         source, used = binding.source, dict(binding.rollup.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
-        prefix = source.storage_path if source.view is None else source.view.prefix
-        self._tracked = TrackedSource(binding.databases, prefix, attributes, *self.windows.grid, binding.version)
+        self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, binding.version)
         self._span = self.windows.length  # the length of the next slice
         self._span_max = from_ms(SLICE_SPAN_MS_MAX, node.settings.timestamp_precision)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute
-        self.expired_before = binding.rollup.expired_before
+        self._expired = binding.rollup.expired
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
     async def refresh(self) -> RefreshResult:
         """Recompute changed windows for a limited time. Raises CallerError or `RefreshSuperseded`."""
+        self._reads.latest_ms = 0  # the clock may have been corrected since the last refresh
         slots_version = self._node.meta.state.members_changed
         responses = await self._trackers.read()
         trackers = [response.tracker for response in responses if response.tracker is not None]
@@ -83,7 +85,7 @@ class ViewRefresher:
     def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
         changed = unite([ranges for tracker in trackers for ranges in (tracker.pending, tracker.claimed)])
         return (
-            bool(intersect([changed, ((self._first_unfrozen(trackers), INT64_MAX),)]))
+            bool(intersect([changed, ((self._first_unfrozen(), INT64_MAX),)]))
             or len(trackers) < groups
             or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
         )
@@ -91,17 +93,22 @@ class ViewRefresher:
     async def _confirm_binding(self) -> None:
         """Raise unless this node still leads the meta group, and the view's definition and privileges are unchanged."""
         await self._node.meta.barrier(self._deadline())
-        if (
-            not self._services.scheduler.is_active
-            or bind_rollup(self._node.meta.state, self.binding.view) != self.binding
-        ):
+        if not self._services.scheduler.is_active:
             raise RefreshSuperseded
+        if (binding := bind_rollup(self._node.meta.state, self.binding.view)) != self.binding:
+            raise RefreshSuperseded
+        self._expired = binding.rollup.expired
 
-    def _first_unfrozen(self, trackers: Iterable[ChangeTracker | None]) -> int:
-        """Return the start of the first window of which nothing has expired, in the source or in the view."""
-        self.expired_before = max([self.expired_before, *(tracker.expired_before for tracker in trackers if tracker)])
-        hidden_before = self._node.valid_from(self._node.world.clock.wall_ms(), self.binding.ttl_ms)
-        return self.windows.first_start_from(max(self.expired_before, hidden_before))
+    def _cutoffs(self) -> Cutoffs:
+        """Return the times from which no rows of the source or the view had expired at the last confirmation."""
+        node, now_ms = self._node, max(self._node.world.clock.wall_ms(), self._reads.latest_ms)
+        hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
+        return self._expired | Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms)) | hidden
+
+    def _first_unfrozen(self) -> int:
+        """Return the start of the first window in which any row of the view can still change."""
+        cutoffs = self._cutoffs()
+        return self.windows.first_start_from(cutoffs.earliest if self._plan.tag_columns else cutoffs.latest)
 
     async def _refresh_claims(self, claims: Mapping[int, ChangeTracker], new: Intervals, result: RefreshResult) -> None:
         devices = {device for tracker in claims.values() for device in tracker.claimed_devices}
@@ -120,12 +127,12 @@ class ViewRefresher:
             raise
         self._failed = coarsen(subtract(unite([self._failed, result.failed]), result.refreshed), RANGES_MAX)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
-        computable = intersect([((self.expired_before, INT64_MAX),), (self.windows.domain,)])
+        computable = intersect([((self._expired.earliest, INT64_MAX),), (self.windows.domain,)])
         await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), device_ranges)
 
     async def _refresh_ranges(self, changed: Intervals, result: RefreshResult) -> bool:
         """Refresh the windows of some ranges slice by slice, the shortest range first. Return False if time ran out."""
-        unfrozen = intersect([changed, ((self._first_unfrozen(()), INT64_MAX),)])
+        unfrozen = intersect([changed, ((self._first_unfrozen(), INT64_MAX),)])
         windows = (
             await self._node.world.workers.run(self.windows.covering, unfrozen, pool=Pool.LONG) if unfrozen else ()
         )
@@ -173,9 +180,8 @@ class ViewRefresher:
 
     async def _confirm_read(self) -> int:
         """Confirm that a finished read is valid, and return the first time from which it saw complete windows."""
-        responses = await self._trackers.read()
         await self._confirm_binding()
-        return self._first_unfrozen(response.tracker for response in responses)
+        return self._first_unfrozen()
 
     async def _refresh_slice(self, low: int, high: int, result: RefreshResult) -> bool:
         """Recompute the windows in [low, high]. Return whether they have or had any rows."""
@@ -186,6 +192,10 @@ class ViewRefresher:
             self._adapt_span(high - low + 1, account.used_bytes, timer.elapsed_ms)
             if (low := max(low, await self._confirm_read())) > high:
                 return False
+            if (cutoffs := self._cutoffs()).latest > low:
+                computed = await node.world.workers.run(
+                    keep_frozen_rows, self._plan, cutoffs, computed, stored, pool=Pool.LONG
+                )
             arguments = self.binding.view, computed, stored, low, high
             await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
         result.refreshed = unite([result.refreshed, ((low, high),)])

@@ -1,0 +1,55 @@
+"""Times before which rows have expired, for the devices of a table or of a view over the tree."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeAlias
+
+from iotdb_cluster.common.limits import INT64_MIN
+
+TagPath: TypeAlias = tuple[str | None, ...]  # the values of the first tags
+
+
+class Cutoffs:
+    """A time for each device: that of the longest path in `by_path` with which its tags begin."""
+
+    def __init__(self, by_path: Mapping[TagPath, int]) -> None:
+        self.by_path: dict[TagPath, int] = {(): by_path.get((), INT64_MIN)}
+        for path in sorted(by_path, key=len):
+            if by_path[path] != self._of(path):
+                self.by_path[path] = by_path[path]
+        self.earliest, self.latest = min(self.by_path.values()), max(self.by_path.values())
+
+    @classmethod
+    def uniform(cls, time: int) -> Cutoffs:
+        return cls({(): time})
+
+    def _of(self, path: TagPath) -> int:
+        while path not in self.by_path:
+            path = path[:-1]
+        return self.by_path[path]
+
+    def __or__(self, other: Cutoffs) -> Cutoffs:
+        """Return the later time for each device."""
+        return Cutoffs({path: max(self._of(path), other._of(path)) for path in self.by_path | other.by_path})
+
+    def covers(self, other: Cutoffs) -> bool:
+        """Return whether no device has a later time in `other`."""
+        return (self | other).by_path == self.by_path
+
+    def of_groups(self, positions: Sequence[int], groups: Iterable[TagPath]) -> list[int]:
+        """Return for each group a time that no device in it exceeds. It is exact if the positions are the first ones.
+
+        A group consists of the values of the tags at `positions`, which are ascending.
+        """
+        leading = sum(index == position for index, position in enumerate(positions))
+        possible: dict[TagPath, int] = {}  # the paths that also depend on other tags, by their values at `positions`
+        for path, time in self.by_path.items():
+            if len(path) > leading:
+                values = tuple(path[position] for position in positions if position < len(path))
+                possible[values] = max(time, possible.get(values, time))
+        lengths = set(map(len, possible))
+        return [
+            max([self._of(group[:leading]), *(possible.get(group[:length], INT64_MIN) for length in lengths)])
+            for group in groups
+        ]
