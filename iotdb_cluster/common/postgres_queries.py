@@ -3,19 +3,48 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
 
 from iotdb_cluster.common.postgres_types import PostgresType
 
+SESSION_VIEWS = frozenset(("pg_stat_activity", "pg_stat_ssl", "pg_prepared_statements", "pg_cursors"))
+ViewRow: TypeAlias = Mapping[str, str | int | None]  # by column; times are in microseconds, and omitted columns null
+
 
 class PostgresSession(NamedTuple):
-    """The session state that a query can read. `settings` are keyed by their lower-case names."""
+    """The session state that a query can read. `settings` are keyed by their lower-case names.
+
+    `views` has the rows of the `SESSION_VIEWS` that the query names.
+    """
 
     database: str
     user: str
     backend_pid: int
     settings: Mapping[str, str]
     transaction_start_ms: int | None = None
+    views: Mapping[str, Sequence[ViewRow]] = {}
+
+
+class BackendActivity(Struct):
+    """The identity and the current state of a session. Nodes exchange it for pg_stat_activity.
+
+    `cipher` is the name, protocol version and key size of a TLS connection.
+    """
+
+    user: str
+    database: str
+    address: str
+    login_ms: int
+    cipher: tuple[str, str, int] | None = None
+    pid: int = 0
+    application: str = ""
+    state: str = "idle"
+    query: str = ""
+    transaction_start_ms: int | None = None
+    query_start_ms: int | None = None
+    state_change_ms: int | None = None
 
 
 class BoundParameter(NamedTuple):

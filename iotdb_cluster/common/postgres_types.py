@@ -42,6 +42,8 @@ _BASE_TYPES = (
     PostgresType(1184, "timestamptz", "timestamp with time zone", 8, "D", 1185),
     PostgresType(1186, "interval", "interval", 16, "T", 1187),
     PostgresType(1700, "numeric", "numeric", -1, "N", 1231),
+    PostgresType(2202, "regprocedure", "regprocedure", 4, "N", 2207),
+    PostgresType(2204, "regoperator", "regoperator", 4, "N", 2209),
     PostgresType(2205, "regclass", "regclass", 4, "N", 2210),
     PostgresType(2206, "regtype", "regtype", 4, "N", 2211),
     PostgresType(2249, "record", "record", -1, "P", 2287),

@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
+from iotdb_cluster.common.postgres_queries import BackendActivity
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import Features, NodeAddress
 from iotdb_cluster.partition.domains import Domain
@@ -501,6 +502,12 @@ class SignalBackend(PeerMessage, frozen=True):
     terminates: bool = False
 
 
+class ListBackends(PeerMessage, frozen=True):
+    """A request for the PostgreSQL sessions of a user, or of all users if `user` is None."""
+
+    user: str | None
+
+
 class KillQueryRequest(PeerMessage, frozen=True):
     """A request to kill the query with this id, or all queries if `id` is None."""
 
@@ -517,6 +524,7 @@ HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms
 CHECKUP = PeerMethod("checkup", NoneType, CheckupReport)
 SIGNAL_BACKEND = PeerMethod("signal backend", SignalBackend, bool)
+LIST_BACKENDS = PeerMethod("list backends", ListBackends, list[BackendActivity])
 KILL_QUERY = PeerMethod("kill query", KillQueryRequest, int)
 # the applied index, and the digest at that index
 DIGEST = PeerMethod("digest", AppliedIndexRequest, tuple[int, str], read=True)

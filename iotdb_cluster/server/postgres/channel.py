@@ -38,6 +38,11 @@ class ClientChannel(asyncio.Protocol):
     def is_encrypted(self) -> bool:
         return is_encrypted(self._transport)
 
+    @property
+    def cipher(self) -> tuple[str, str, int] | None:
+        """The name, protocol version and key size of the TLS cipher."""
+        return cast("tuple[str, str, int] | None", self._transport.get_extra_info("cipher"))
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self.address = format_host_ports(*(transport.get_extra_info("peername") or ("", 0))[:2])

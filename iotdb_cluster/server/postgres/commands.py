@@ -18,14 +18,15 @@ class EmptyCommand(SessionCommand, frozen=True):
 
 
 class RunQuery(SessionCommand, frozen=True):
-    """A query, or EXPLAIN."""
+    """A query, or EXPLAIN. `views` are the `SESSION_VIEWS` whose names occur in it."""
 
     text: str
+    views: tuple[str, ...] = ()
     is_explain: bool = False
 
 
 class SessionCall(NamedTuple):
-    """A call of a function with constant arguments. An integer argument is the number of a parameter."""
+    """A call of a function, with its constant arguments. An integer argument is the number of a parameter."""
 
     function: str
     arguments: list[str | int | None]
@@ -33,16 +34,19 @@ class SessionCall(NamedTuple):
 
 
 class CallFunctions(SessionCommand, frozen=True):
-    """A SELECT that only calls functions with an effect on sessions, such as set_config."""
+    """A SELECT that calls functions with an effect, such as set_config. `calls` are keyed by column index.
 
-    calls: list[SessionCall]
-    needs_session: bool = False  # it selects from pg_stat_activity, so an unknown process id gives no row
+    If there is a `source`, it returns the other columns, and an array of arguments in the column of each call.
+    """
+
+    calls: dict[int, SessionCall]
+    source: RunQuery | None = None
 
 
 class CopyOut(SessionCommand, frozen=True):
     """COPY ... TO STDOUT."""
 
-    query: RunQuery
+    query: RunQuery | CallFunctions
     options: CopyOptions
 
 

@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.transport.messages import SignalBackend
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import POSTGRES_LOGIN_MS_MAX, POSTGRES_STARTUP_BYTES_MAX
+from iotdb_cluster.common.postgres_queries import BackendActivity
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.clients.service import REPLACEABLE_IDLE_S, ClientService
 from iotdb_cluster.rpc.handler import Session
@@ -27,9 +28,9 @@ from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.errors import FatalError, SqlState
 from iotdb_cluster.server.postgres.interrupts import Interrupts
-from iotdb_cluster.server.postgres.memory import PortMemory, SessionMemory
 from iotdb_cluster.server.postgres.protocol import QueryProtocol
 from iotdb_cluster.server.postgres.queries import SessionQueries
+from iotdb_cluster.server.postgres.resources import PortResources, SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings, startup_settings
 from iotdb_cluster.server.postgres.zones import fixed_zone_name, resolve_zone
 
@@ -59,7 +60,7 @@ class PostgresServer:
         self.zone = _default_zone()
         self.limit = SessionLimit(log, _KEY, REPLACEABLE_IDLE_S)
         self.buffers = TransferBuffers(log, buffer_bytes, 4 * buffer_bytes)
-        self.memory = PortMemory(buffer_bytes)
+        self.resources = PortResources(buffer_bytes)
         self.tasks = Tasks(lambda error: logger.error("unexpected failure on the PostgreSQL port", exc_info=error))
         self._allowance = allowance
 
@@ -115,6 +116,9 @@ class PostgresConnection:
             raise FatalError(SqlState.CANNOT_CONNECT, "the node is starting or stopping: try again")
         return clients
 
+    def _client_name(self, session: Session) -> str:
+        return f"{session.user} at {self._host}"
+
     async def _negotiate(self) -> dict[str, str] | None:
         """Return the options of the startup message, or None if the connection only carried a cancel request."""
         channel, tls = self._channel, self._node.settings.credentials.client_tls
@@ -157,7 +161,7 @@ class PostgresConnection:
         }
         create_settings = partial(SessionSettings, server_values, startup_settings(options))
         settings = await clients.world.workers.run(create_settings, pool=Pool.SHORT)
-        if not server.limit.log_in(self, f"{session.user} at {self._host}", limit):
+        if not server.limit.log_in(self, self._client_name(session), limit):
             reason = f"the node has reached {server.limit.key} ({limit}): close unused connections or try again later"
             raise FatalError(SqlState.TOO_MANY_CONNECTIONS, reason)
         return session, settings
@@ -202,16 +206,20 @@ class PostgresConnection:
     async def _serve_session(self, session: Session, settings: SessionSettings) -> None:
         server, channel, coordinator = self._server, self._channel, self._node.coordinator
         channel.on_lost = lambda: self.end("because the client has disconnected")
-        secret = secrets.randbits(32)
+        secret, world = secrets.randbits(32), self._clients().world
+        activity = BackendActivity(
+            session.user, session.database or "", channel.address, world.clock.wall_ms(), channel.cipher
+        )
         with (
             session.account.watch(lambda: self.end(f"because user {session.user} was dropped")),
-            coordinator.backends.register(session, secret, self._on_signal) as pid,
+            coordinator.backends.register(session.id, activity, secret, self._on_signal) as pid,
         ):
             for name, value in settings.take_reports():
                 channel.send(messages.parameter_status(name, value))
             channel.send(messages.backend_key(pid, secret))
-            queries = SessionQueries(coordinator, session, pid, server.tasks)
-            protocol = QueryProtocol(channel, self._interrupts, queries, settings, SessionMemory(server.memory))
+            queries = SessionQueries(coordinator, session, activity, server.tasks)
+            resources = SessionResources(server.resources, self._client_name(session), world.workers)
+            protocol = QueryProtocol(channel, self._interrupts, queries, settings, resources)
             await protocol.serve(lambda: server.limit.logged_in.touch(self))
 
     def _on_signal(self, terminates: bool) -> None:

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import product
 
 import pyarrow as pa
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn, PostgresSession
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn, PostgresSession, ViewRow
 from iotdb_cluster.common.postgres_types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
-from iotdb_cluster.server.postgres import commands
+from iotdb_cluster.runtime.turns import paced
+from iotdb_cluster.server.postgres import commands, session_views
 from iotdb_cluster.server.postgres.commands import SessionCommand
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.formats.buffers import STRING, string_array
 from iotdb_cluster.server.postgres.formats.text import text_values
-from iotdb_cluster.server.postgres.memory import SessionMemory
-from iotdb_cluster.server.postgres.parser import SESSION_FUNCTIONS, read_only_error
+from iotdb_cluster.server.postgres.parser import read_only_error
 from iotdb_cluster.server.postgres.portals import (
     CommandResult,
     Portal,
@@ -27,10 +29,15 @@ from iotdb_cluster.server.postgres.portals import (
     SessionObjects,
 )
 from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueries
+from iotdb_cluster.server.postgres.resources import SessionResources
+from iotdb_cluster.server.postgres.session_calls import SESSION_FUNCTIONS
 from iotdb_cluster.server.postgres.settings import TRANSACTION_MODES, SessionSettings, display_name, parse_boolean
 from iotdb_cluster.server.postgres.transactions import TransactionState
 
 BATCH_ROWS_MIN, BATCH_ROWS_MAX = 1_000, 32_768
+CALL_ROWS_MAX = 10_000  # of a query that calls a function with an effect
+CALL_BYTES = 512  # estimated memory of the result of one such call
+SURROUNDING_CHARS_MAX = 1_024  # see `_kept_text`
 _TEXT = TYPES_BY_NAME["text"]
 _ALLOWED_AFTER_FAILURE = (commands.EndTransaction, commands.RollbackToSavepoint, commands.EmptyCommand)
 
@@ -42,18 +49,18 @@ class SessionExecutor:
         self,
         queries: SessionQueries,
         settings: SessionSettings,
-        memory: SessionMemory,
+        resources: SessionResources,
         warn: Callable[[SqlState, str], None],
     ) -> None:
-        self._queries, self._settings, self._memory, self._warn = queries, settings, memory, warn
-        self._workers = queries.clients.world.workers
-        self.objects = SessionObjects(memory)
-        self.transaction = TransactionState(settings, memory, queries.clients.world.clock.wall_ms)
+        self._queries, self._settings, self._resources, self._warn = queries, settings, resources, warn
+        self._workers, self._now_ms = queries.clients.world.workers, queries.clients.world.clock.wall_ms
+        self.objects = SessionObjects(resources.objects)
+        self.transaction = TransactionState(settings, resources.objects, self._now_ms)
         self.is_batch = False  # true during a Query message with several statements, which form a block
 
     def close(self) -> None:
         self.objects.close_portals()
-        self._memory.close()
+        self._resources.objects.close()
 
     def check_allowed(self, command: SessionCommand) -> None:
         if self.transaction.has_failed and not isinstance(command, _ALLOWED_AFTER_FAILURE):
@@ -64,29 +71,36 @@ class SessionExecutor:
         self.objects.close_portals(lambda portal: not portal.is_held or portal.scope >= rolled_back)
 
     def _environment(self) -> QueryEnvironment:
-        login, settings = self._queries.session, self._settings
+        login, settings = self._queries.activity, self._settings
         session = PostgresSession(
-            login.database or "", login.user, self._queries.pid, settings.state.current, self.transaction.start_ms()
+            login.database, login.user, login.pid, settings.state.current, self.transaction.start_ms()
         )
         return QueryEnvironment(session, settings.zone, settings.duration_ms("statement_timeout"))
 
     def bind(self, statement: PreparedStatement, parameters: Sequence[BoundParameter], formats: list[bool]) -> Portal:
         self.check_allowed(statement.command)
-        return Portal(statement, parameters, formats, self._environment(), self.transaction.scope)
+        return Portal(statement, parameters, formats, self._environment(), self.transaction.scope, self._now_ms())
 
     # --- describing ---------------------------------------------------------------------------------------------------
 
-    async def prepare(self, command: SessionCommand, text_chars: int, oids: Sequence[int]) -> PreparedStatement:
+    async def prepare(self, command: SessionCommand, text: str, oids: Sequence[int]) -> PreparedStatement:
         """Determine the types of a statement's parameters and columns without running it."""
         self.check_allowed(command)
+        columns: Sequence[PostgresColumn] | None
         match command:
-            case commands.RunQuery(text) | commands.DeclareCursor(query=commands.RunQuery(text)):
-                parameters, columns = await self._queries.describe(text, self._environment(), oids)
-                is_query = isinstance(command, commands.RunQuery)
-                return PreparedStatement(command, text_chars, parameters, columns if is_query else None)
+            case commands.RunQuery():
+                parameters, columns = await self._queries.describe(command.text, self._environment(), oids)
+            case commands.DeclareCursor(query=query):
+                parameters, _ = await self._queries.describe(query.text, self._environment(), oids)
+                columns = None
+            case commands.CallFunctions(calls, commands.RunQuery() as source):
+                parameters, columns = await self._queries.describe(source.text, self._environment(), oids)
+                columns = _call_columns(calls, columns)
             case commands.RefusedWrite(verb):
                 raise read_only_error(verb)
-        return PreparedStatement(command, text_chars, _parameter_types(command, oids), self._columns(command))
+            case _:
+                parameters, columns = _parameter_types(command, oids), self._columns(command)
+        return PreparedStatement(command, text, parameters, columns, self._now_ms())
 
     def _columns(self, command: SessionCommand) -> Sequence[PostgresColumn] | None:
         match command:
@@ -94,7 +108,7 @@ class SessionExecutor:
                 titles = ("name", "setting", "description") if name is None else (display_name(name),)
                 return [PostgresColumn(title, _TEXT) for title in titles]
             case commands.CallFunctions(calls):
-                return [PostgresColumn(alias, TYPES_BY_NAME[SESSION_FUNCTIONS[name][1]]) for name, _, alias in calls]
+                return _call_columns(calls, ())
             case commands.FetchRows(name, returns_rows=True):
                 return self.objects.portal(name).statement.columns
             case commands.ExecutePrepared(name):
@@ -107,7 +121,8 @@ class SessionExecutor:
         """Run a portal up to its first rows, unless it has started. `limit` is the size of the client's first page."""
         self.check_allowed(portal.statement.command)
         if portal.result is None:
-            portal.result = await self._run(portal, min(max(limit or BATCH_ROWS_MAX, BATCH_ROWS_MIN), BATCH_ROWS_MAX))
+            batch_rows = min(max(limit or BATCH_ROWS_MAX, BATCH_ROWS_MIN), BATCH_ROWS_MAX)
+            portal.result = await self._run(portal.statement.command, portal, batch_rows)
         elif portal.statement.columns is None:
             raise PostgresError(SqlState.WRONG_STATE, "the portal has already been executed")
         described, rows = portal.statement.columns, portal.result.rows
@@ -117,29 +132,30 @@ class SessionExecutor:
             raise PostgresError(SqlState.NOT_SUPPORTED, reason, routine="RevalidateCachedQuery")
         return portal.result
 
-    async def _run(self, portal: Portal, batch_rows: int) -> CommandResult:
-        match command := portal.statement.command:
-            case commands.RunQuery(text, is_explain):
-                return CommandResult("EXPLAIN" if is_explain else "SELECT", await self._open(text, portal, batch_rows))
+    async def _run(self, command: SessionCommand, portal: Portal, batch_rows: int) -> CommandResult:
+        match command:
+            case commands.RunQuery(is_explain=is_explain):
+                return CommandResult(
+                    "EXPLAIN" if is_explain else "SELECT", await self._open(command, portal, batch_rows)
+                )
             case commands.CopyOut(query):
-                return CommandResult("COPY", await self._open(query.text, portal, BATCH_ROWS_MAX))
+                return CommandResult("COPY", (await self._run(query, portal, BATCH_ROWS_MAX)).rows)
             case commands.FetchRows():
                 return await self._fetch(command)
             case commands.ExecutePrepared():
                 return await self.start(await self._bind_arguments(command, portal), batch_rows)
             case commands.ShowSetting(name):
-                return CommandResult("SHOW", self._rows(command, self._show(name)))
-            case commands.CallFunctions(calls, needs_session):
-                values = [await self._call(call, portal.parameters) for call in calls]
-                if needs_session and values == [str(False)]:
-                    return CommandResult("SELECT", RowStream(self._columns(command) or ()))
-                arrays = [pa.nulls(1, STRING) if value is None else string_array([value]) for value in values]
-                return CommandResult("SELECT", self._rows(command, arrays))
+                return CommandResult("SHOW", self._rows(self._columns(command) or (), self._show(name)))
+            case commands.CallFunctions(calls, commands.RunQuery() as source):
+                return CommandResult("SELECT", await self._call_for_each_row(calls, source, portal))
+            case commands.CallFunctions(calls):
+                arrays = [await self._call(call.function, _arguments(call, portal), portal) for call in calls.values()]
+                return CommandResult("SELECT", self._rows(_call_columns(calls, ()), arrays))
             case commands.DeclareCursor():
                 await self._declare(command, portal)
                 return CommandResult("DECLARE CURSOR")
             case commands.PrepareQuery():
-                await self._prepare_by_name(command)
+                await self._prepare_by_name(command, _kept_text(command.query, portal))
                 return CommandResult("PREPARE")
             case commands.ChangeSettings(changes, is_local, tag):
                 if is_local and not (self.transaction.is_block or self.is_batch):
@@ -215,17 +231,29 @@ class SessionExecutor:
                 self._settings.assign(name, value, is_local=True)
         return "COMMIT" if commits else "ROLLBACK"
 
-    async def _open(self, text: str, portal: Portal, batch_rows: int) -> RowStream:
-        result = await self._queries.execute(text, portal.environment, portal.parameters, batch_rows)
-        return QueryRowStream(result, self._queries.close, self._memory)
+    async def _open(self, query: commands.RunQuery, portal: Portal, batch_rows: int) -> RowStream:
+        views = {name: await self._view_rows(name) for name in query.views}
+        environment = portal.environment._replace(session=portal.environment.session._replace(views=views))
+        with self._resources.messages.reserve(session_views.ROW_BYTES * sum(map(len, views.values()))):
+            result = await self._queries.execute(query.text, environment, portal.parameters, batch_rows)
+        views.clear()  # the query has copied them into its own budget
+        return QueryRowStream(result, self._queries.close, self._resources.objects)
 
-    def _rows(self, command: SessionCommand, strings: Sequence[pa.Array]) -> RowStream:
-        columns = self._columns(command) or ()
-        arrays = [
-            array if column.type is _TEXT else array.cast(pa.bool_())
-            for column, array in zip(columns, strings, strict=True)
-        ]
-        return RowStream(columns, pa.RecordBatch.from_arrays(arrays, [column.name for column in columns]))
+    def _rows(self, columns: Sequence[PostgresColumn], arrays: Sequence[pa.Array]) -> RowStream:
+        batch = pa.RecordBatch.from_arrays(arrays, [column.name for column in columns])
+        return RowStream(columns, self._resources.objects, batch)
+
+    async def _view_rows(self, name: str) -> list[ViewRow]:
+        """Return the rows of one of `SESSION_VIEWS`."""
+        async with self._resources.listing_permit():
+            if name == "pg_prepared_statements":
+                rows = session_views.statement_rows(self.objects)
+            elif name == "pg_cursors":
+                rows = session_views.cursor_rows(self.objects)
+            else:
+                backends = await self._queries.coordinator.backends.visible_to(self._queries.session.user)
+                rows = (session_views.tls_rows if name == "pg_stat_ssl" else session_views.activity_rows)(backends)
+            return [row async for row in paced(rows)]
 
     # --- settings and functions ---------------------------------------------------------------------------------------
 
@@ -243,13 +271,40 @@ class SessionExecutor:
             if name.endswith("transaction_isolation") and not value.startswith("read "):
                 self._warn(SqlState.WARNING, "transactions have no snapshot here: each query sees the latest writes")
 
-    async def _call(self, call: commands.SessionCall, parameters: Sequence[BoundParameter]) -> str | None:
-        """Evaluate one of `SESSION_FUNCTIONS`, and return its result as text."""
-        for number in call.arguments:
-            if isinstance(number, int) and number > len(parameters):
-                raise PostgresError(SqlState.UNKNOWN_PARAMETER, f"there is no parameter ${number}")
-        first, *rest = [parameters[item - 1].value if isinstance(item, int) else item for item in call.arguments]
-        if call.function == "set_config":
+    async def _call_for_each_row(
+        self, calls: Mapping[int, commands.SessionCall], source: commands.RunQuery, portal: Portal
+    ) -> RowStream:
+        """Run the source of `CallFunctions` to its end, and then replace its arrays of arguments by the results."""
+        batches: list[pa.RecordBatch] = []
+        # A later row could depend on the setting.
+        rows_max = 1 if any(call.function == "set_config" for call in calls.values()) else CALL_ROWS_MAX
+
+        async def collect(batch: pa.RecordBatch) -> None:
+            if batches or len(batch) > rows_max:
+                raise not_supported(f"calling this function in a result of more than {rows_max} rows or 4 MiB")
+            batches.append(batch)
+
+        rows = await self._open(source, portal, rows_max + 1)
+        columns = _call_columns(calls, rows.columns)
+        if not await rows.consume(None, collect):
+            return RowStream(columns, self._resources.objects)
+        (batch,), results = batches, {index: list[pa.Array]() for index in calls}
+        with self._resources.messages.reserve(batch.nbytes + CALL_BYTES * len(batch) * len(calls)):
+            for row, (index, call) in product(range(len(batch)), calls.items()):
+                results[index].append(await self._call(call.function, batch[index][row].as_py(), portal))
+                await self._resources.end_step()
+        arrays = [pa.concat_arrays(results[index]) if index in calls else batch[index] for index in range(len(columns))]
+        return self._rows(columns, arrays)
+
+    async def _call(self, function: str, arguments: Sequence[str | None], portal: Portal) -> pa.Array:
+        """Evaluate one of `SESSION_FUNCTIONS`, and return its result as an array of one value."""
+        text = await self._evaluate(function, arguments, portal)
+        array = pa.nulls(1, STRING) if text is None else string_array([text])
+        return array.cast(pa.bool_()) if SESSION_FUNCTIONS[function][1] == "bool" else array
+
+    async def _evaluate(self, function: str, arguments: Sequence[str | None], portal: Portal) -> str | None:
+        first, *rest = arguments
+        if function == "set_config":
             try:
                 is_local = parse_boolean(rest[1] or "off") == "on"
             except ValueError:
@@ -257,11 +312,17 @@ class SessionExecutor:
             await self._assign({(first or "").lower(): rest[0]}, is_local=is_local)
         if first is None:
             return None
-        if call.function in ("set_config", "current_setting"):
+        if function in ("set_config", "current_setting"):
             return self._settings.get(first.lower())
+        if function == "pg_sleep":
+            await self._queries.sleep(_seconds(first), portal.environment)
+            return ""
         if not re.fullmatch("-?[0-9]{1,10}", first):
-            raise PostgresError(SqlState.INVALID_VALUE, f"the argument of {call.function} is not a process id")
-        return str(await self._queries.signal(int(first), terminates=call.function == "pg_terminate_backend"))
+            raise PostgresError(SqlState.INVALID_VALUE, f"the argument of {function} is not a process id")
+        exists = await self._queries.signal(function, int(first))
+        if not exists:
+            self._warn(SqlState.WARNING, f"no session has the process id {first}")
+        return str(exists)
 
     # --- cursors and PREPARE ------------------------------------------------------------------------------------------
 
@@ -269,7 +330,7 @@ class SessionExecutor:
         if not (command.is_held or self.is_batch):
             self.transaction.require_block("DECLARE CURSOR")
         oids = [parameter.oid for parameter in portal.parameters]
-        statement = await self.prepare(command.query, len(command.query.text), oids)
+        statement = await self.prepare(command.query, _kept_text(command.query, portal), oids)
         cursor = self.bind(statement, portal.parameters, [])
         cursor.is_held, cursor.is_binary_cursor = command.is_held, command.is_binary
         self.objects.add_portal(command.name, cursor)
@@ -293,12 +354,13 @@ class SessionExecutor:
             return CommandResult("FETCH", rows, cursor, count)
         return CommandResult(f"MOVE {int(is_on_row) if count == 0 else await rows.consume(count, None)}")
 
-    async def _prepare_by_name(self, command: commands.PrepareQuery) -> None:
+    async def _prepare_by_name(self, command: commands.PrepareQuery, text: str) -> None:
         oids = []
         if command.types:  # the translator resolves the names of types
-            text = "SELECT " + ", ".join(f"CAST(NULL AS {name})" for name in command.types)
-            oids = [column.type.oid for column in (await self._queries.describe(text, self._environment())).columns]
-        self.objects.add_statement(command.name, await self.prepare(command.query, len(command.query.text), oids))
+            casts = "SELECT " + ", ".join(f"CAST(NULL AS {name})" for name in command.types)
+            oids = [column.type.oid for column in (await self._queries.describe(casts, self._environment())).columns]
+        statement = await self.prepare(command.query, text, oids)
+        self.objects.add_statement(command.name, replace(statement, is_from_sql=True))
 
     async def _bind_arguments(self, command: commands.ExecutePrepared, portal: Portal) -> Portal:
         """Evaluate the arguments of EXECUTE with a query, and bind the prepared statement to their values."""
@@ -316,7 +378,7 @@ class SessionExecutor:
 
         if types:
             casts = (f"CAST({text} AS {kind.sql_name})" for text, kind in zip(command.arguments, types, strict=True))
-            rows = await self._open(f"SELECT {', '.join(casts)}", portal, BATCH_ROWS_MIN)
+            rows = await self._open(commands.RunQuery(f"SELECT {', '.join(casts)}"), portal, BATCH_ROWS_MIN)
             count = await rows.consume(2, collect)
             rows.close()
             if count != 1:
@@ -325,10 +387,38 @@ class SessionExecutor:
         return self.bind(statement, parameters, [])
 
 
+def _kept_text(query: commands.RunQuery, portal: Portal) -> str:
+    """Return the text to show for PREPARE or DECLARE: the whole message, or only the query in a long script."""
+    message = portal.statement.text
+    return message if len(message) <= len(query.text) + SURROUNDING_CHARS_MAX else query.text
+
+
+def _call_columns(calls: Mapping[int, commands.SessionCall], source: Sequence[PostgresColumn]) -> list[PostgresColumn]:
+    """Return the columns of `CallFunctions`, given those of its source."""
+    columns = dict(enumerate(source))
+    for index, call in calls.items():
+        columns[index] = PostgresColumn(call.alias, TYPES_BY_NAME[SESSION_FUNCTIONS[call.function][1]])
+    return list(columns.values())
+
+
+def _arguments(call: commands.SessionCall, portal: Portal) -> list[str | None]:
+    for number in call.arguments:
+        if isinstance(number, int) and number > len(portal.parameters):
+            raise PostgresError(SqlState.UNKNOWN_PARAMETER, f"there is no parameter ${number}")
+    return [portal.parameters[item - 1].value if isinstance(item, int) else item for item in call.arguments]
+
+
+def _seconds(text: str) -> float:
+    try:
+        return max(0.0, float(text))  # NaN gives 0
+    except ValueError:
+        raise PostgresError(SqlState.INVALID_VALUE, "the argument of pg_sleep is not a number") from None
+
+
 def _parameter_types(command: SessionCommand, oids: Sequence[int]) -> list[PostgresType]:
     """Return the parameter types of a statement that the translator does not see."""
     types: dict[int, PostgresType] = {}
-    for call in command.calls if isinstance(command, commands.CallFunctions) else ():
+    for call in command.calls.values() if isinstance(command, commands.CallFunctions) else ():
         arguments = zip(call.arguments, SESSION_FUNCTIONS[call.function][0], strict=True)
         types |= {number: TYPES_BY_NAME[name] for number, name in arguments if isinstance(number, int)}
     types |= {number: TYPES_BY_OID[oid] for number, oid in enumerate(oids, 1) if oid in TYPES_BY_OID}

@@ -11,6 +11,7 @@ from iotdb_cluster.common.postgres_queries import PostgresColumn
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, state_of
 
 CANCEL_REQUEST, TLS_REQUEST, GSS_REQUEST = 80877102, 80877103, 80877104
+COMMAND_BYTES, LIST_ITEM_BYTES = 256, 64  # estimates for a parsed statement, and for an item of a list in it
 ERROR_CHARS_MAX = 4_000  # messages may quote the client's input
 
 
@@ -99,6 +100,12 @@ def expand_formats(formats: list[bool], count: int, subject: str) -> list[bool]:
     if len(formats) != count:
         raise violation(f"the Bind message has {len(formats)} formats for {count} {subject}")
     return formats
+
+
+def decoded_bytes(body: bytes) -> int:
+    """Estimate the memory of a message together with its text and its parsed statements."""
+    bytes_per_char = 1 if body.isascii() else 4
+    return (1 + 2 * bytes_per_char) * len(body) + COMMAND_BYTES * body.count(b";") + LIST_ITEM_BYTES * body.count(b",")
 
 
 def read_startup_options(body: bytes) -> dict[str, str]:

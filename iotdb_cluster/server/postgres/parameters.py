@@ -12,6 +12,7 @@ from functools import partial
 from iotdb_cluster.common.limits import POSTGRES_MESSAGE_BYTES_MAX
 from iotdb_cluster.common.postgres_queries import BoundParameter
 from iotdb_cluster.common.postgres_types import TYPES_BY_OID, PostgresType
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.messages import BindMessage, FieldReader, decode_text, violation
 
@@ -64,7 +65,7 @@ def _array(element: PostgresType, data: bytes) -> str:
         if dimensions not in (0, 1) or (count and first_index != 1):
             raise not_supported("an array with several dimensions, or whose first index is not 1,")
         items, chars = [], 0
-        for _ in range(count):
+        for _ in interruptible(range(count)):
             if (value := fields.value()) is None:
                 items.append("NULL")
             else:

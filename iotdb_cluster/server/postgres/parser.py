@@ -4,24 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
+from iotdb_cluster.common.postgres_queries import SESSION_VIEWS
 from iotdb_cluster.server.postgres import commands
 from iotdb_cluster.server.postgres.commands import SessionCommand
 from iotdb_cluster.server.postgres.copy_options import parse_copy_options
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.session_calls import parse_session_calls
 from iotdb_cluster.server.postgres.settings import ISOLATION_LEVELS
 from iotdb_cluster.server.postgres.tokens import TokenStream, quote_name, split_statements
 
-# The argument types and the result type of each function of `CallFunctions`.
-SESSION_FUNCTIONS = {
-    "set_config": (("text", "text", "bool"), "text"),
-    "current_setting": (("text",), "text"),
-    "pg_cancel_backend": (("int4",), "bool"),
-    "pg_terminate_backend": (("int4",), "bool"),
-}
-SESSION_CALLS_MAX = 100  # per statement
 _QUERY_STARTS = ("select", "with", "values", "table", "(")
 _WRITES = {
     *("alter", "analyse", "analyze", "checkpoint", "cluster", "comment", "create", "delete", "drop", "grant"),
@@ -53,9 +46,9 @@ def parse_commands(text: str) -> list[SessionCommand]:
 def _command(tokens: TokenStream) -> SessionCommand:
     first = tokens.peek().text
     if first in _QUERY_STARTS:
-        return _session_calls(tokens) or _query(tokens)
+        return parse_session_calls(tokens) or _query(tokens)
     if first == "explain":
-        return commands.RunQuery(tokens.source_until(), is_explain=True)
+        return commands.RunQuery(tokens.source_until(), tokens.names_among(SESSION_VIEWS), is_explain=True)
     if first in _WRITES:
         tokens.source_until()
         return commands.RefusedWrite(first.upper())
@@ -71,52 +64,22 @@ def read_only_error(verb: str) -> PostgresError:
     return PostgresError(SqlState.READ_ONLY, text)
 
 
-def _query(tokens: TokenStream, *stops: str) -> commands.RunQuery:
+def _query(tokens: TokenStream) -> commands.RunQuery:
     first = tokens.peek().text
     if first not in _QUERY_STARTS:
         raise read_only_error(first.upper()) if first in _WRITES else tokens.error()
-    return commands.RunQuery(tokens.source_until(*stops))
-
-
-def _session_calls(tokens: TokenStream) -> commands.CallFunctions | None:
-    with suppress(PostgresError):  # any other SELECT is for the translator
-        tokens.expect("select")
-        for function in ("pg_cancel_backend", "pg_terminate_backend"):  # this is how Superset stops a query
-            if tokens.accept(f"{function} ( pid ) from pg_stat_activity where pid ="):
-                call = commands.SessionCall(function, [tokens.take("string", "number")], function)
-                if not tokens.at_end:
-                    raise tokens.error()
-                return commands.CallFunctions([call], needs_session=True)
-        calls = tokens.separated(lambda: _session_call(tokens))
-        has_effect = any(call.function != "current_setting" for call in calls)
-        if tokens.at_end and has_effect and len(calls) <= SESSION_CALLS_MAX:
-            return commands.CallFunctions(calls)
-    tokens.position = 0
-    return None
-
-
-def _session_call(tokens: TokenStream) -> commands.SessionCall:
-    def argument() -> str | int | None:
-        if re.fullmatch(r"\$[1-9][0-9]{0,2}", tokens.peek().text):
-            return int(tokens.take("parameter")[1:])
-        return None if tokens.accept("null") else tokens.accept("true", "false") or tokens.take("string", "number")
-
-    tokens.accept("pg_catalog .")
-    function = tokens.expect(*SESSION_FUNCTIONS)
-    arguments = tokens.parenthesized(argument)
-    if len(arguments) != len(SESSION_FUNCTIONS[function][0]):
-        raise tokens.error()
-    return commands.SessionCall(function, arguments, tokens.name() if tokens.accept("as") else function)
+    return commands.RunQuery(tokens.source_until(), tokens.names_among(SESSION_VIEWS))
 
 
 def _copy(tokens: TokenStream) -> SessionCommand:
     if tokens.accept("("):
-        query = _query(tokens, ")")
+        inner = tokens.split_until(")")
+        query = parse_session_calls(inner) or _query(inner)
         tokens.expect(")")
     else:
         table = ".".join(map(quote_name, tokens.separated(tokens.name, ".")))
         columns = ", ".join(map(quote_name, tokens.parenthesized(tokens.name)))
-        query = commands.RunQuery(f"SELECT {columns or '*'} FROM {table}")
+        query = commands.RunQuery(f"SELECT {columns or '*'} FROM {table}", tokens.names_among(SESSION_VIEWS))
         if tokens.accept("from"):
             tokens.source_until()
             return commands.RefusedWrite("COPY FROM")

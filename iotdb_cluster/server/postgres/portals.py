@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from sys import getsizeof
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -12,39 +13,53 @@ import pyarrow as pa
 from iotdb_cluster.common.limits import KIB, SESSION_QUERIES_MAX
 from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn
 from iotdb_cluster.common.postgres_types import PostgresType
-from iotdb_cluster.server.postgres.commands import SessionCommand
+from iotdb_cluster.server.postgres.commands import CopyOut, ExecutePrepared, PrepareQuery, SessionCommand
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
-from iotdb_cluster.server.postgres.memory import SessionMemory
 from iotdb_cluster.server.postgres.queries import QueryEnvironment
+from iotdb_cluster.server.postgres.resources import SessionMemory
+from iotdb_cluster.server.postgres.settings import settings_bytes
 
 if TYPE_CHECKING:
     from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
 
 STATEMENT_BYTES, PORTAL_BYTES, ITEM_BYTES = KIB, 4 * KIB, 128  # estimates; an item is a column or a parameter
+FREE_UNNAMED_BYTES = 16 * KIB  # not charged, so that a session without memory can still run CLOSE or ROLLBACK
 
 
 @dataclass(frozen=True, slots=True)
 class PreparedStatement:
-    """A statement with its types. `columns` is None if it returns no rows, or has not been described."""
+    """A statement with its types. `columns` is None if it returns no rows, or has not been described.
+
+    `text` is what the system views show, usually the whole message that contained the statement.
+    """
 
     command: SessionCommand
-    text_chars: int = 0
+    text: str
     parameters: Sequence[PostgresType] = ()
     columns: Sequence[PostgresColumn] | None = None
+    created_ms: int = 0
+    is_from_sql: bool = False
 
     @property
     def size(self) -> int:
-        return STATEMENT_BYTES + self.text_chars + ITEM_BYTES * (len(self.parameters) + len(self.columns or ()))
+        text_bytes = 2 * getsizeof(self.text)  # the command has a copy
+        if isinstance(self.command, ExecutePrepared | PrepareQuery | CopyOut):  # these have lists of strings
+            text_bytes += ITEM_BYTES * self.text.count(",")
+        return STATEMENT_BYTES + text_bytes + ITEM_BYTES * (len(self.parameters) + len(self.columns or ()))
 
 
 class RowStream:
     """The rows of a result that is in memory. They can be consumed in steps of any size."""
 
-    def __init__(self, columns: Sequence[PostgresColumn], batch: pa.RecordBatch | None = None) -> None:
+    def __init__(
+        self, columns: Sequence[PostgresColumn], memory: SessionMemory, batch: pa.RecordBatch | None = None
+    ) -> None:
         self.columns = columns
         self.position = 0
         self.at_end = False
-        self._pending = batch
+        self._memory = memory
+        self._unfetched = batch
+        self._pending: pa.RecordBatch | None = None
         self._is_closed = False
 
     async def consume(self, limit: int | None, handle: Callable[[pa.RecordBatch], Awaitable[None]] | None) -> int:
@@ -62,7 +77,12 @@ class RowStream:
                     self.at_end = True
                     break
                 count = len(batch) if limit is None else min(len(batch), start + limit - self.position)
-                self._keep(batch.slice(count) if count < len(batch) else None)
+                if count == len(batch):
+                    self._drop_pending()
+                else:
+                    if self._pending is None:  # any rest of a batch keeps all of it in memory
+                        self._memory.resize(self, batch.nbytes)
+                    self._pending = batch.slice(count)
                 self.position += count
                 if handle is not None and count:
                     await handle(batch.slice(0, count))
@@ -72,10 +92,12 @@ class RowStream:
         return self.position - start
 
     async def _fetch(self) -> pa.RecordBatch | None:
-        return None
+        batch, self._unfetched = self._unfetched, None
+        return batch
 
-    def _keep(self, batch: pa.RecordBatch | None) -> None:
-        self._pending = batch
+    def _drop_pending(self) -> None:
+        self._memory.resize(self, 0)
+        self._pending = None
 
     def processing(self, _size: int, /) -> AbstractContextManager[None]:
         """Return a context that charges the memory for encoding rows to their query."""
@@ -83,16 +105,16 @@ class RowStream:
 
     def close(self) -> None:
         self._is_closed = True
-        self._keep(None)
+        self._drop_pending()
 
 
 class QueryRowStream(RowStream):
     """The rows of a running query. The query is closed as soon as its last batch has been fetched."""
 
     def __init__(self, result: ArrowResult, close: Callable[[ArrowResult], None], memory: SessionMemory) -> None:
-        super().__init__(result.columns)
+        super().__init__(result.columns, memory)
         self._result: ArrowResult | None = result
-        self._close, self._memory = close, memory
+        self._close = close
 
     async def _fetch(self) -> pa.RecordBatch | None:
         if self._result is None:
@@ -101,10 +123,6 @@ class QueryRowStream(RowStream):
         if batch is None or self._result.done:
             self._release()
         return batch
-
-    def _keep(self, batch: pa.RecordBatch | None) -> None:
-        self._memory.resize(self, 0 if batch is None else batch.nbytes)
-        super()._keep(batch)
 
     def processing(self, size: int, /) -> AbstractContextManager[None]:
         return nullcontext() if self._result is None else self._result.processing(size)
@@ -141,6 +159,7 @@ class Portal:
     formats: list[bool]
     environment: QueryEnvironment
     scope: int
+    created_ms: int
     is_held: bool = False
     is_binary_cursor: bool = False  # determines the format of a FETCH in the simple protocol
     result: CommandResult | None = None
@@ -158,10 +177,19 @@ class SessionObjects:
         self._statements: dict[str, PreparedStatement] = {}
         self._portals: dict[str, Portal] = {}
 
+    def _charge(self, kind: str, name: str, size: int) -> None:
+        self._memory.resize((kind, name), size if name or size > FREE_UNNAMED_BYTES else 0)
+
+    def named_statements(self) -> Iterator[tuple[str, PreparedStatement]]:
+        return ((name, statement) for name, statement in self._statements.items() if name)
+
+    def named_portals(self) -> Iterator[tuple[str, Portal]]:
+        return ((name, portal) for name, portal in self._portals.items() if name)
+
     def add_statement(self, name: str, statement: PreparedStatement) -> None:
         if name and name in self._statements:
             raise PostgresError(SqlState.DUPLICATE_STATEMENT, f'prepared statement "{name}" already exists')
-        self._memory.resize(("statement", name), len(name) + statement.size)
+        self._charge("statement", name, getsizeof(name) + statement.size)
         self._statements[name] = statement
 
     def statement(self, name: str) -> PreparedStatement:
@@ -185,8 +213,8 @@ class SessionObjects:
             raise PostgresError(SqlState.DUPLICATE_CURSOR, f'cursor "{name}" already exists')
         elif len(self._portals) >= SESSION_QUERIES_MAX:
             raise PostgresError(SqlState.LIMIT_EXCEEDED, f"the session has {SESSION_QUERIES_MAX} cursors: close some")
-        value_chars = sum([len(parameter.value or "") for parameter in portal.parameters])
-        self._memory.resize(("portal", name), PORTAL_BYTES + len(name) + portal.statement.size + value_chars)
+        size = getsizeof(name) + portal.statement.size + sum([getsizeof(value) for _, value in portal.parameters])
+        self._charge("portal", name, PORTAL_BYTES + size + settings_bytes(portal.environment.session.settings))
         self._portals[name] = portal
 
     def portal(self, name: str) -> Portal:

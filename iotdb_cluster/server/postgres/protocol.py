@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -12,26 +12,24 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, POSTGRES_MESSAGE_BYTES_MAX
 from iotdb_cluster.common.postgres_queries import PostgresColumn
 from iotdb_cluster.runtime.offload import run_by_cost
-from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.postgres import commands, messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.executor import SessionExecutor
 from iotdb_cluster.server.postgres.formats.rows import CopyEncoder, data_rows
 from iotdb_cluster.server.postgres.interrupts import Interrupts
-from iotdb_cluster.server.postgres.memory import SessionMemory
 from iotdb_cluster.server.postgres.parameters import bind_parameters
 from iotdb_cluster.server.postgres.parser import parse_commands
 from iotdb_cluster.server.postgres.portals import Portal, PreparedStatement, RowStream
 from iotdb_cluster.server.postgres.queries import SessionQueries
+from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings
 
-T = TypeVar("T")
-
-INLINE_BODY_BYTES = 2 * KIB  # longer messages are decoded on a worker thread
+ACTIVITY_CHARS_MAX = 1_023  # of a statement in pg_stat_activity
 INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread
 ENCODING_FACTOR = 3  # estimated memory for encoding a batch, relative to its size
 _MESSAGE_TYPES = b"BCDEFHPQSXcdf"  # the last three belong to COPY FROM, and are ignored after its refusal
+_IDLE_STATES = {b"I": "idle", b"T": "idle in transaction", b"E": "idle in transaction (aborted)"}
 _QUERY_METHOD, _PARSE_METHOD = "postgres query", "postgres parse"  # in the metrics and the audit log
 
 
@@ -44,11 +42,11 @@ class QueryProtocol:
         interrupts: Interrupts,
         queries: SessionQueries,
         settings: SessionSettings,
-        memory: SessionMemory,
+        resources: SessionResources,
     ) -> None:
         self._channel, self._interrupts, self._queries, self._settings = channel, interrupts, queries, settings
-        self._workers = queries.clients.world.workers
-        self._executor = SessionExecutor(queries, settings, memory, self._warn)
+        self._resources, self._workers = resources, queries.clients.world.workers
+        self._executor = SessionExecutor(queries, settings, resources, self._warn)
         self._objects, self._transaction = self._executor.objects, self._executor.transaction
         self._awaits_sync = False  # after an error, all messages up to the next Sync are skipped
 
@@ -58,7 +56,7 @@ class QueryProtocol:
             self._ready()
             while await self._handle(*await self._next_message()):
                 on_message()
-                await next_turn()  # a long pipeline must not starve other connections
+                await self._resources.end_step()
         finally:
             self._executor.close()
 
@@ -66,8 +64,10 @@ class QueryProtocol:
         setting, state = "idle_session_timeout", SqlState.IDLE_SESSION_TIMEOUT
         if self._transaction.is_block:
             setting, state = "idle_in_transaction_session_timeout", SqlState.IDLE_TRANSACTION_TIMEOUT
-        async with self._interrupts.step(self._settings.duration_ms(setting), state, f"{setting} has expired"):
+        async with self._interrupts.step(0, state, ""):  # a client that is still reading its result is not idle
             await self._channel.drain()
+        timeout_ms = 0 if self._queries.activity.state == "active" else self._settings.duration_ms(setting)
+        async with self._interrupts.step(timeout_ms, state, f"{setting} has expired"):
             return await self._channel.read_message(_MESSAGE_TYPES, POSTGRES_MESSAGE_BYTES_MAX)
 
     async def _handle(self, kind: bytes, body: bytes) -> bool:
@@ -77,7 +77,8 @@ class QueryProtocol:
         if self._awaits_sync and kind != b"S":
             return True
         try:
-            await self._dispatch(kind, body)
+            with self._resources.messages.reserve(messages.decoded_bytes(body)):
+                await self._dispatch(kind, body)
         except (FatalError, ConnectionError):
             raise
         except CallerError as error:
@@ -96,12 +97,15 @@ class QueryProtocol:
             case b"P":
                 await self._run_statement(_PARSE_METHOD, partial(self._parse, body))
             case b"B":
-                await self._bind(body)
+                async with self._statement_step():
+                    await self._bind(body)
             case b"D":
                 self._describe(*messages.read_target(body))
             case b"E":
                 name, limit = messages.read_execute(body)
-                await self._run_statement(_QUERY_METHOD, partial(self._execute, self._objects.portal(name), limit))
+                portal = self._objects.portal(name)
+                self._report_activity(portal.statement.text)
+                await self._run_statement(_QUERY_METHOD, partial(self._execute, portal, limit))
             case b"C":
                 is_portal, name = messages.read_target(body)
                 (self._objects.close_portal if is_portal else self._objects.close_statement)(name)
@@ -131,17 +135,30 @@ class QueryProtocol:
             self._executor.end_transaction(commits=True)
         for name, value in self._settings.take_reports():
             self._channel.send(messages.parameter_status(name, value))
+        self._report_activity(None)
         self._channel.send(messages.ready_for_query(self._transaction.status))
         self._channel.flush()
+
+    def _report_activity(self, text: str | None) -> None:
+        """Update the session's row of pg_stat_activity: it starts a statement, or becomes idle if `text` is None."""
+        activity, transaction = self._queries.activity, self._transaction
+        activity.application = self._settings.get("application_name")
+        activity.transaction_start_ms = transaction.start_ms() if text is not None or transaction.is_block else None
+        activity.state = _IDLE_STATES[transaction.status] if text is None else "active"
+        activity.state_change_ms = self._queries.clients.world.clock.wall_ms()
+        if text is not None:
+            activity.query, activity.query_start_ms = text[:ACTIVITY_CHARS_MAX], activity.state_change_ms
+
+    def _statement_step(self) -> AbstractAsyncContextManager[None]:
+        timeout_ms = self._settings.duration_ms("statement_timeout")
+        return self._interrupts.step(timeout_ms, SqlState.CANCELED, "canceling statement due to statement timeout")
 
     async def _run_statement(self, method: str, work: Callable[[], Awaitable[None]]) -> None:
         """Run work that can be cancelled or time out, and that the metrics and the audit log record."""
 
         async def run() -> None:
-            timeout_ms = self._settings.duration_ms("statement_timeout")
-            reason = "canceling statement due to statement timeout"
             try:
-                async with self._interrupts.step(timeout_ms, SqlState.CANCELED, reason):
+                async with self._statement_step():
                     await self._channel.drain()
                     await work()
             except ConnectionError:
@@ -149,35 +166,36 @@ class QueryProtocol:
 
         await self._queries.clients.track_call(method, self._queries.session, run())
 
-    def _decode(self, body: bytes, decode: Callable[[], T]) -> Awaitable[T]:
-        return run_by_cost(self._workers, len(body) / INLINE_BODY_BYTES, decode)
-
     async def _simple_query(self, body: bytes) -> None:
         self._objects.close_statement("")
         self._objects.close_portal("")
-        batch = await self._decode(body, lambda: parse_commands(messages.read_string(body)))
+        async with self._statement_step():
+            text = await self._resources.decode(body, lambda: messages.read_string(body))
+            self._report_activity(text)
+            batch = await self._resources.decode(body, lambda: parse_commands(text))
         self._executor.is_batch = len(batch) > 1
         for command in batch:
-            portal = self._executor.bind(PreparedStatement(command), (), [])
+            portal = self._executor.bind(PreparedStatement(command, text), (), [])
             try:
                 await self._run_statement(_QUERY_METHOD, partial(self._execute, portal, None, is_simple=True))
             finally:
                 portal.close()
 
     async def _parse(self, body: bytes) -> None:
-        name, text, oids = await self._decode(body, lambda: messages.read_parse(body))
+        name, text, oids = await self._resources.decode(body, lambda: messages.read_parse(body))
         if not name:
             self._objects.close_statement(name)
-        command, *others = await self._decode(body, lambda: parse_commands(text))
+        self._report_activity(text)
+        command, *others = await self._resources.decode(body, lambda: parse_commands(text))
         if others:
             raise PostgresError(SqlState.SYNTAX_ERROR, "a prepared statement cannot contain several statements")
-        self._objects.add_statement(name, await self._executor.prepare(command, len(text), oids))
+        self._objects.add_statement(name, await self._executor.prepare(command, text, oids))
         self._channel.send(messages.PARSE_COMPLETE)
 
     async def _bind(self, body: bytes) -> None:
-        bind = await self._decode(body, lambda: messages.read_bind(body))
+        bind = await self._resources.decode(body, lambda: messages.read_bind(body))
         statement = self._objects.statement(bind.statement)
-        parameters = await self._decode(body, lambda: bind_parameters(bind, statement.parameters))
+        parameters = await self._resources.decode(body, lambda: bind_parameters(bind, statement.parameters))
         columns = statement.columns
         formats = [] if columns is None else messages.expand_formats(bind.result_formats, len(columns), "columns")
         self._objects.add_portal(bind.portal, self._executor.bind(statement, parameters, formats))
@@ -201,7 +219,7 @@ class QueryProtocol:
             send(messages.EMPTY_QUERY)
             return
         if self._executor.is_batch:
-            await next_turn()
+            await self._resources.end_step()
         result = await self._executor.start(portal, limit)
         rows, count = result.rows, 0
         if rows is not None and isinstance(command, commands.CopyOut):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.cluster.transport.messages import SignalBackend
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession, QueryDescription
+from iotdb_cluster.common.postgres_queries import BackendActivity, BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tasks import Tasks
@@ -33,7 +34,7 @@ class SessionQueries:
 
     coordinator: Coordinator
     session: Session
-    pid: int
+    activity: BackendActivity
     closing_tasks: Tasks
 
     @property
@@ -59,5 +60,13 @@ class SessionQueries:
         """Close a result on a separate task, which a cancel request cannot interrupt."""
         self.closing_tasks.start(result.close())
 
-    async def signal(self, pid: int, *, terminates: bool) -> bool:
-        return await self.coordinator.backends.signal(SignalBackend(pid, 0, self.session.user, terminates))
+    async def sleep(self, seconds: float, environment: QueryEnvironment) -> None:
+        """Wait as a query, which is listed, can be killed and times out."""
+        call = self._call(self.activity.query, environment, 1)
+        await self.coordinator.queries.compute(call, lambda _: asyncio.sleep(seconds))
+
+    async def signal(self, function: str, pid: int) -> bool:
+        """Run pg_cancel_backend or pg_terminate_backend, and record it in the audit log."""
+        session, coordinator = self.session, self.coordinator
+        delivery = coordinator.backends.signal(SignalBackend(pid, 0, session.user, function == "pg_terminate_backend"))
+        return await coordinator.audit.run_operation(session.user, session.client, function, {"pid": pid}, delivery)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from datetime import tzinfo
+from sys import getsizeof
 from typing import NamedTuple
 
+from iotdb_cluster.common.postgres_settings import DURATION_SETTINGS, format_duration, parse_duration
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.zones import resolve_zone
 
@@ -27,7 +29,6 @@ MESSAGE_LEVELS = (
     "warning",
     "error",
 )
-_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1_000, "ms": 1}
 _DATE_ORDERS = {"mdy": "MDY", "us": "MDY", "dmy": "DMY", "euro": "DMY", "european": "DMY", "ymd": "YMD"}
 
 
@@ -46,19 +47,6 @@ def parse_encoding(text: str) -> str:
     if name is None:
         raise ValueError("the only supported encoding is UTF8")
     return name
-
-
-def _milliseconds(text: str) -> int:
-    match = re.fullmatch(r"(\d{1,10}(?:\.\d*)?|\.\d+) *(ms|s|min|h|d)?", text.strip(), re.ASCII)
-    if match is None or (duration_ms := round(float(match[1]) * _UNITS_MS[match[2] or "ms"])) >= 1 << 31:
-        raise ValueError("expected a duration of up to 24 days, in ms, s, min, h or d")
-    return duration_ms
-
-
-def _duration(text: str) -> str:
-    duration_ms = _milliseconds(text)
-    unit = next(unit for unit, size in _UNITS_MS.items() if duration_ms % size == 0)
-    return f"{duration_ms // _UNITS_MS[unit]}{unit}" if duration_ms else "0"
 
 
 def _date_style(text: str) -> str:
@@ -89,6 +77,7 @@ _SETTINGS = {
     setting.name.lower(): setting
     for setting in (
         _Setting("application_name", "", lambda text: re.sub("[^ -~]", "?", text)[:63], is_reported=True),
+        _Setting("block_size", "8192"),
         _Setting("bytea_output", "hex", _one_of("hex")),
         _Setting("client_encoding", "UTF8", parse_encoding, is_reported=True),
         _Setting("client_min_messages", "notice", _one_of(*MESSAGE_LEVELS)),
@@ -98,8 +87,6 @@ _SETTINGS = {
         _Setting("default_transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
         _Setting("default_transaction_read_only", "on", parse_boolean, is_reported=True),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3")),
-        _Setting("idle_in_transaction_session_timeout", "0", _duration),
-        _Setting("idle_session_timeout", "0", _duration),
         _Setting("in_hot_standby", "off", is_reported=True),
         _Setting("integer_datetimes", "on", is_reported=True),
         _Setting("IntervalStyle", "postgres", _one_of("postgres"), is_reported=True),
@@ -121,19 +108,23 @@ _SETTINGS = {
         _Setting("session_authorization", "", str, is_reported=True),
         _Setting("ssl", "off"),
         _Setting("standard_conforming_strings", "on", _one_of("on", normalize=parse_boolean), is_reported=True),
-        _Setting("statement_timeout", "0", _duration),
+        *(_Setting(name, "0", lambda text: format_duration(parse_duration(text))) for name in DURATION_SETTINGS),
         _Setting("TimeZone", "UTC", lambda text: resolve_zone(text)[0], is_reported=True),
         _Setting("transaction_deferrable", "off", parse_boolean),
         _Setting("transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
         _Setting("transaction_read_only", "on", parse_boolean),
         # Clients set these to tune PostgreSQL. They cannot change a result, and have no effect here.
         *(_Setting(f"enable_{method}", "on", parse_boolean) for method in _PLANNER_SWITCHES),
+        *(_Setting(f"tcp_keepalives_{subject}", "0", str) for subject in ("count", "idle", "interval")),
+        _Setting("check_function_bodies", "on", parse_boolean),
+        _Setting("cursor_tuple_fraction", "0.1", str),
+        _Setting("effective_cache_size", "4GB", str),
         _Setting("escape_string_warning", "on", parse_boolean),
         _Setting("geqo", "on", parse_boolean),
         _Setting("jit", "off", parse_boolean),
-        _Setting("lock_timeout", "0", _duration),
         _Setting("max_parallel_workers_per_gather", "0", str),
         _Setting("plan_cache_mode", "auto", _one_of("auto", "force_custom_plan", "force_generic_plan")),
+        _Setting("random_page_cost", "4", str),
         _Setting("row_security", "on", parse_boolean),
         _Setting("synchronize_seqscans", "on", parse_boolean),
         _Setting("synchronous_commit", "on", str),
@@ -145,6 +136,11 @@ _REPORTED = [name for name, setting in _SETTINGS.items() if setting.is_reported]
 
 def display_name(name: str) -> str:
     return _SETTINGS[name].name if name in _SETTINGS else name
+
+
+def settings_bytes(values: Mapping[str, str]) -> int:
+    """Estimate the memory of a state of the settings."""
+    return getsizeof(values) + sum(map(len, values)) + sum(map(len, values.values()))
 
 
 def _unknown(name: str) -> PostgresError:
@@ -181,9 +177,9 @@ class SessionSettings:
     def __init__(self, server_values: Mapping[str, str], client_values: Mapping[str, str]) -> None:
         """Validate the values of the startup message. This may read the file of a time zone."""
         self._initial = {name: setting.default for name, setting in _SETTINGS.items()} | dict(server_values)
+        self.state = SettingValues(self._initial, self._initial)
         self._initial |= {name: self.validate(name, value) for name, value in client_values.items()}
         self._reported: dict[str, str] = {}
-        self.state = SettingValues(self._initial, self._initial)
         self.end_transaction()
 
     @property
@@ -196,7 +192,7 @@ class SessionSettings:
         return self.state.current[name]
 
     def duration_ms(self, name: str) -> int:
-        return _milliseconds(self.get(name))
+        return parse_duration(self.get(name))
 
     def validate(self, name: str, text: str | None) -> str:
         """Return a value in canonical form, or the initial value for None. This may read the file of a time zone."""
@@ -212,6 +208,8 @@ class SessionSettings:
             return initial
         if name in ("role", "session_authorization") and text not in (initial, user):
             raise not_supported("changing the user of a session")
+        if name == "datestyle" and text.strip().lower() == "iso":  # the order of day and month stays
+            return self.get(name)
         try:
             return setting.parse(text)
         except ValueError as error:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 import string
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.messages import decode_text
 
@@ -69,7 +70,7 @@ def _unescape(match: re.Match[bytes]) -> bytes:
 
 def _comment_end(text: str, start: int) -> int:
     depth = 0
-    for mark in _COMMENT_MARK.finditer(text, start):
+    for mark in interruptible(_COMMENT_MARK.finditer(text, start)):
         depth += 1 if mark[0] == "/*" else -1
         if not depth:
             return mark.end()
@@ -78,7 +79,7 @@ def _comment_end(text: str, start: int) -> int:
 
 def _tokenize(text: str) -> Iterator[SqlToken]:
     end = 0
-    for _ in range(4 * STATEMENT_TOKENS_MAX):  # spaces and comments count too
+    for _ in interruptible(range(4 * STATEMENT_TOKENS_MAX)):  # spaces and comments count too
         if (match := _TOKEN.match(text, end)) is None:
             return
         kind, (start, end) = match.lastgroup or "", match.span()
@@ -127,6 +128,10 @@ class TokenStream:
         index = self.position + ahead
         return self._tokens[index] if index < len(self._tokens) else SqlToken("end", "", 0, 0)
 
+    def names_among(self, names: Container[str]) -> tuple[str, ...]:
+        """Return those of the names that occur anywhere in the statement, with or without double quotes."""
+        return tuple({name for token in self._tokens if (name := token.text.strip('"')) in names})
+
     def error(self) -> PostgresError:
         token = self.peek()
         location = "end of input" if self.at_end else f'or near "{self._text[token.start : token.end]}"'
@@ -160,6 +165,7 @@ class TokenStream:
     def separated(self, read: Callable[[], T], separator: str = ",") -> list[T]:
         items = [read()]
         while self.accept(separator):
+            interruption_point()
             items.append(read())
         return items
 
@@ -170,6 +176,12 @@ class TokenStream:
         items = self.separated(read)
         self.expect(")")
         return items
+
+    def split_until(self, stop: str) -> TokenStream:
+        """Consume tokens up to `stop` outside brackets, and return them as a statement of their own."""
+        first = self.position
+        self.source_until(stop)
+        return TokenStream(self._text, self._tokens[first : self.position])
 
     def source_until(self, *stops: str) -> str:
         """Consume tokens up to the end, or up to one of `stops` outside brackets, and return their source text."""

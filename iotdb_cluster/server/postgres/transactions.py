@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from sys import getsizeof
 from typing import NamedTuple
 
-from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
-from iotdb_cluster.server.postgres.memory import SessionMemory
-from iotdb_cluster.server.postgres.settings import SessionSettings, SettingValues
-
-SAVEPOINT_BYTES = 4 * KIB  # estimated size of the settings that a savepoint keeps
+from iotdb_cluster.server.postgres.resources import SessionMemory
+from iotdb_cluster.server.postgres.settings import SessionSettings, SettingValues, settings_bytes
 
 
 class _Savepoint(NamedTuple):
@@ -73,7 +71,7 @@ class TransactionState:
     def save(self, name: str) -> None:
         self.require_block("SAVEPOINT")
         state = self._settings.state
-        size = SAVEPOINT_BYTES + len(name) + sum(map(len, state.current.values()))
+        size = getsizeof(name) + sum(map(settings_bytes, state))
         self._memory.resize(("savepoint", self.scope + 1), size)
         self.scope += 1
         self._savepoints.append(_Savepoint(name, self.scope, state))

@@ -188,6 +188,7 @@ _FUNCTIONS = (
     _visibility_function("function", frozenset(PROCEDURE_OIDS.values())),
     _visibility_function("collation", COLLATION_OIDS.values()),
     *map(_visibility_function, ("conversion", "opclass", "operator", "opfamily", "statistics_obj")),
+    *map(_visibility_function, ("ts_config", "ts_dict", "ts_parser", "ts_template")),
 
     *_privilege_functions("has_table_privilege", "regclass text", privileges.has_table_privilege),
     *_privilege_functions("has_any_column_privilege", "regclass text", privileges.has_table_privilege),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 from iotdb_cluster.common.postgres_types import TYPES_BY_OID, PostgresType
 from iotdb_cluster.tables.errors import semantic_error
@@ -93,10 +93,17 @@ def role_oids(catalog: SessionCatalog) -> dict[str, int]:
     return {name: role.oid for name, role in catalog.roles.items()}
 
 
+def _refuse_signature(_catalog: SessionCatalog, _key: str | int) -> NoReturn:
+    raise semantic_error("the signatures of functions and operators are not supported")
+
+
 OBJECT_CLASSES = {
     "regclass": ObjectClass("relation", "42P01", _relation_oid, _relation_name),
     "regtype": ObjectClass("type", "42704", _type_oid, _type_name),
     "regnamespace": _listed_objects("schema", "3F000", lambda _: SCHEMA_OIDS),
     "regproc": _listed_objects("function", "42883", lambda _: PROCEDURE_OIDS),
     "regrole": _listed_objects("role", "42704", role_oids),
+    # psql casts columns of empty relations to these types.
+    "regprocedure": ObjectClass("function", "42883", _refuse_signature, _refuse_signature),
+    "regoperator": ObjectClass("operator", "42883", _refuse_signature, _refuse_signature),
 }

@@ -6,11 +6,17 @@ Rows are defined by column, so that a query computes only the columns that it re
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import datetime
+from functools import partial
 from itertools import islice
-from operator import attrgetter, itemgetter
+from operator import attrgetter, itemgetter, methodcaller
 from typing import Any, TypeAlias
+from zoneinfo import ZoneInfo, available_timezones
 
+from iotdb_cluster.common.postgres_queries import SESSION_VIEWS
+from iotdb_cluster.common.postgres_settings import DURATION_SETTINGS, parse_duration
 from iotdb_cluster.common.postgres_types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.identifiers import KEYWORDS
 from iotdb_cluster.tables.pg_catalog.object_names import PROCEDURE_OIDS, io_procedure
 from iotdb_cluster.tables.pg_catalog.privileges import GRANT_OPTION, TABLE_PRIVILEGES, has_table_privilege
@@ -49,6 +55,7 @@ def column_batches(
     """Yield the values of some columns of a system relation, for `BATCH_ROWS` rows at a time."""
     objects, definitions = _CONTENTS[relation.name](catalog) if has_rows(relation) else ((), {})
     defaults = {column.name: _ZEROS.get(column.type.category) for column in relation.columns() if column.not_null}
+    defaults["tableoid"] = relation.oid
     sources = [definitions.get(name, defaults.get(name)) for name in names]
     remaining = iter(objects)
     while batch := list(islice(remaining, BATCH_ROWS)):
@@ -224,8 +231,29 @@ def _pg_auth_members(catalog: SessionCatalog) -> _Content:
 def _pg_settings(catalog: SessionCatalog) -> _Content:
     return sorted(catalog.session.settings.items()), {
         "name": lambda setting: _MIXED_CASE_SETTINGS.get(setting[0], setting[0]),
-        "setting": _SECOND,
+        "setting": lambda setting: str(parse_duration(setting[1])) if setting[0] in DURATION_SETTINGS else setting[1],
+        "unit": lambda setting: "ms" if setting[0] in DURATION_SETTINGS else None,
         "pending_restart": False,
+    }
+
+
+def _pg_timezone_names(catalog: SessionCatalog) -> _Content:
+    now_s = (catalog.session.transaction_start_ms or 0) // 1000
+    return (datetime.fromtimestamp(now_s, ZoneInfo(name)) for name in sorted(available_timezones())), {
+        "name": attrgetter("tzinfo.key"),
+        "abbrev": datetime.tzname,
+        "utc_offset": lambda time: f"{time.utcoffset().total_seconds():.0f} seconds",
+        "is_dst": lambda time: bool(time.dst()),
+    }
+
+
+def _session_view(name: str, catalog: SessionCatalog) -> _Content:
+    if name not in catalog.session.views:
+        raise semantic_error(f"{name} cannot be read in this part of a statement")
+    return catalog.session.views[name], {
+        **{column.name: methodcaller("get", column.name) for column in SYSTEM_RELATIONS[PG_CATALOG, name].columns()},
+        "datid": lambda row: catalog.database_oids.get(row["datname"]),
+        "usesysid": lambda row: role.oid if (role := catalog.roles.get(row["usename"])) else None,
     }
 
 
@@ -348,9 +376,11 @@ _CONTENTS: dict[str, Callable[[SessionCatalog], _Content]] = {
         [_TABLESPACE_OID],
         {"oid": int, "spcname": "pg_default", "spcowner": ADMINISTRATOR_OID},
     ),
+    "pg_timezone_names": _pg_timezone_names,
     "pg_type": _pg_type,
     "pg_user": _pg_user,
     "pg_views": _relation_list("v", "view"),
+    **{name: partial(_session_view, name) for name in SESSION_VIEWS},
     "character_sets": _information_character_sets,
     "columns": _information_columns,
     "schemata": _information_schemata,

@@ -27,7 +27,9 @@ class QueryType(Enum):
     VARCHAR = auto()
     REGCLASS = auto()
     REGNAMESPACE = auto()
+    REGOPERATOR = auto()
     REGPROC = auto()
+    REGPROCEDURE = auto()
     REGROLE = auto()
     REGTYPE = auto()
     INDEXED_ELEMENT = auto()  # a row of information_schema._pg_expandarray
@@ -67,7 +69,15 @@ MICRO_TIMESTAMP, LOCAL_TIMESTAMP = QueryType.MICRO_TIMESTAMP, QueryType.LOCAL_TI
 NUMERIC, INT16, OID = QueryType.NUMERIC, QueryType.INT16, QueryType.OID
 NAME, CHAR, VARCHAR = QueryType.NAME, QueryType.CHAR, QueryType.VARCHAR
 INDEXED_ELEMENT = QueryType.INDEXED_ELEMENT
-OBJECT_TYPES = (QueryType.REGCLASS, QueryType.REGNAMESPACE, QueryType.REGPROC, QueryType.REGROLE, QueryType.REGTYPE)
+OBJECT_TYPES = (
+    QueryType.REGCLASS,
+    QueryType.REGNAMESPACE,
+    QueryType.REGOPERATOR,
+    QueryType.REGPROC,
+    QueryType.REGPROCEDURE,
+    QueryType.REGROLE,
+    QueryType.REGTYPE,
+)
 Type: TypeAlias = ClientType | QueryType | DecimalType | ArrayType | None  # None is the type of the literal NULL
 DECIMAL_DIGITS = 38
 INSTANTS = (TIMESTAMP, MICRO_TIMESTAMP)

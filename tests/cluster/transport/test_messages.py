@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.transport import rollup_messages as rollups
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
+from iotdb_cluster.common.postgres_queries import BackendActivity
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
@@ -198,6 +199,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("clock", "null", None),
     ("checkup", "null", None),
     ("kill query", '{"id":1000000000036}', m.KillQueryRequest(1000000000036)),
+    ("list backends", '{"user":"u"}', m.ListBackends("u")),
     ("signal backend", '{"pid":7,"secret":0,"user":"u","terminates":true}', m.SignalBackend(7, 0, "u", True)),
     ("kill query", '{"id":null}', m.KillQueryRequest(None)),
     ("digest", '{"group":1,"index":23}', m.AppliedIndexRequest(1, 23)),
@@ -392,6 +394,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '{"version":"0.2.0","sync_ms":1.5,"disk_free_bytes":7,"disk_reserve_bytes":1,"unreached":[3],'
         '"machine":{"backlog_max":4096.0},"settings":{"consistency_level":"strong"},"warnings":["x: y"]}',
         m.CheckupReport("0.2.0", 1.5, 7, 1, [3], {"backlog_max": 4096.0}, {"consistency_level": "strong"}, ["x: y"]),
+    ),
+    (
+        "list backends",
+        '[{"address":"h:1","application":"psql","cipher":["c","TLSv1.3",256],"database":"d","login_ms":2,"pid":7,'
+        '"query":"END","query_start_ms":3,"state":"idle","state_change_ms":4,"transaction_start_ms":null,"user":"u"}]',
+        [BackendActivity("u", "d", "h:1", 2, ("c", "TLSv1.3", 256), 7, "psql", "idle", "END", None, 3, 4)],
     ),
     ("signal backend", "true", True),
     ("kill query", "1", 1),

@@ -151,6 +151,36 @@ CONVERSATIONS: dict[str, list[Step]] = {
         ),
         _run("SELECT set_config('jit', $1, false) AS new, current_setting('jit')", b"off"),
     ],
+    "date order": [
+        f"SET DateStyle = {style}; SELECT '1/2/2024'::date a, 'Mar 4 2024'::date b, '5/6/2024 7:00'::timestamptz c"
+        for style in ("MDY", "DMY", "ISO", "YMD")
+    ],
+    "functions with effects": [
+        *_statements(
+            """SELECT pg_sleep(0.001), pg_sleep(NULL) b | SELECT n, pg_sleep(-n) AS z, unit FROM t WHERE n = 2
+            | SELECT pg_sleep(0) FROM t LIMIT 3 | SELECT pg_sleep(100) WHERE false | SELECT 1 AS pg_sleep
+            | SELECT set_config('my.a', lower('X'), 1 = 2) a, current_setting('my.a') | SELECT pg_cancel_backend(NULL)
+            | SELECT set_config(name, '90s', false) FROM pg_settings WHERE name = 'lock_timeout'
+            | SELECT setting, unit, current_setting(name) FROM pg_settings WHERE name = 'lock_timeout'"""
+        ),
+        "COPY (SELECT set_config('TimeZone', 'Asia/Tokyo', false)) TO STDOUT",
+        _run("SELECT pg_sleep($1)", b"0", results=[1]) + describe("S"),
+        _run("SELECT $1::int AS a, pg_sleep($2)", b"7", b"0", results=[1]) + describe("S"),
+    ],
+    "session views": [
+        parse("SELECT $1::timestamptz, $2::int[]", "s"),
+        *_statements(
+            """PREPARE p AS SELECT 1 | SET application_name = me | BEGIN
+            | DECLARE c BINARY NO SCROLL CURSOR FOR SELECT 2
+            | SELECT name, statement, parameter_types::text, from_sql FROM pg_prepared_statements ORDER BY 1
+            | SELECT name, statement, is_holdable, is_binary, is_scrollable, creation_time >= now() FROM "pg_cursors"
+            | SELECT datname, usename, usesysid, application_name, state, query, wait_event, xact_start = now(), ssl
+            FROM PG_STAT_ACTIVITY JOIN pg_stat_ssl USING (pid) WHERE pid = pg_backend_pid()
+            | SELECT * FROM pg_timezone_names WHERE name IN ('Asia/Kolkata', 'Etc/GMT+3') ORDER BY 1
+            | SELECT count(*) FROM (SELECT a.* FROM pg_am a WHERE a.tableoid = 2601 AND oid = 2
+            UNION SELECT * FROM pg_am WHERE oid = 2) x"""
+        ),
+    ],
     "prepare": [
         *_statements(
             """PREPARE p (bigint, timestamp with time zone) AS SELECT n FROM t WHERE n = $1 AND time > $2 AND unit = $3

@@ -20,6 +20,7 @@ from tests.support.write_interfaces import Target, until
 pytestmark = pytest.mark.slow(seconds=8)
 
 CONNECTIONS_MAX = 4
+READER = {"user": "reader", "password": "reader-password"}
 HUNDRED = "WITH n AS (VALUES " + ", ".join(f"({number})" for number in range(100)) + ")"
 
 
@@ -80,18 +81,57 @@ def test_full_port_admits_another_client_at_the_expense_of_the_largest(node: Pos
         oldest, *_ = [stack.enter_context(RawClient(node.port).log_in()) for _ in range(CONNECTIONS_MAX)]
         with pytest.raises(psycopg.OperationalError, match="postgres_max_connections"):
             node.connect()
-        with node.connect(user="reader", password="reader-password") as connection:
+        with node.connect(**READER) as connection:
             assert connection.execute("SHOW session_authorization").fetchone() == ("reader",)
         assert oldest.exchange() == []
 
 
-def test_prepared_statements_of_one_session_leave_memory_for_others(node: PostgresNode) -> None:
-    large = [raw.parse(f"SHOW jit --{' ' * 100 * KIB}", f"s{number}") for number in range(11)]
-    with RawClient(node.port).log_in() as greedy, RawClient(node.port).log_in() as other:
-        assert states(greedy.exchange(b"".join(large) + SYNC)) == ["53200"]
-        assert states(other.exchange(large[0] + SYNC)) == []
-        greedy.exchange(raw.query("DEALLOCATE ALL"))
-        assert states(other.exchange(b"".join(large[1:9]) + SYNC)) == []
+def test_sessions_of_other_nodes_are_listed_and_terminated(node: PostgresNode, nodes: list[PostgresNode]) -> None:
+    sessions = "FROM pg_stat_activity JOIN pg_stat_ssl USING (pid) WHERE application_name = 'listed'"
+    with (
+        RawClient(nodes[1].port).log_in(application_name="listed") as remote,
+        node.connect(**READER, application_name="listed", sslmode="require") as reader,
+        node.connect() as root,
+    ):
+        remote.exchange(raw.query("BEGIN"))
+        assert root.execute(f"SELECT usename, state, query, ssl {sessions} ORDER BY 1").fetchall() == [
+            ("reader", "idle", "", True),
+            ("root", "idle in transaction", "BEGIN", False),
+        ]
+        assert reader.execute(f"SELECT usename {sessions}").fetchall() == [("reader",)]
+        assert root.execute(f"SELECT pg_terminate_backend(pid) {sessions} AND NOT ssl").fetchall() == [(True,)]
+        assert states(remote.exchange(until="")) == ["57P01"]
+    logs = node.cluster.member(1).directory / "logs"
+    assert until(lambda: any("operation=pg_terminate_backend" in path.read_text() for path in logs.iterdir()))
+
+
+def test_prepared_statements_of_one_client_leave_memory_for_others(node: PostgresNode) -> None:
+    many = [raw.parse("SHOW jit", f"s{number}") for number in range(600)]
+    with (
+        RawClient(node.port).log_in() as greedy,
+        RawClient(node.port).log_in() as second,
+        RawClient(node.port).log_in(**READER) as other,
+    ):
+        assert states(greedy.exchange(b"".join(many) + SYNC)) == ["53200"]
+        assert states(second.exchange(b"".join(many[:200]) + SYNC)) == ["53200"]
+        assert states(other.exchange(b"".join(many[:200]) + SYNC)) == []
+        assert states(greedy.exchange(raw.parse("DEALLOCATE ALL") + raw.bind() + raw.execute() + SYNC)) == []
+        assert states(second.exchange(b"".join(many[200:400]) + SYNC)) == []
+
+
+def test_large_statements_in_progress_are_limited_for_each_client(node: PostgresNode) -> None:
+    padding = f"--{' ' * 150 * KIB}"
+    large = raw.query(f"SHOW jit {padding}")
+    with (
+        RawClient(node.port).log_in() as busy,
+        RawClient(node.port).log_in() as second,
+        RawClient(node.port).log_in(**READER) as other,
+    ):
+        busy.exchange(raw.query(f"{HUNDRED} SELECT 1 FROM n a, n b, n c, n d {padding}"), until="D")
+        assert states(second.exchange(large)) == ["53200"]
+        assert states(second.exchange(raw.query("SHOW jit")) + other.exchange(large)) == []
+        raw.cancel(node.port, busy.key)
+        assert states(busy.exchange() + second.exchange(large)) == ["57014"]
 
 
 def test_stalled_upload_is_closed_when_buffers_are_full(node: PostgresNode) -> None:

@@ -49,6 +49,9 @@ def test_responses_equal_those_of_postgres(node: PostgresNode, name: str) -> Non
         ("25006", ["DELETE FROM t", "DROP TABLE t", "COPY t FROM STDIN", "PREPARE p AS UPDATE t SET n = 1"]),
         ("25006", ["SET TRANSACTION READ WRITE; TRUNCATE t", "COPY (DELETE FROM t) TO STDOUT"]),
         ("0A000", ["COPY t TO 'out.csv'", "LISTEN x", "DECLARE c SCROLL CURSOR FOR SELECT 1", "SET ROLE other"]),
+        ("0A000", ["SELECT pg_sleep(0) FROM t OFFSET 1", "SELECT *, pg_sleep(0) FROM t", "SELECT pg_sleep(0) ISNULL"]),
+        ("0A000", ["SELECT set_config('a.b', unit, true) FROM t", "SELECT set_config('a.b', '', true), now()::text"]),
+        ("0A000", ["SELECT pg_sleep(1) FROM numbers a, numbers b"]),
         ("22023", ["SET DateStyle = German", "SET client_encoding = LATIN1", "SET standard_conforming_strings = off"]),
     ],
 )
@@ -96,6 +99,7 @@ def test_mutated_messages_cause_no_internal_error(node: PostgresNode, client: Ra
     remaining = int(os.environ.get("FUZZ_MESSAGES", 300))
     while remaining > 0:
         with RawClient(node.port).log_in() as fuzzer:
+            fuzzer.exchange(raw.query("SET statement_timeout = '1s'"))  # a mutation may sleep for long
             for step in rng.choice(list(CONVERSATIONS.values())):
                 data = (
                     raw.query(mutate_words(step, rng)) if isinstance(step, str) else mutate_messages(step, rng) + SYNC
@@ -108,11 +112,12 @@ def test_mutated_messages_cause_no_internal_error(node: PostgresNode, client: Ra
 
 
 @pytest.mark.parametrize("how", ["cancel request", "pg_cancel_backend", "KILL QUERY"])
-def test_running_query_can_be_cancelled(node: PostgresNode, client: RawClient, how: str) -> None:
-    client.socket.sendall(raw.query(ENDLESS))
-    assert until(lambda: running(node, ENDLESS))
+@pytest.mark.parametrize("text", [ENDLESS, "SELECT pg_sleep(1000)"], ids=["join", "sleep"])
+def test_running_query_can_be_cancelled(node: PostgresNode, client: RawClient, how: str, text: str) -> None:
+    client.socket.sendall(raw.query(text))
+    assert until(lambda: running(node, text))
     raw.cancel(node.port, client.key[:4] + bytes(byte ^ 1 for byte in client.key[4:]))
-    (query_id,) = running(node, ENDLESS)
+    (query_id,) = running(node, text)
     if how == "cancel request":
         raw.cancel(node.port, client.key)
     elif how == "KILL QUERY":
@@ -120,7 +125,7 @@ def test_running_query_can_be_cancelled(node: PostgresNode, client: RawClient, h
     else:
         assert node.psql("-Atc", f"SELECT pg_cancel_backend({int.from_bytes(client.key[:4])})") == "t\n"
     assert states(client.exchange()) == ["57014"]
-    assert running(node, ENDLESS) == []
+    assert running(node, text) == []
     raw.cancel(node.port, client.key)  # an idle session ignores it
     assert_usable(client)
 
@@ -146,6 +151,17 @@ def test_query_ends_when_its_stalled_client_leaves(node: PostgresNode, client: R
         assert until(lambda: running(node, text))
         assert_usable(client)
     assert until(lambda: not running(node, text))
+
+
+def test_client_that_is_reading_its_result_is_not_idle(node: PostgresNode, client: RawClient) -> None:
+    text = "SELECT repeat('x', 15000), repeat('y', 15000) FROM numbers"
+    client.socket.sendall(raw.query(f"SET idle_session_timeout = 1; {text}"))
+    client.exchange(until="D")
+    with node.connect() as observer:
+        waiting = """SELECT 1 FROM pg_stat_activity
+            WHERE pid = %s AND (state = 'active' OR state_change > now() - interval '1.2 s')"""
+        assert until(lambda: not observer.execute(waiting, [int.from_bytes(client.key[:4])]).fetchall())
+    assert client.exchange()[-2] == ("C", b"SELECT 500\0")
 
 
 def test_killed_cursor_fails_instead_of_ending_early(node: PostgresNode, client: RawClient) -> None:

@@ -38,6 +38,7 @@ PSQL_COMMANDS = (
         "dp",
         "dconfig datestyle",
     ),
+    *("dd", "dD+", "dL+ missing", "dF missing", "dl", "det", "dAo missing"),
     *("d+ meters", 'd "alarm log"', "d pumps", "d hourly"),
 )
 

@@ -1,4 +1,4 @@
-"""Finds the sessions of the PostgreSQL port by their process ids, to cancel their statements or to end them.
+"""Finds the sessions of the PostgreSQL port on all nodes, to list them, cancel their statements or end them.
 
 A cancel request arrives on a new connection, which a supervisor or a load balancer may give to any node. The high bits
 of a process id therefore identify the session's node.
@@ -13,15 +13,15 @@ from typing import NamedTuple
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.common.postgres_queries import BackendActivity
 
 PIDS_PER_NODE = 1 << 18
 PID_PREFIXES = (1 << 31) // PIDS_PER_NODE
-SIGNAL_TIMEOUT_MS = 5_000
+CALL_TIMEOUT_MS = 5_000
 
 
 class _Backend(NamedTuple):
-    session: Session
+    activity: BackendActivity
     secret: int
     on_signal: Callable[[bool], None]
 
@@ -33,29 +33,48 @@ class PostgresBackends:
         self._node = node
         self._backends: dict[int, _Backend] = {}
         node.calls.serve(messages.SIGNAL_BACKEND, self._serve_signal)
+        node.calls.serve(messages.LIST_BACKENDS, self._serve_list)
 
     def __len__(self) -> int:
         return len(self._backends)
 
     @contextmanager
-    def register(self, session: Session, secret: int, on_signal: Callable[[bool], None]) -> Iterator[int]:
+    def register(
+        self, session_id: int, activity: BackendActivity, secret: int, on_signal: Callable[[bool], None]
+    ) -> Iterator[int]:
         """Give a session a process id for the duration of the block. `on_signal` gets True if the session must end."""
         first = self._node.id % PID_PREFIXES * PIDS_PER_NODE
-        candidates = (first + (session.id + step) % PIDS_PER_NODE for step in range(PIDS_PER_NODE))
-        pid = next(pid for pid in candidates if pid not in self._backends)
-        self._backends[pid] = _Backend(session, secret, on_signal)
+        candidates = (first + (session_id + step) % PIDS_PER_NODE for step in range(PIDS_PER_NODE))
+        activity.pid = pid = next(pid for pid in candidates if pid not in self._backends)
+        self._backends[pid] = _Backend(activity, secret, on_signal)
         try:
             yield pid
         finally:
             del self._backends[pid]
 
+    def _owners(self) -> list[int]:
+        """Return the nodes to call. While a release without this port may be running, that is only this node."""
+        node = self._node
+        return list(node.registered) if node.meta.state.features.backend_signals else [node.id]
+
+    async def visible_to(self, user: str) -> list[BackendActivity]:
+        """Return a user's sessions on the nodes that respond, or all sessions if the user may run SHOW QUERIES."""
+        node = self._node
+        request = messages.ListBackends(None if node.meta.state.auth.permits(user, "SHOW_NODES") else user)
+        responses = await node.calls.collect_responses(
+            self._owners(), messages.LIST_BACKENDS, request, node.deadline(CALL_TIMEOUT_MS)
+        )
+        return [activity for activities in responses.values() for activity in activities]
+
+    async def _serve_list(self, request: messages.ListBackends, _: Deadline) -> list[BackendActivity]:
+        return [activity for activity, *_ in self._backends.values() if request.user in (None, activity.user)]
+
     async def signal(self, request: messages.SignalBackend) -> bool:
         """Deliver a signal to a session on any node, and return whether the session exists. Raises CallerError."""
         node = self._node
-        reachable = list(node.registered) if node.meta.state.features.backend_signals else [node.id]
-        for owner in reachable:
+        for owner in self._owners():
             if owner % PID_PREFIXES == request.pid // PIDS_PER_NODE and await node.calls.call(
-                owner, messages.SIGNAL_BACKEND, request, node.deadline(SIGNAL_TIMEOUT_MS)
+                owner, messages.SIGNAL_BACKEND, request, node.deadline(CALL_TIMEOUT_MS)
             ):
                 return True
         return False
@@ -64,7 +83,7 @@ class PostgresBackends:
         backend = self._backends.get(request.pid)
         if backend is None or (request.user is None and request.secret != backend.secret):
             return False
-        if request.user not in (None, backend.session.user, self._node.meta.state.auth.administrator):
+        if request.user not in (None, backend.activity.user, self._node.meta.state.auth.administrator):
             raise CallerError(Status.NO_PERMISSION, "only the administrator can signal the session of another user")
         backend.on_signal(request.terminates)
         return True

@@ -246,7 +246,9 @@ class QueryExecutor:
         except BaseException as error:
             entry.worked_ms = deadline.elapsed_ms
             self.count_refusal(error)
-            self.unregister(call.query_id, f"failed ({error})")
+            self.unregister(
+                call.query_id, "cancelled" if isinstance(error, asyncio.CancelledError) else f"failed ({error})"
+            )
             raise
         else:
             entry.close_result = partial(self.close_later, result)

@@ -127,6 +127,13 @@ def _partition_ancestors(workspace: Workspace, relation: SqlValue) -> RowSet:
     return array_rows(workspace, constant((), ArrayType(workspace.rules.cast(relation, QueryType.REGCLASS).type)))
 
 
+def _misplaced_call(_compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Refuse a function with an effect. The port runs the valid calls itself, so they do not reach the translator."""
+    raise semantic_error(
+        f"{node.name} must be a whole column of a plain SELECT, with all its arguments; see docs/postgres.md"
+    )
+
+
 def qualified_value(compiler: SqlCompiler, node: exp.Dot) -> SqlValue:
     """Translate a function with its schema, or a field of a record."""
     if isinstance(node.expression, exp.Anonymous) and node.this.name in (PG_CATALOG, INFORMATION_SCHEMA):
@@ -140,6 +147,7 @@ def qualified_value(compiler: SqlCompiler, node: exp.Dot) -> SqlValue:
 
 SYSTEM_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
     **dict.fromkeys(SYSTEM_FUNCTIONS, _system_call),
+    **dict.fromkeys(("set_config", "pg_sleep", "pg_cancel_backend", "pg_terminate_backend"), _misplaced_call),
     "pg_typeof": _type_of,
     "json_build_object": _json_object,
     "_pg_expandarray": SetFunction(_expand_array, (1,)),

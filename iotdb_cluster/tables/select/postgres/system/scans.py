@@ -19,7 +19,7 @@ from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.postgres.type_names import type_of_oid
 from iotdb_cluster.tables.select.scopes import Relation, RelationField, Workspace
-from iotdb_cluster.tables.select.types import SQL_TYPES, STRING, ArrayType, client_type
+from iotdb_cluster.tables.select.types import INTERVAL, OID, SQL_TYPES, STRING, ArrayType, client_type
 from iotdb_cluster.tables.select.values import SqlValue
 
 _RELATION_NAMES = frozenset(name for _, name in SYSTEM_RELATIONS)
@@ -51,14 +51,17 @@ def system_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
 def _scan(workspace: Workspace, relation: CatalogRelation) -> Relation:
     """Plan a scan. Its columns have the nearest types that can be stored, and the fields cast them."""
     fields, columns = [], {}
-    for column in relation.columns():
-        kind = type_of_oid(column.type.oid)
-        stored = STRING if isinstance(kind, ArrayType) else client_type(kind)
+    types = {column.name: type_of_oid(column.type.oid) for column in relation.columns()}
+    if relation.kind == "r":
+        types["tableoid"] = OID
+    for name, kind in types.items():
+        stored = STRING if isinstance(kind, ArrayType) or kind is INTERVAL else client_type(kind)
         value = workspace.new_column(kind)
-        columns[value.sql] = TableColumn(column.name, stored, Category.ATTRIBUTE)
+        columns[value.sql] = TableColumn(name, stored, Category.ATTRIBUTE)
         if SQL_TYPES[stored] != SQL_TYPES[kind]:
             value = SqlValue(f"(CAST({value.sql} AS {SQL_TYPES[kind]}))", kind, is_repeatable=True)
-        fields.append(RelationField(column.name, value, (relation.schema, relation.name)))
+        is_system, qualifier = name == "tableoid", (relation.schema, relation.name)
+        fields.append(RelationField(name, value, qualifier, hidden=is_system, is_system=is_system))
     table = Table(relation.schema, relation.name, tuple(columns.values()))
     scan = workspace.add_scan(table, columns)
     scan.compute_rows = partial(_read, workspace.rules.system.read_catalog(), relation, table)
