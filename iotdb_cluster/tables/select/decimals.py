@@ -57,9 +57,9 @@ def calculate(operation: str, left: Decimal, right: Decimal = _ZERO) -> Decimal:
 
 
 def calculate_text(operation: str, left: str, right: str) -> str:
-    """Return the `sortable_text` of a result. `left` may be several numbers, separated by spaces, which are added."""
+    """Return the text of a result. `left` may be several numbers, separated by spaces, which are added."""
     first = reduce(_EXACT.add, map(_EXACT.create_decimal, left.split()))
-    return sortable_text(calculate(operation, first, Decimal(right)))
+    return f"{calculate(operation, first, Decimal(right)):f}"
 
 
 def _check_digits(digits: float) -> None:

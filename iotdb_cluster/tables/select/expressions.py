@@ -98,6 +98,7 @@ class SelectState:
     window_picks: dict[RowPick, SqlValue] = field(default_factory=dict)
     subqueries: dict[Hashable, Relation] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     row_sets: dict[Hashable, RowSet] = field(default_factory=dict)  # the set-returning calls of the select list
+    numeric_keys: set[str] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
     has_window: bool = False
 
 
@@ -141,7 +142,10 @@ class SqlCompiler:
         translation = self.workspace.dialect.nodes.get(type(node))
         if translation is None:
             raise unsupported_node(node)
-        return translation(self, node)
+        value = translation(self, node)
+        if value.derivation and value.sql in self.select_state.numeric_keys:  # groups lack the inputs of their keys
+            return replace(value, derivation=None)
+        return value
 
     def condition(self, node: exp.Expr) -> SqlValue:
         return self.rules.condition(self.value(node), self.clause)

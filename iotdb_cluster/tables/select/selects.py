@@ -49,6 +49,7 @@ from iotdb_cluster.tables.select.windows import named_windows, ordering
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
 # subqueries. Beyond this many, OFFSET 0 prevents that.
 INLINED_SELECTS_MAX = 2
+NESTED_KEYS_MAX = 4  # depth to which numeric keys of GROUP BY are recognized inside each other
 INLINED_CHARS_MAX = 500  # length of an expression that the enclosing query may repeat instead of its column
 
 
@@ -76,6 +77,14 @@ def _distinct_clause(values: Sequence[SqlValue]) -> str:
         for number, value in enumerate(values, 1)
     )
     return f"DISTINCT ON ({', '.join(keys)}) "
+
+
+def _without_sort_key(field: RelationField, order: Sequence[OrderTerm]) -> RelationField:
+    """Give a NUMERIC column of the final result an empty sort key, unless it is sorted."""
+    derivation = field.value.derivation
+    if derivation is None or any(key.sql == field.value.sql for key in order):
+        return field
+    return replace(field, value=SqlValue(f"(' ' || {derivation.text})", NUMERIC))
 
 
 class SelectTranslator:
@@ -120,6 +129,8 @@ class SelectTranslator:
         qualify, keys = self._qualify(fields, compiler), self._distinct_keys(fields, order, compiler)
         if keys and grouping is None:
             body = self._push_end_rows(body, keys, fields, order)
+        if node.parent is None and grouping is None and not self._distinct:
+            fields = [_without_sort_key(field, order) for field in fields]
         self._select_state.has_window |= bool(keys)
         body = self._with_row_columns(body)
         self._is_unfiltered &= test is None and not self._added
@@ -341,6 +352,12 @@ class SelectTranslator:
         if not isinstance(node, exp.Select):
             raise semantic_error("an aggregate function is not allowed in ORDER BY here")
         sets = [[]] if group is None else self._grouping_sets(group, items)
+        numeric_keys = self._select_state.numeric_keys
+        for _ in range(NESTED_KEYS_MAX):
+            if group is None or not (added := {key.sql for keys in sets for key in keys if key.derivation}):
+                break
+            numeric_keys |= added
+            sets = self._grouping_sets(group, items)  # a key that contains another must now match the select list
         return GroupByTranslator(self._workspace, self._source, sets, self._select_state)
 
     def _grouping_sets(self, group: exp.Group, items: Sequence[_Item]) -> list[list[SqlValue]]:

@@ -61,6 +61,15 @@ NO_FACTS = ConditionFacts()
 
 
 @dataclass(frozen=True, slots=True)
+class NumericDerivation:
+    """The inputs of a computed NUMERIC, with which the next operation can skip steps."""
+
+    text: str  # SQL for the number without its sort key
+    float_source: SqlValue | None = None
+    quotient_of: tuple[SqlValue, SqlValue] | None = None  # set if both have a fixed scale
+
+
+@dataclass(frozen=True, slots=True)
 class SqlValue:
     """A typed expression in generated SQL.
 
@@ -84,7 +93,7 @@ class SqlValue:
     is_untyped: bool = False
     placeholder: int = 0
     literal: SqlValue | None = None  # the untyped string in a result column, to which a UNION may still give a type
-    quotient_of: tuple[SqlValue, SqlValue] | None = None  # the fixed-scale operands of a numeric division
+    derivation: NumericDerivation | None = None
 
     def __post_init__(self) -> None:
         if len(self.sql) > SQL_CHARS_MAX:

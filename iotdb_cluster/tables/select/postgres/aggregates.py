@@ -21,9 +21,11 @@ from iotdb_cluster.tables.select.postgres.casts import is_number
 from iotdb_cluster.tables.select.postgres.numerics import (
     WHOLE,
     fixed_scale,
+    from_text,
     numeric_operation,
     numeric_text,
-    to_varying,
+    python_operation,
+    scale_sql,
 )
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules, no_function
 from iotdb_cluster.tables.select.temporal.intervals import interval_of, interval_parts
@@ -46,8 +48,10 @@ from iotdb_cluster.tables.select.types import (
 )
 from iotdb_cluster.tables.select.values import SqlValue, bind, comparison_key, computed_value, evaluate_once, failure
 
-PART_DIGITS = 24  # a NUMERIC is added in three parts of this length: one before the point, and two after it
-
+# A NUMERIC that does not fit `_SHORT` is added in three parts of this length: one before the point, and two after it.
+PART_DIGITS = 24
+_SHORT = DecimalType(20)
+_SHORT_WHOLE_DIGITS = 7  # leaves room for the sum of 10^11 values
 _Apply: TypeAlias = Callable[..., SqlValue]
 _COUNT = FUNCTIONS["count"]
 
@@ -68,23 +72,30 @@ def _exact_sum(apply: _Apply, value: SqlValue, *, is_derived: bool = False) -> S
 
 
 def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
-    def aggregate(name: str, body: str, kind: Type) -> str:
-        argument = computed_value(bind(body, t=numeric_text(value)), kind)
-        return (_exact_sum(apply, argument, is_derived=True) if kind == WHOLE else apply(FUNCTIONS[name], argument)).sql
+    def argument(body: str, kind: Type) -> SqlValue:
+        return computed_value(bind(body, t=numeric_text(value)), kind)
 
-    whole, fraction = "split_part(t, '.', 1)", "split_part(t, '.', 2)"
+    def total(test: str, digits: str, kind: Type = WHOLE) -> str:
+        part = argument(f"if({test}, TRY_CAST({digits} AS {SQL_TYPES[kind]}), NULL)", kind)
+        return _exact_sum(apply, part, is_derived=True).sql
+
+    scale, whole_digits = scale_sql("t"), "coalesce(nullif(strpos(t, '.'), 0) - 1, strlen(t))"
     too_long = failure("this numeric has too many digits to be added up: round it, or cast it to double precision")
-    is_long = f"strlen({whole}) > {PART_DIGITS} OR strlen({fraction}) > {2 * PART_DIGITS}"
-    scale = aggregate("max", f"CASE WHEN {is_long} THEN {too_long} ELSE strlen({fraction}) END", INT64)
-    terms = [aggregate("sum", "CASE WHEN ends_with(t, 'N') OR ends_with(t, 'y') THEN CAST(t AS DOUBLE) END", DOUBLE)]
-    terms.append(aggregate("sum", f"TRY_CAST({whole} AS {SQL_TYPES[WHOLE]})", WHOLE))
+    checked_scale = f"if({whole_digits} > {PART_DIGITS} OR {scale} > {2 * PART_DIGITS}, {too_long}, {scale})"
+    largest_scale = apply(FUNCTIONS["max"], argument(f"if(t IS NULL, NULL, {checked_scale})", INT64))
+    special = argument("if(ends_with(t, 'N') OR ends_with(t, 'y'), CAST(t AS DOUBLE), NULL)", DOUBLE)
+    is_long = f"({whole_digits} > {_SHORT_WHOLE_DIGITS} OR {scale} > {_SHORT.scale})"
+    terms = [
+        apply(FUNCTIONS["sum"], special).sql,
+        total(f"NOT {is_long}", "t", _SHORT),
+        total(is_long, "split_part(t, '.', 1)"),
+    ]
     for start in (0, PART_DIGITS):
-        digits = f"if(starts_with(t, '-'), '-', '') || rpad(substr({fraction}, {start + 1}), {PART_DIGITS}, '0')"
-        terms.append(
-            aggregate("sum", f"CAST({digits} AS {SQL_TYPES[WHOLE]})", WHOLE) + f" || 'e-{start + PART_DIGITS}'"
-        )
-    return computed_value(
-        f"exact_numeric('round', concat_ws(' ', {', '.join(terms)}), CAST({scale} AS VARCHAR))", NUMERIC
+        digits = f"rpad(substr(split_part(t, '.', 2), {start + 1}), {PART_DIGITS}, '0')"
+        part = total(f"strlen(t) > {start} AND {is_long}", f"if(starts_with(t, '-'), '-', '') || {digits}")
+        terms.append(f"{part} || 'e-{start + PART_DIGITS}'")
+    return from_text(
+        f"exact_numeric('round', concat_ws(' ', {', '.join(terms)}), CAST({largest_scale.sql} AS VARCHAR))"
     )
 
 
@@ -116,11 +127,11 @@ def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) 
         finite = computed_value(evaluate_once([value], lambda x: f"if(isfinite({x.sql}), {x.sql}, NULL)"), value.type)
         has_others = f"{apply(_COUNT, finite).sql} < {count.sql} AND {freedom.sql} > 0"
         return computed_value(f"if({has_others}, CAST('nan' AS DOUBLE), {apply(FUNCTIONS[name], finite).sql})", DOUBLE)
-    total = to_varying(_exact_sum(apply, value))
-    squares = to_varying(_exact_sum(apply, numeric_operation("*", value, value), is_derived=True))
-    spread = numeric_operation("-", numeric_operation("*", count, squares), numeric_operation("*", total, total))
-    variance = numeric_operation("variance", spread, numeric_operation("*", count, freedom))
-    return numeric_operation("deviation", variance) if name.startswith("stddev") else variance
+    total = _exact_sum(apply, value)
+    squares = _exact_sum(apply, numeric_operation("*", value, value), is_derived=True)
+    spread = python_operation("-", python_operation("*", count, squares), python_operation("*", total, total))
+    variance = python_operation("variance", spread, numeric_operation("*", count, freedom))
+    return python_operation("deviation", variance) if name.startswith("stddev") else variance
 
 
 def _of_number(name: str, build: Callable[[PostgresRules, SqlValue, _Apply], SqlValue]) -> TableSqlFunction:

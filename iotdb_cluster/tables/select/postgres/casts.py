@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.postgres.numerics import (
     ALL_INTEGERS,
     NUMERIC_TEXT,
+    from_text,
     numeric_operation,
     numeric_text,
     to_fixed,
@@ -113,10 +114,11 @@ def apply_modifiers(value: SqlValue, modifiers: Sequence[int]) -> SqlValue:
         return computed_value(f"left({value.sql}, {size})", VARCHAR)
     if is_numeric(value.type) and len(modifiers) <= 2 and size > 0 and 0 <= scale <= size <= NUMERIC_DIGITS_MAX:
         rounded = numeric_operation("round", value, constant(scale, INT32))
-        text = numeric_text(SqlValue("v", rounded.type))
-        is_long = f"strlen(split_part(ltrim({text}, '-0Na'), '.', 1)) > {size - scale} OR ends_with({text}, 'y')"
         overflow = failure("numeric field overflow", sqlstate="22003")
-        return computed_value(bind(f"CASE WHEN {is_long} THEN {overflow} ELSE v END", v=rounded.sql), rounded.type)
+        is_long = f"strlen(split_part(ltrim(t, '-0Na'), '.', 1)) > {size - scale} OR ends_with(t, 'y')"
+        may_be_long = f"strlen(t) > {size} OR NOT contains(t, '.')"
+        text = bind(f"if(({may_be_long}) AND ({is_long}), {overflow}, t)", t=numeric_text(rounded))
+        return _number(from_text(text), rounded.type)
     if value.type in (MICRO_TIMESTAMP, LOCAL_TIMESTAMP, TIME_OF_DAY) and len(modifiers) == 1 and size >= 0:
         if size >= 6:
             return value
@@ -211,7 +213,7 @@ def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         raise unsupported(f"a cast to {postgres_type(kind).sql_name} of text that is not a constant")
     invalid = failure(f"invalid input syntax for type {postgres_type(kind).sql_name}: ", "v", "22P02")
     parsed = computed_value(bind(f"CASE {valid} WHEN v IS NOT NULL THEN {invalid} END", v=word), kind)
-    return convert(parsed, target, calendar)
+    return convert(from_text(parsed.sql) if kind is NUMERIC else parsed, target, calendar)
 
 
 def _time_from_text(kind: Type, calendar: Calendar) -> str:

@@ -9,10 +9,9 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.parser import operands
 from iotdb_cluster.tables.select.postgres.arithmetic import FLOAT_RANGE_FAILURE
 from iotdb_cluster.tables.select.postgres.casts import is_number
-from iotdb_cluster.tables.select.postgres.numerics import floored_quotient, numeric_operation
+from iotdb_cluster.tables.select.postgres.numerics import numeric_operation
 from iotdb_cluster.tables.select.postgres.rules import (
     PostgresRules,
     converts_implicitly,
@@ -80,18 +79,7 @@ def _apply(name: str, rules: PostgresRules, *values: SqlValue) -> SqlValue:
 
 def _call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     values = compiler.arguments(node, 1, 2)
-    if node.name == "floor" and len(values) == 1 and values[0].quotient_of and not _may_group_by_quotient(node):
-        return floored_quotient(*values[0].quotient_of)
     return _apply(_ALIASES.get(node.name, node.name), rules_of(compiler), *values)
-
-
-def _may_group_by_quotient(node: exp.Expr) -> bool:
-    """Return whether a key of the enclosing GROUP BY may be a quotient, whose operands the groups no longer have."""
-    select = node.find_ancestor(exp.Select)
-    if select is None or not select.args.get("group"):
-        return False
-    keys = [operands(key.unalias(), exp.Paren)[0] for key in (*select.args["group"].expressions, *select.expressions)]
-    return any(isinstance(key, exp.Div) and not key.find(exp.Anonymous) for key in keys)
 
 
 def _abs(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:

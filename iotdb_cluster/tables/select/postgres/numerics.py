@@ -11,8 +11,9 @@ from contextlib import suppress
 from decimal import Decimal
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.tables.select.decimals import SIGNIFICANT_DIGITS, calculate, checked_decimal, scale_of
+from iotdb_cluster.tables.select.decimals import SIGNIFICANT_DIGITS, SPECIAL_KEYS, calculate, checked_decimal, scale_of
 from iotdb_cluster.tables.select.types import (
+    DOUBLE,
     FLOAT,
     FLOATS,
     INT16,
@@ -23,7 +24,7 @@ from iotdb_cluster.tables.select.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant
+from iotdb_cluster.tables.select.values import NumericDerivation, SqlValue, bind, computed_value, constant
 
 DECIMAL_SCALE_MAX = 18  # leaves room for any bigint before the point
 ALL_INTEGERS = (INT16, *INTEGERS)
@@ -31,6 +32,13 @@ WHOLE = DecimalType(0)
 NUMERIC_TEXT = r"[-+]?(([0-9]+\.?[0-9]*|\.[0-9]+)(e[-+]?[0-9]{1,5})?|inf|infinity)|nan"  # in lower case
 
 _ZERO = constant(0, INT32)
+_RELIABLE_DIGITS: dict[Type, int] = {FLOAT: 6, DOUBLE: 15}
+# The text of a product or quotient of `a` and `b` that has the digits `q` and the scale `s`.
+_SCALED_TEXT = (
+    "if(q <> '0' AND starts_with(a, '-') <> starts_with(b, '-'), '-', '') || CASE WHEN s = 0 THEN q "
+    "WHEN strlen(q) > s THEN concat(left(q, -s), '.', right(q, s)) ELSE '0.' || repeat('0', s - strlen(q)) || q END"
+)
+_WORKING_SCALE = 24  # of the DECIMAL in which numbers of varying scales are added; most quotients fit
 
 
 def numeric_constant(number: Decimal) -> SqlValue:
@@ -46,32 +54,42 @@ def fixed_scale(kind: Type) -> int | None:
 
 def numeric_text(value: SqlValue) -> str:
     """Return SQL for the text of an integer or numeric."""
+    if value.derivation is not None:
+        return value.derivation.text
     return f"split_part({value.sql}, ' ', 2)" if value.type is NUMERIC else f"CAST({value.sql} AS VARCHAR)"
 
 
-def _sortable(text: str) -> str:
-    """Return SQL for `decimals.sortable_text`, given the repeatable text of a finite number."""
-    key = (
-        f"(10000 + strlen(split_part(ltrim({text}, '-'), '.', 1))) || rtrim(replace(ltrim({text}, '-'), '.', ''), '0')"
-    )
-    negative = f"'B' || translate({key}, '0123456789', '9876543210') || '~ '"
-    return f"CASE WHEN starts_with({text}, '-') THEN {negative} ELSE 'C' || {key} || ' ' END || {text}"
+def scale_sql(text: str) -> str:
+    """Return SQL for the scale of a number, given its repeatable text."""
+    return f"if(contains({text}, '.'), strlen({text}) - strpos({text}, '.'), 0)"
+
+
+def from_text(text: str) -> SqlValue:
+    """Return the NUMERIC whose canonical text an expression computes."""
+    return _derived(NumericDerivation(f"({text})"))
+
+
+def _derived(derivation: NumericDerivation) -> SqlValue:
+    """Return the NUMERIC with a derivation, in the form of `decimals.sortable_text`."""
+    point, digits = "strpos(t || '.', '.')", "rtrim(replace(t, '.', ''), '0')"
+    specials = " ".join(f"WHEN t = '{text}' THEN '{key} {text}'" for text, key in SPECIAL_KEYS.items())
+    negative = f"concat('B', 90001 - {point}, translate({digits}, '0123456789-', '9876543210'), '~ ', t)"
+    positive = f"concat('C', 9999 + {point}, {digits}, ' ', t)"
+    body = f"CASE {specials} WHEN t >= '0' THEN {positive} WHEN t < '0' THEN {negative} END"
+    return SqlValue(f"({bind(body, t=derivation.text)})", NUMERIC, derivation=derivation)
 
 
 def to_varying(value: SqlValue) -> SqlValue:
     """Convert any number to NUMERIC. A float keeps only its reliable digits."""
     if value.type is NUMERIC:
         return value
-    if value.type in FLOATS:
-        pattern = "%.6g" if value.type is FLOAT else "%.15g"
-        if value.constant is not None:
-            return constant(checked_decimal(Decimal(pattern % value.constant)), NUMERIC)
-        is_special = "contains(t, 'e') OR contains(t, 'n') OR t = '-0'"
-        body = f"CASE WHEN {is_special} THEN exact_numeric('+', t, '0') ELSE {_sortable('t')} END"
-        return computed_value(bind(body, t=f"printf('{pattern}', {value.sql})"), NUMERIC)
+    if value.type not in FLOATS:
+        return from_text(numeric_text(value)) if value.constant is None else constant(Decimal(value.constant), NUMERIC)
+    pattern = f"%.{_RELIABLE_DIGITS[value.type]}g"
     if value.constant is not None:
-        return constant(Decimal(value.constant), NUMERIC)
-    return computed_value(bind(_sortable("t"), t=numeric_text(value)), NUMERIC)
+        return constant(checked_decimal(Decimal(pattern % value.constant)), NUMERIC)
+    body = "if(contains(t, 'e') OR contains(t, 'n') OR t = '-0', exact_numeric('+', t, '0'), t)"
+    return _derived(NumericDerivation(bind(body, t=f"printf('{pattern}', {value.sql})"), float_source=value))
 
 
 def to_fixed(value: SqlValue, scale: int) -> SqlValue:
@@ -92,13 +110,63 @@ def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -
             return numeric_constant(calculate(operation, Decimal(left.constant), Decimal(right.constant)))
     if (fixed := _fixed_operation(operation, left, right)) is not None:
         return fixed
-    if operation == "/" and None not in (fixed_scale(left.type), fixed_scale(right.type)):
-        return SqlValue(f"({_quotient(left, right)})", NUMERIC, quotient_of=(left, right))
-    if operation == "round" and right.constant in range(DECIMAL_SCALE_MAX):  # 18 digits are much faster than 38
-        rounded = bind(_sortable("t"), t=f"CAST(TRY_CAST(n AS DECIMAL(18, {right.constant})) AS VARCHAR)")
-        body = f"coalesce({rounded}, exact_numeric('round', n, '{right.constant}'))"
-        return computed_value(bind(body, n=numeric_text(left)), NUMERIC)
-    return computed_value(f"exact_numeric('{operation}', {numeric_text(left)}, {numeric_text(right)})", NUMERIC)
+    if operation == "floor" and left.derivation and left.derivation.quotient_of:
+        return _floored_quotient(*left.derivation.quotient_of)
+    if operation == "round" and right.constant in range(DECIMAL_SCALE_MAX):
+        return from_text(_rounded_text(left, right.constant))
+    if (attempt := _short_operation(operation, left, right)) is None:
+        return python_operation(operation, left, right)
+    text = bind(f"coalesce({attempt}, exact_numeric('{operation}', a, b))", a=numeric_text(left), b=numeric_text(right))
+    is_fixed_quotient = operation == "/" and None not in (fixed_scale(left.type), fixed_scale(right.type))
+    return _derived(NumericDerivation(text, quotient_of=(left, right) if is_fixed_quotient else None))
+
+
+def python_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -> SqlValue:
+    """Apply an operation in Python, which is slow for each row but quick to plan."""
+    return from_text(f"exact_numeric('{operation}', {numeric_text(left)}, {numeric_text(right)})")
+
+
+def _rounded_text(value: SqlValue, scale: int) -> str:
+    short = f"DECIMAL(18, {scale})"  # 18 digits are much faster than 38
+    exact = f"coalesce(CAST(TRY_CAST(n AS {short}) AS VARCHAR), exact_numeric('round', n, '{scale}'))"
+    if value.derivation is None or (source := value.derivation.float_source) is None:
+        return bind(exact, n=numeric_text(value))
+    # A float is first rounded to its reliable digits, which matters only if it is close to a half.
+    scaled = f"f * 1e{scale}"
+    is_clear = f"abs({scaled} - round({scaled})) + abs({scaled}) * 1e{1 - _RELIABLE_DIGITS[source.type]} < 0.5"
+    near_half = bind(exact, n=numeric_text(to_varying(SqlValue("f", source.type))))
+    return bind(
+        f"if({is_clear}, CAST(TRY_CAST(f AS {short}) AS VARCHAR), {near_half})", f=f"CAST({source.sql} AS DOUBLE)"
+    )
+
+
+def _short_operation(operation: str, left: SqlValue, right: SqlValue) -> str | None:
+    """Return SQL for the text of a result, given the texts `a` and `b`, or None if the operation has no SQL form.
+
+    The SQL gives null if a number is not finite or needs more than 128 bits.
+    """
+    first, second = (
+        scale_sql(name) if (scale := fixed_scale(value.type)) is None else str(scale)
+        for name, value in (("a", left), ("b", right))
+    )
+    if operation == "abs":
+        return "replace(a, '-', '')"
+    if operation == "/":
+        return _quotient(first, second)
+    if operation == "*":
+        product = "TRY_CAST(replace(a, '.', '') AS HUGEINT) * TRY_CAST(replace(b, '.', '') AS HUGEINT)"
+        digits = f"if(strlen(a) + strlen(b) <= 38, CAST(abs({product}) AS VARCHAR), NULL)"
+        return bind(_SCALED_TEXT, q=digits, s=f"{first} + {second}")
+    x, y = (f"TRY_CAST({name} AS DECIMAL(37, {_WORKING_SCALE}))" for name in "ab")
+    if operation in ("+", "-", "%"):
+        text = f"left(CAST({x} {operation} {y} AS VARCHAR) || ' ', if(s = 0, -1, s) - {_WORKING_SCALE + 1})"
+    elif operation in ("floor", "ceil", "sign"):
+        text = f"CAST({operation}({x}) AS VARCHAR)"
+    elif operation == "trunc" and right.constant in range(_WORKING_SCALE):
+        text = f"CAST(trunc({x}, {right.constant}) AS VARCHAR)"
+    else:
+        return None
+    return bind(f"if(s <= {_WORKING_SCALE}, {text}, NULL)", s=f"greatest({first}, {second})")
 
 
 def _fixed_operation(operation: str, left: SqlValue, right: SqlValue) -> SqlValue | None:
@@ -121,29 +189,25 @@ def _fixed_operation(operation: str, left: SqlValue, right: SqlValue) -> SqlValu
     return computed_value(f"CAST({sql} AS {SQL_TYPES[kind]})", kind) if scale <= DECIMAL_SCALE_MAX else None
 
 
-def _quotient(left: SqlValue, right: SqlValue) -> str:
-    """Return SQL that divides fixed-scale numbers as `decimals.calculate` does, in 128 bits if they suffice."""
-    scales = {"x": fixed_scale(left.type) or 0, "y": fixed_scale(right.type) or 0}
+def _quotient(left_scale: str, right_scale: str) -> str:
+    """Return SQL that divides the texts `a` and `b` as `decimals.calculate` does."""
+    scales = {"x": left_scale, "y": right_scale}
     # `x` and `y` are the significant digits of the operands `a` and `b`, and `q` those of the result, with scale `s`.
-    exponents = {name: f"(strlen({name}) - {scale + 1})" for name, scale in scales.items()}
+    exponents = {name: f"(strlen({name}) - {scale} - 1)" for name, scale in scales.items()}
     groups = [
-        f"CAST(rpad({name}, CAST({exponent} & 3 AS INTEGER) + 1, '0') AS INTEGER)"
+        f"TRY_CAST(rpad({name}, CAST({exponent} & 3 AS INTEGER) + 1, '0') AS INTEGER)"
         for name, exponent in exponents.items()
     ]
     position = (
         f"if(x = '', 0, {exponents['x']} >> 2) - ({exponents['y']} >> 2) - CAST({groups[0]} <= {groups[1]} AS INTEGER)"
     )
-    dividend = f"TRY_CAST(x || repeat('0', s + {scales['y'] - scales['x'] + 1}) AS HUGEINT)"
-    sign = "if(x <> '' AND starts_with(a, '-') <> starts_with(b, '-'), '-', '')"
-    text = f"{sign} || if(strlen(q) > s, left(q, -s), '0') || '.' || repeat('0', s - strlen(q)) || right(q, s)"
-    text = bind(text, q=f"CAST(({dividend} // TRY_CAST(y AS HUGEINT) + 5) // 10 AS VARCHAR)")
-    text = bind(text, s=f"nullif(greatest({SIGNIFICANT_DIGITS} - 4 * ({position}), {max(scales.values())}), 0)")
-    text = bind(text, x="ltrim(replace(a, '.', ''), '-0')", y="ltrim(replace(b, '.', ''), '-0')")
-    body = f"coalesce({bind(_sortable('t'), t=text)}, exact_numeric('/', a, b))"
-    return bind(body, a=numeric_text(left), b=numeric_text(right))
+    dividend = f"TRY_CAST(x || repeat('0', s + {right_scale} - {left_scale} + 1) AS HUGEINT)"
+    text = bind(_SCALED_TEXT, q=f"CAST(({dividend} // TRY_CAST(y AS HUGEINT) + 5) // 10 AS VARCHAR)")
+    text = bind(text, s=f"greatest({SIGNIFICANT_DIGITS} - 4 * ({position}), {left_scale}, {right_scale})")
+    return bind(text, x="ltrim(replace(a, '.', ''), '-0')", y="ltrim(replace(b, '.', ''), '-0')")
 
 
-def floored_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
+def _floored_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
     """Return `floor(left / right)` for fixed-scale numbers, in integer arithmetic."""
     factor = 10 ** max(fixed_scale(left.type) or 0, fixed_scale(right.type) or 0)
     a, b = (f"CAST({to_fixed(side, fixed_scale(side.type) or 0).sql} * {factor} AS HUGEINT)" for side in (left, right))

@@ -83,6 +83,11 @@ def _upper(call: SqlCall) -> str:
     return f"if(contains({text}, {sharp_s}), {around}, upper({text}))"
 
 
+def _trim(name: str, call: SqlCall) -> str:
+    """Return SQL that by default removes only plain spaces. DuckDB would also remove no-break spaces."""
+    return call.apply(name, *(*call.sql, "' '")[:2])
+
+
 def _size(factor: int, call: SqlCall) -> str:
     return f"CAST({factor} * {'octet_length' if call.values[0].type is BLOB else 'strlen'}({call.sql[0]}) AS INTEGER)"
 
@@ -115,10 +120,11 @@ _OWN = (
     _function("encode", (Parameter("data", (BLOB,)), string_parameter("format")), STRING, _encode),
 )
 POSTGRES_STRING_FUNCTIONS = {
-    **{name: FUNCTIONS[name] for name in ("length", "lower", "ltrim", "rtrim", "replace", "strpos", "starts_with")},
+    **{name: FUNCTIONS[name] for name in ("length", "lower", "replace", "strpos", "starts_with")},
     **dict.fromkeys(("char_length", "character_length"), FUNCTIONS["length"]),
     **{function.name: function for function in (*STRING_FUNCTIONS, *_OWN)},
-    "btrim": FUNCTIONS["trim"],
+    **{name: replace(FUNCTIONS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")},
+    "btrim": replace(FUNCTIONS["trim"], build=partial(_trim, "trim")),
 }
 STRING_CALLS = {
     "concat": _concat,

@@ -24,7 +24,8 @@ def text_of(value: SqlValue, calendar: Calendar) -> str:
     if kind is BLOB:
         return rf"'\x' || lower(hex({value.sql}))"
     if kind in FLOATS:
-        return bind(_float_text(6 if kind is FLOAT else 15), t=f"CAST({value.sql} AS VARCHAR)")
+        digits = _real_digits(value.sql) if kind is FLOAT else f"CAST({value.sql} AS VARCHAR)"
+        return bind(_float_text(6 if kind is FLOAT else 15), t=digits)
     if kind is LOCAL_TIMESTAMP:
         return f"CAST(make_timestamp({value.sql}) AS VARCHAR)"
     if kind is TIME_OF_DAY:
@@ -34,6 +35,18 @@ def text_of(value: SqlValue, calendar: Calendar) -> str:
         text = f"CAST(w AS VARCHAR) || CASE WHEN epoch_us(w) < t THEN '-' ELSE '+' END || {offset}"
         return bind(bind(text, w=replace(calendar, precision="us").local("t")), t=value.sql)
     return numeric_text(value) if kind is NUMERIC else f"CAST({value.sql} AS VARCHAR)"
+
+
+def _real_digits(real: str) -> str:
+    """Return SQL for the shortest text that is nearer to a real than to any other.
+
+    For the difficult cases, DuckDB's own cast prints all the digits of the equal double.
+    """
+    roundings = ", ".join(f"CAST(printf('%.{digits}g', r) AS DOUBLE)" for digits in range(6, 10))
+    is_nearest = " AND ".join(f"TRY_CAST(d * (1 {sign} 2e-16) AS FLOAT) = r" for sign in "+-")
+    shortest = f"CAST(list_filter([{roundings}], lambda d: {is_nearest})[1] AS VARCHAR)"
+    text = "CAST(r AS VARCHAR)"
+    return bind(f"if(strlen({text}) > 7 AND CAST({text} AS DOUBLE) = r, {shortest}, {text})", r=real)
 
 
 def _float_text(plain_digits: int) -> str:
