@@ -43,8 +43,9 @@ class _RowKeys:
     def __init__(self, view: Table, times: Int64Array, tags: Sequence[Column]) -> None:
         groups, examples = _group_rows(tags, len(times))
         self.devices = devices_of_tags(view.storage_path, [tag[examples] for tag in tags], len(examples)).names
-        self.times = np.sort(to_int64(to_arrow(Column(DataType.INT64, times), ClientType.INT64).unique()))
-        self.keys = groups * len(self.times) + self.times.searchsorted(times)
+        encoded = to_arrow(Column(DataType.INT64, times), ClientType.INT64).dictionary_encode()
+        self.times, ranks = np.unique(to_int64(encoded.dictionary), return_inverse=True)
+        self.keys = groups * len(self.times) + ranks[to_int64(encoded.indices)]
 
     def gaps(self, removed: Int64Array, kept: Int64Array, low: int, high: int) -> list[list[int]]:
         """Return the widest (device, first time, last time) ranges that have removed keys but no kept ones.

@@ -134,8 +134,8 @@ class Execution:
             elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
                 self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
                 self._connection.close()
-            elif isinstance(direct, WindowRead) and first and (windows := window_rows(direct, first)) is not None:
-                self._batches = iter((windows,))
+            elif isinstance(direct, WindowRead) and first and (windows := window_rows(direct, first, self._read)):
+                self._batches = windows
                 self._connection.close()
             else:
                 self._run(query.sql, sources, Footprint(query, inputs))

@@ -55,6 +55,7 @@ class GroupByTranslator:
         self._sets = [{key.sql for key in keys} for keys in sets]
         self._keys = list({key.sql: key for keys in sets for key in keys}.values())
         self._has_subtotals = len(sets) > 1
+        self._needs_grouping = True
         if any(not names_in(key.sql) and not all(key.sql in keys for keys in self._sets) for key in self._keys):
             raise unsupported("a constant in ROLLUP, CUBE or GROUPING SETS")
         self._names = {key.sql: key.sql if key.is_column else workspace.new_column(key.type).sql for key in self._keys}
@@ -109,6 +110,7 @@ class GroupByTranslator:
         """
         workspace, select_state = self._workspace, self._select_state
         pushed, needs_grouping = self._push_aggregates(body, remaining)
+        self._needs_grouping = needs_grouping
         aggregates = [call.pick or call.sql for call in select_state.aggregates.values()]
         merge = pushed or AggregateMerge(
             [key.sql for key in self._row_keys], aggregates, body, select_state.group_windows
@@ -204,9 +206,12 @@ class GroupByTranslator:
         """Return a plan that may bypass DuckDB for a plain windowed aggregation, or None. Call `translate` first."""
         source, select_state = self._source, self._select_state
         partials = None if source.scan is None else source.scan.partials
-        if partials is None or partials.bins is None or not partials.key or len(self._keys) != 1 or self._has_subtotals:
+        if partials is None or partials.bins is None or not partials.key or self._has_subtotals:
             return None
-        (window,), time = self._names.values(), partials.label or partials.time
+        labels, is_unmerged = self._names.keys() - {partials.key}, not (self._needs_grouping or order)
+        if labels and not (is_unmerged and labels <= source.origins.keys()):
+            return None
+        window, time = self._names[partials.key], partials.label or partials.time
         seconds = [
             value.sql
             for sql, label in self._workspace.time_keys.epochs.items()
@@ -217,6 +222,7 @@ class GroupByTranslator:
             aggregate.column.sql: unmerged_columns(self._workspace, source, partials, aggregate)
             for aggregate in select_state.aggregates.values()
         }
+        columns |= {label: (label, None) for label in labels}
         selected = tuple(filter(None, [columns.get(value.sql) for value in values]))
         if (
             select_state.gap_filled
@@ -224,7 +230,8 @@ class GroupByTranslator:
             or any(key != OrderTerm(window, TIMESTAMP) for key in order)
         ):
             return None
-        return WindowRead(selected, time, partials.bins, partials.bins.calendar.per_second if seconds else 1)
+        time_divisor = partials.bins.calendar.per_second if seconds else 1
+        return WindowRead(selected, time, partials.bins, time_divisor, is_unmerged)
 
     def _fill_gaps(self, body: str, conditions: Sequence[SqlValue]) -> str:
         if self._has_subtotals or self._select_state.grouping_masks:

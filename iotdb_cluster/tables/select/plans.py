@@ -103,13 +103,15 @@ class WindowRead:
     """A query that only merges the partial aggregates of each window.
 
     If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
-    column `time` represents the label of the window, which is divided by `time_divisor`.
+    column `time` represents the label of the window, which is divided by `time_divisor`. If the query `is_unmerged`,
+    each row of the scan is known to be a whole group, and the rows need no order.
     """
 
     columns: tuple[tuple[str, str | None], ...]
     time: str
     bins: Bins
     time_divisor: int = 1
+    is_unmerged: bool = False
 
 
 @dataclass(eq=False, slots=True)

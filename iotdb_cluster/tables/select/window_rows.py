@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.tables.arrays import integer_array, to_int64
-from iotdb_cluster.tables.select.inputs import OpenInput
+from iotdb_cluster.tables.select.inputs import OpenInput, Read
 from iotdb_cluster.tables.select.plans import WindowRead
 
 MAGNITUDE_MAX = 1 << 61  # with larger times or widths a window's start may overflow, which DuckDB reports
 
 
-def window_rows(read: WindowRead, opened: OpenInput) -> pa.RecordBatch | None:
+def window_rows(read: WindowRead, opened: OpenInput, fetch: Read | None) -> Iterator[pa.RecordBatch] | None:
     """Build a windowed aggregation's result directly from its scan, or return None if DuckDB must compute it."""
+    if read.is_unmerged and max(-opened.plan.low, opened.plan.high, read.bins.width) <= MAGNITUDE_MAX:
+        return (_result_batch(read, batch) for batch in opened.as_input(fetch).batches())
     if not opened.is_complete or len(opened.ahead) != 1:
         return None
-    (batch,), bins = opened.ahead, read.bins
-    times = to_int64(batch.column(read.time))
-    if (times[1:] <= times[:-1]).any() or max(-times.item(0), times.item(-1), bins.width) > MAGNITUDE_MAX:
+    times = to_int64(opened.ahead[0].column(read.time))
+    if (times[1:] <= times[:-1]).any() or max(-times.item(0), times.item(-1), read.bins.width) > MAGNITUDE_MAX:
         return None
-    labels = times - (times - bins.origin % bins.width) % bins.width if bins.width else times
+    return iter((_result_batch(read, opened.ahead[0]),))
+
+
+def _result_batch(read: WindowRead, batch: pa.RecordBatch) -> pa.RecordBatch:
+    times, bins = to_int64(batch.column(read.time)), read.bins
+    origin = bins.origin % bins.width if bins.width else 0
+    labels = (times - origin) // bins.width * bins.width + origin if bins.width else times
     starts = integer_array(labels // read.time_divisor)
     columns = [starts if name == read.time else batch.column(name) for name, _ in read.columns]
     for index, (_, divisor) in enumerate(read.columns):

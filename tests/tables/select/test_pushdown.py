@@ -123,7 +123,8 @@ CHART = "SELECT date_bin(10ms, time, 2) AS t, {} FROM c WHERE time > -4 AND time
         (("max(v) + 1", "k = 'b'", ""), [(2, 10)], True),
         (("max(k)", "k = 'b'", ""), [(2, "b")], True),
         (("max(v)", "k = 'a' AND v > 5", ""), [(22, 7)], True),
-        (("max(v)", "k = 'none'", ""), [], True),
+        (("max(v)", "k = 'none'", ""), [], False),
+        (("max(v)", "k = 'none'", "ORDER BY t"), [], True),
     ],
 )
 def test_simple_window_aggregates_bypass_duckdb(parts, rows, uses_duckdb):
@@ -132,6 +133,27 @@ def test_simple_window_aggregates_bypass_duckdb(parts, rows, uses_duckdb):
         header, pushed = db.query(CHART.format(*parts))
     assert (pushed, start.called) == (rows, uses_duckdb)
     assert header == db.query(CHART.format(*parts), pushdown=False)[0]
+
+
+@pytest.mark.parametrize(
+    ("columns", "order", "uses_duckdb"),
+    [
+        ("k, j, avg(v), last(v), count(*)", "", False),
+        ("j, sum(v), min(v)", "", False),
+        ("j, last(v)", "", True),
+        ("upper(k), j, max(v)", "", True),
+        ("k, j, max(v)", "ORDER BY 1", True),
+    ],
+)
+def test_windows_by_tag_are_streamed_without_duckdb(monkeypatch, columns, order, uses_duckdb):
+    monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 1)
+    rows = [(time, k, j, time % 5 or None) for time in range(-30, 30, 7) for k in "aA" for j in ("x", "", None)]
+    db = MemoryTables().create("c", "k STRING TAG, j STRING TAG, v INT32", rows)
+    text = f"SELECT date_bin(10ms, time, 2), {columns} FROM c WHERE time BETWEEN -25 AND 25 GROUP BY ALL {order}"
+    with patch.object(EngineConnection, "start", autospec=True, side_effect=EngineConnection.start) as start:
+        header, pushed = db.query(text)
+    plain_header, plain = db.query(text, pushdown=False)
+    assert (header, sorted(pushed, key=repr), start.called) == (plain_header, sorted(plain, key=repr), uses_duckdb)
 
 
 def test_date_bin_below_minimum_timestamp_reports_overflow():
