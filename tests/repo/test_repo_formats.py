@@ -28,9 +28,12 @@ from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.compat import point_requests
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
 from iotdb_cluster.data.entries import (
+    AbortStatement,
     AlterSeries,
+    BeginStatement,
     CreateSeriesEntry,
     DeleteInShard,
     DeleteIntent,
@@ -42,6 +45,8 @@ from iotdb_cluster.data.entries import (
     IntentKind,
     ListPartition,
     OpenShard,
+    RunStep,
+    StageSteps,
     encode,
     encode_insert,
     encode_shards,
@@ -187,6 +192,12 @@ BODIES: dict[str, EntryBody] = {
     "drop-slots": DropSlots(((7, 7, 3),), 95),
     "discard": DiscardImport(91),
     "dissolve": Dissolve(99),
+    "begin-statement": BeginStatement(),
+    "stage-steps": StageSteps(7, ("eAEDAAAAAAE=",), commit=True),
+    "abort-statement": AbortStatement(7),
+    "run-step": RunStep(7, 2),
+    "claim-changes": ClaimChanges(TrackedSource((5,), ("2",), 10, 1, "v")),
+    "release-changes": ReleaseChanges((1, 2, 3), ((1, 10),), ((-5, 30),)),
 }
 
 
