@@ -16,6 +16,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.fields import CommandFields
+from iotdb_cluster.meta.rollups import NO_SOURCE
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Template, TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
@@ -156,11 +157,11 @@ class PartialRestores:
 def _relocate(table: Table, new_id: int, database: str, stored_ids: dict[int, int]) -> Table:
     """Return a table with its new id and database. A line protocol source is valid only in its original database.
 
-    A materialized view becomes a table unless the rows of its source are restored too: a refresh would delete its own.
+    A materialized view is stopped unless the rows of its source are restored too: a refresh would delete its own.
     """
-    rollup = None
-    if table.rollup is not None and table.rollup.source_id in stored_ids:
-        rollup = structs.replace(table.rollup, source_database=database, source_id=stored_ids[table.rollup.source_id])
+    if (rollup := table.rollup) is not None:
+        source_id = stored_ids.get(rollup.source_id, NO_SOURCE)
+        rollup = structs.replace(rollup, source_database=database, source_id=source_id)
     if database != table.database:
         table = structs.replace(table, line_source=None, imported_from="")
     return structs.replace(table, id=new_id, database=database, rollup=rollup)

@@ -12,6 +12,7 @@ from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.errors import semantic_error
 
+NO_SOURCE = -1  # the source id of a view that was restored without its source
 EXPIRED_PATHS_MAX = 4 * TTL_RULES_MAX  # per view; beyond that, the latest cutoff applies to all devices
 
 

@@ -223,8 +223,7 @@ class TableCatalog:
         old = self.get(change.database, change.table)
         if old is not None and change.replace and not change.if_not_exists:
             return [old], self._store(rollups.replace_query(old, change, self.source_of))
-        if old is None and len(self.materialized_views()) >= MATERIALIZED_VIEWS_MAX:
-            raise semantic_error(f"the limit of {MATERIALIZED_VIEWS_MAX} materialized views is reached: drop some")
+        self._check_view_count(int(old is None))
         ttl_ms = self._ttl(change.database, change.ttl_ms, True)  # it is meant to outlive the database's raw data
         fields = change.database, change.table, change.columns, ttl_ms, change.comment
         _, new = self._create_table(changes.CreateTable(*fields, if_not_exists=change.if_not_exists), True)
@@ -299,6 +298,11 @@ class TableCatalog:
                 raise table_error(TableStatus.TABLE_ALREADY_EXISTS, text)
         if sum(map(len, self._tables.values())) + len(tables) > TABLES_MAX:
             raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+        self._check_view_count(sum(table.rollup is not None for table in tables))
+
+    def _check_view_count(self, added: int) -> None:
+        if added and len(self.materialized_views()) + added > MATERIALIZED_VIEWS_MAX:
+            raise semantic_error(f"the limit of {MATERIALIZED_VIEWS_MAX} materialized views is reached: drop some")
 
     def add_restored(self, database: Database, tables: Sequence[Table]) -> None:
         """Add restored tables, and their database if it is missing. Existing tables keep their line sources."""

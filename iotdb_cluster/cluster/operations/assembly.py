@@ -42,7 +42,11 @@ class Operations:
         self.exposure = SecurityWarnings(node)
 
         async def warnings() -> list[str]:
-            return [*await self.exposure.warnings(), *backup_commands.warnings()]
+            return [
+                *await self.exposure.warnings(),
+                *backup_commands.warnings(),
+                *coordinator.tables.rollup_jobs.warnings(),
+            ]
 
         commands = StatusCommands(
             node,

@@ -83,7 +83,7 @@ def test_tables_keep_their_definitions_and_ttls_but_not_their_grants() -> None:
             assert name in plant.failure("restore", database="plant", new_database=name)
 
 
-def test_a_materialized_view_follows_its_restored_source_or_becomes_a_table() -> None:
+def test_a_materialized_view_follows_its_restored_source_or_stops() -> None:
     with Plant() as plant:
         plant.write([0])
         plant.sql("CREATE MATERIALIZED VIEW h AS SELECT date_bin(1h, time) AS time, count(v) AS n FROM m GROUP BY 1")
@@ -98,7 +98,11 @@ def test_a_materialized_view_follows_its_restored_source_or_becomes_a_table() ->
             [(11,)],
             [(10,)],
         ]
-        assert plant.state().tables.get("part", "h").rollup is None
+        assert plant.sql.code("REFRESH MATERIALIZED VIEW part.h") == 701
+        query = "SELECT date_bin(1h, time) AS time, count(v) AS n FROM whole.m GROUP BY 1"
+        plant.sql(f"CREATE OR REPLACE MATERIALIZED VIEW part.h AS {query}")
+        plant.sql("REFRESH MATERIALIZED VIEW part.h")
+        assert plant.sql("SELECT n FROM part.h") == [(11,)]
 
 
 def test_a_view_keeps_expired_windows_without_the_ttl_and_is_reported_if_it_stays_stopped() -> None:
@@ -106,10 +110,14 @@ def test_a_view_keeps_expired_windows_without_the_ttl_and_is_reported_if_it_stay
         plant.write([0])
         plant.sql("CREATE MATERIALIZED VIEW h AS SELECT date_bin(1h, time) AS time, count(v) AS n FROM m GROUP BY 1")
         plant.sql("ALTER TABLE m SET PROPERTIES TTL = 86400000")
-        plant.sql("DELETE FROM m")  # like an expiry that no refresh has recorded yet
+        plant.sql("FLUSH")
+        plant.until(
+            lambda: any(group.data.last_deletions for node in plant.nodes for group in plant.machines(node).values())
+        )
         plant.job("backup")
         assert plant.job("restore", database="plant", new_database="copy", without_ttl=True)["stopped_views"] == []
         plant.sql("REFRESH MATERIALIZED VIEW copy.h")
+        assert len(plant.sql("SELECT * FROM copy.m")) < 10
         assert plant.sql("SELECT n FROM copy.h") == plant.sql("SELECT n FROM h") == [(10,)]
         plant.sql("DROP TABLE m")
         assert plant.job("restore", database="plant", table="m")["stopped_views"] == ["plant.h"]

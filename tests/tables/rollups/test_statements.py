@@ -199,6 +199,7 @@ def test_failing_window_is_reported_and_does_not_block_the_others(trial: Trial, 
     assert "private" in status(sql)["last_error"]
     assert "private" not in status(reader)["last_error"]
     assert (status(sql)["state"], metric(trial, "failing")) == ("FAILING", 1)
+    assert "1 of 1 materialized views cannot" in str(trial.send_command(1, "status")["warnings"])
     assert metric(trial, "lag_seconds") >= 3_600
     sql(f"INSERT INTO meters (time, note) VALUES ({HOUR}, '2')")
     assert refreshed(sql) == [(0, 1), (HOUR, 2), (2 * HOUR, 3)]

@@ -116,17 +116,6 @@ class SelectiveRestore:
     def _check_attempt(self) -> None:
         self._node.meta.state.partial_restores.by_attempt(self._attempt)
 
-    def _without_ttl(self, table: Table) -> Table:
-        """Remove a table's TTL. A materialized view keeps the windows frozen that its source's TTL would freeze.
-
-        The view's own record of expired rows lags behind expiry, so a refresh could otherwise erase these windows.
-        """
-        rollup, source = table.rollup, self._backup.tables.source_of(table)
-        if rollup is not None and source is not None:
-            hidden_before = self._node.valid_from(self._node.world.clock.wall_ms(), source.ttl_ms)
-            rollup = structs.replace(rollup, expired_before=max(rollup.expired_before, hidden_before))
-        return structs.replace(table, ttl_ms=None, rollup=rollup)
-
     async def _restore_tables(self, source: Database) -> list[str]:
         name, target = self._selection.table.lower(), self._selection.new_database.lower() or source.name
         tables = [table for table in self._backup.tables.tables(source.name) if name in ("", table.name)]
@@ -134,7 +123,8 @@ class SelectiveRestore:
             raise self._selection.not_found(self._backup)
         database = source if target == source.name else Database(target, source.ttl_ms)
         if self._selection.without_ttl:
-            database, tables = structs.replace(database, ttl_ms=None), list(map(self._without_ttl, tables))
+            database = structs.replace(database, ttl_ms=None)
+            tables = [structs.replace(table, ttl_ms=None) for table in tables]
         self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
@@ -146,11 +136,13 @@ class SelectiveRestore:
         return [f"{target}.{table.name}" for table in tables]
 
     def _with_valid_owner(self, table: Table) -> Table:
-        """Turn a materialized view into a table if its owner's account is not in this cluster."""
+        """Stop a materialized view if its owner's account is not in this cluster."""
         if table.rollup is None or table.rollup.owner is None:
             return table
         old, new = (state.auth.password_of(table.rollup.owner) for state in (self._backup, self._node.meta.state))
-        return table if old and new and account_id(old) == account_id(new) else structs.replace(table, rollup=None)
+        if old and new and account_id(old) == account_id(new):
+            return table
+        return structs.replace(table, rollup=structs.replace(table.rollup, owner=NO_OWNER))
 
     async def _restore_tree(self, source: DatabaseRecord) -> list[str]:
         state, path = self._node.meta.state, self._selection.new_database or source.path

@@ -210,6 +210,12 @@ class RollupJobs:
         await self._require_leadership(deadline)
         return list(map(self.status, self.progress.values()))
 
+    def warnings(self) -> list[str]:
+        """Return a warning for the operator if views cannot be refreshed until a user acts."""
+        count = sum(item.failure is not None and item.failure.is_lasting for item in self.progress.values())
+        advice = "see last_error in information_schema.materialized_views"
+        return [f"{count} of {len(self.progress)} materialized views cannot be refreshed: {advice}"] if count else []
+
     def status(self, progress: ViewProgress) -> RollupStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
         if not self._services.scheduler.is_active:
