@@ -50,8 +50,8 @@ def _node() -> str:
 
 def test_console_csv_escapes_formulas_like_export(load: Callable[..., ImportedData], tmp_path: Path) -> None:
     strings = [*FORMULAS, *ORDINARY, " lead", "null", "N/A", "a\\,b", *COMBINATIONS]
-    for name in ("save.js", "dom.js"):
-        shutil.copy(STATIC / name, tmp_path)
+    for module in STATIC.glob("*.js"):
+        shutil.copy(module, tmp_path)
     (tmp_path / "package.json").write_text('{"type": "module"}')
     (tmp_path / "main.js").write_text(
         f'import {{ csv }} from "./save.js"; const strings = {json.dumps(strings)};'

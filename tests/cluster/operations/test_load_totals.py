@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from tests.cluster.coordinator.write.table_interfaces import LineProtocol
 from tests.support.http_calls import HttpCaller
+from tests.support.mqtt_packets import Link, connect
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import Interface, Mqtt, Point, Records, Rest, SqlInsert, StringRecords, Target
@@ -53,6 +54,13 @@ def test_rejected_inserts_of_all_nodes_are_added_up_with_the_latest_error() -> N
         assert (kind["interface"], kind["requests"], kind["message"]) == ("SQL", 3, failure.value.message)
 
 
+def rejected_requests(target: Target) -> Counter[str]:
+    """Return the number of rejected requests of each interface."""
+    with closing(HttpCaller(target.cluster.member(1).web_port)) as caller:
+        kinds = caller.call("POST", "/console/overview", "{}")[1]["load"]["rejected_writes"]
+    return sum((Counter({kind["interface"]: kind["requests"]}) for kind in kinds), Counter())
+
+
 @pytest.mark.slow(seconds=3)
 def test_each_interface_counts_a_denied_write_once(target: Target) -> None:
     interfaces: dict[type[Interface], str] = {
@@ -64,9 +72,28 @@ def test_each_interface_counts_a_denied_write_once(target: Target) -> None:
         LineProtocol: "Line protocol",
     }
     user, points = target.user(), [Point("root.plant.d", 1, 1.5)]
+    before = rejected_requests(target)
     for interface, sender in itertools.product(interfaces, ("root", user)):
         with closing(interface(target, points, sender)) as request:
             request.send()
+    assert rejected_requests(target) - before == Counter(interfaces.values())
+
+
+@pytest.mark.slow(seconds=3)
+def test_invalid_lines_are_counted_once_per_request_on_every_route(target: Target) -> None:
+    valid, invalid = b"m v=1 1", [b"m v=\nm w=", b"m v=2 2\nm v=", b'm v="text" 3']
+    routes = [
+        "/write?db=",
+        "/api/v2/write?bucket=",
+        "/api/v3/write_lp?db=",
+        "/api/v3/write_lp?accept_partial=false&db=",
+    ]
+    before = rejected_requests(target)
     with closing(HttpCaller(target.cluster.member(1).web_port)) as caller:
-        kinds = caller.call("POST", "/console/overview", "{}")[1]["load"]["rejected_writes"]
-    assert {kind["interface"]: kind["requests"] for kind in kinds} == Counter(interfaces.values())
+        for route, body in itertools.product(routes, [valid, *invalid]):
+            assert (caller.call("POST", f"{route}t&precision=ms", body)[0] == 204) == (body == valid)
+        assert caller.call("POST", "/write?db=t", valid, who="")[0] == 401
+    with closing(Link(target.mqtt_port, connect())) as link:
+        assert link.acknowledged(valid, *invalid, b"{not JSON") == [0, 1, 2, 3, 4]
+    expected = {"Line protocol": len(routes) * len(invalid) + 1, "MQTT": len(invalid) + 1}
+    assert rejected_requests(target) - before == expected

@@ -21,6 +21,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.rpc.call_stats import PublishedMessages
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
 from iotdb_cluster.server.mqtt.ingest import Ingest
@@ -228,6 +229,7 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
         track_call=lambda _method, _session, work: work,
         report_unexpected=lambda error, _: repr(error),
         published=PublishedMessages(),
+        rejected_writes=RejectedWrites(lambda: 0),
     )
     ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)
     messages = [packets.Publish(0, 0, "t", message("root.a.d", time)) for time in range(6)]
@@ -236,6 +238,7 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
         WriteOutcome.UNKNOWN if time == 3 else WriteOutcome.STORED for time in range(6)
     ]
     assert stored == [0, 1, 2, 4, 5]
+    assert [(kind.interface, kind.requests) for kind in clients.rejected_writes.kinds()] == [("MQTT", 1)]
 
 
 # --- connecting -------------------------------------------------------------------------------------------------------
