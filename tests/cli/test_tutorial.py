@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow(seconds=30)
 
 ROOT = Path(__file__).parents[2]
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)
-DEFAULT_PORT = re.compile(r"\b(?:900\d|4001\d|5556\d|18080)\b")
+DEFAULT_PORT = re.compile(r"\b(?:900\d|4001\d|5556\d|18080|5432)\b")
 STEP_S_MAX = 90
 # Replaces the installed command. An unlisted subcommand fails, so that none reaches a default port.
 IOTDB = """
@@ -29,12 +29,17 @@ iotdb() {
     esac
     "$PYTHON" -P -m iotdb_cluster "$@"
 }
+python() { "$PYTHON" "$@"; }
 """
+
+
+def shift_ports(text: str, offset: int) -> str:
+    return DEFAULT_PORT.sub(lambda port: str(int(port[0]) + offset), text)
 
 
 def output_pattern(shown: str, offset: int) -> str:
     """Return a pattern for the lines that the page shows, in order. `...` matches any text."""
-    shown = DEFAULT_PORT.sub(lambda port: str(int(port[0]) + offset), shown)
+    shown = shift_ports(shown, offset)
     lines = [".*".join(re.escape(part.strip()) for part in line.split("...")) for line in shown.splitlines()]
     return "(?s:.*)".join(lines)
 
@@ -51,7 +56,7 @@ def test_the_tutorial_runs_as_written(tmp_path: Path) -> None:
             log = tmp_path / f"step{number}.log"
             with log.open("w") as file:  # not a pipe, which a background job would keep open
                 process = subprocess.run(
-                    ["bash", "-euc", IOTDB + commands],
+                    ["bash", "-euc", IOTDB + shift_ports(commands, offset)],
                     cwd=tmp_path, env=environment, stdout=file, stderr=file, timeout=STEP_S_MAX, check=False,
                 )  # fmt: skip
             output = log.read_text()
