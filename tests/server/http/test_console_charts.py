@@ -222,6 +222,34 @@ def test_results_have_a_line_per_device_in_any_row_order(page: Any) -> None:
     expect_texts(page.locator(".legend td.at"), [f"{fmean([speed(2, 2), speed(10, 2)]):,}"])
 
 
+def test_result_chart_reads_more_rows_and_finds_keys_in_any_column(page: Any) -> None:
+    page.get_by_role("link", name="Query", exact=True).click()
+    run(page, "USE depot; SELECT time, region, speed FROM trucks WHERE speed < 1000 ORDER BY region")
+    press(page, "Chart")
+    expect_lines(page, REGIONS)  # the first 1,000 rows are all of one region
+    for columns, lines in (
+        ("time, floor(speed / 3000), avg(speed)", ["0", "1"]),
+        ("time, region, max(speed), CAST(max(speed) AS STRING)", REGIONS),
+        ("time, upper(region), avg(speed)", ["EU", "US"]),
+    ):
+        run(page, f"SELECT {columns} FROM trucks GROUP BY 1, 2")
+        expect_lines(page, lines)
+    run(page, "SELECT avg(speed), time, speed > 9 FROM trucks GROUP BY 2, 3")
+    expect_lines(page, ["false", "true"])
+
+
+@pytest.mark.parametrize("selection", ["database=clocks&table=t", "s=root.clocks.d.v"])
+def test_first_chart_leaves_out_times_from_wrong_clocks(page: Any, port: int, selection: str) -> None:
+    for value, time in enumerate((5, START_NS, START_NS + TICK_NS, 4 * START_NS)):
+        assert write_lines(port, "clocks", [f"t v={value} {time}"]) == 204
+        post(port, "/rest/v2/nonQuery", sql=f"INSERT INTO root.clocks.d(time, v) VALUES ({time}, {value})")
+    page.goto(f"{page.url.partition('#')[0]}#explore?{selection}")
+    page.get_by_text("far in the past or future").wait_for()
+    assert charted_values(page) == [[1], [2]]
+    page.get_by_label("Time range").select_option("all")
+    assert charted_values(page) == [[0], [1], [2], [3]]
+
+
 def test_completion_and_examples_follow_the_selected_database(page: Any) -> None:
     page.get_by_role("link", name="Query", exact=True).click()
     page.get_by_label("Database").select_option("depot")
@@ -269,6 +297,10 @@ def test_user_with_one_table_charts_unusual_names_and_values(page: Any, port: in
     page.get_by_label("Log out").click()
     log_in(page, "viewer", "secret-1843")
     try:
+        page.get_by_role("link", name="Query", exact=True).click()
+        page.locator(".examples").get_by_text("Latest rows of").wait_for()  # the user has no tree to start in
+        page.get_by_role("link", name="Explore", exact=True).click()
+        page.get_by_text("Choose what to chart").wait_for()
         browse(page, "grö'ße", "(null)")
         expect_texts(page.locator(".model > .branch > .row .name"), ["odd"])
         for value in ("(empty)", MARKUP, "it's\\"):

@@ -10,8 +10,9 @@ import { addNavigation, addTouch } from "./navigation.js";
 import { clampRange, labelOf } from "./picture.js";
 
 const AXES_MAX = 4;
+const COLORED_BANDS_MAX = 3; // more would hide the lines
 const NARROW_PX = 560;
-const LANE_LABEL_PX = [120, 56, 32]; // space for lane names, by the number of axes
+const LANE_LABEL_PX = [140, 100, 70]; // space for lane names, by the number of axes
 const DOT_SPACING_PX = 14; // a line has dots if its values are this far apart on average
 
 /** Groups lines into axes by their unit, or else by the name of their measurement. */
@@ -105,6 +106,7 @@ export class Chart {
     );
     const theme = document.documentElement.dataset.theme;
     this.drawn = drawn;
+    this.parent.style.setProperty("--lanes", `${heightOfLanes(this.lanes.length)}px`);
     this.gaps = drawn.map((line) => gapsOf(picture.times, line, picture.step));
     const data = [picture.times, ...drawn.map((line) => line.values)];
     if (this.plot && this.made === signature + theme) {
@@ -112,6 +114,7 @@ export class Chart {
       return;
     }
     this.made = signature + theme;
+    this.nearest = null;
     this.plot?.destroy();
     this.plot = new uPlot(this.options(), data, this.parent);
     this.plot.over.append(this.tooltip);
@@ -246,41 +249,52 @@ export class Chart {
     };
   }
 
-  /** Draws the band between each window's lowest and highest value, under the lines. */
+  /**
+   * Draws the band between each window's lowest and highest value, under the lines. The bands of many lines merge
+   * into one gray area, and only that of the line under the pointer has a color.
+   */
   drawBands(plot) {
+    if (!this.picture.step && !this.picture.hasMerged) return;
     const { ctx, bbox } = plot;
+    const paint = (indexes, color, alpha) => {
+      Object.assign(ctx, { fillStyle: color, globalAlpha: alpha });
+      ctx.beginPath();
+      for (const index of indexes) this.traceBand(plot, index);
+      ctx.fill();
+    };
     ctx.save();
     ctx.beginPath();
     ctx.rect(bbox.left, bbox.top, bbox.width, bbox.height);
     ctx.clip();
-    ctx.globalAlpha = Math.min(0.16, 0.26 / Math.sqrt(this.drawn.length));
-    this.drawn.forEach((line, index) => {
-      if (!this.picture.step && !this.picture.hasMerged) return;
-      const breaks = new Set(this.gaps[index].map(([before]) => before));
-      const scale = plot.series[index + 1].scale;
-      ctx.fillStyle = colorOf(line.at);
-      let run = [];
-      const paint = () => {
-        const spread = run.length === 1 ? [-3, 3] : [0]; // a single window becomes a bar
-        const edge = (bounds) =>
-          run.flatMap((point) =>
-            spread.map((px) => [
-              plot.valToPos(this.picture.times[point], "x", true) + px,
-              plot.valToPos(bounds[point], scale, true),
-            ]),
-          );
-        ctx.beginPath();
-        for (const [x, y] of [...edge(line.highs), ...edge(line.lows).reverse()]) ctx.lineTo(x, y);
-        ctx.fill();
-        run = [];
-      };
-      line.lows.forEach((low, timeIndex) => {
-        if (low !== null && low !== undefined) run.push(timeIndex);
-        if (breaks.has(timeIndex)) paint();
-      });
-      paint();
-    });
+    const isCrowded = this.drawn.length > COLORED_BANDS_MAX;
+    if (isCrowded) paint(this.drawn.keys(), css("--soft"), 0.1);
+    for (const [index, line] of this.drawn.entries())
+      if (!isCrowded || index === this.nearest - 1) paint([index], colorOf(line.at), 0.15);
     ctx.restore();
+  }
+
+  /** Adds the outline of a line's band to the canvas's current path. */
+  traceBand(plot, index) {
+    const { lows, highs } = this.drawn[index];
+    const breaks = new Set(this.gaps[index].map(([before]) => before));
+    const runs = [[]];
+    lows.forEach((low, point) => {
+      if (hasValue(low)) runs.at(-1).push(point);
+      if (breaks.has(point)) runs.push([]);
+    });
+    for (const run of runs.filter(({ length }) => length)) {
+      const spread = run.length === 1 ? [-3, 3] : [0]; // a single window becomes a bar
+      const edge = (bounds) =>
+        run.flatMap((point) =>
+          spread.map((px) => [
+            plot.valToPos(this.picture.times[point], "x", true) + px,
+            plot.valToPos(bounds[point], plot.series[index + 1].scale, true),
+          ]),
+        );
+      const [start, ...corners] = [...edge(highs), ...edge(lows).reverse()];
+      plot.ctx.moveTo(...start);
+      for (const corner of corners) plot.ctx.lineTo(...corner);
+    }
   }
 
   selected(plot) {

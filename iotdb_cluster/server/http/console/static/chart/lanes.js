@@ -2,15 +2,16 @@
 
 import { colorOf, css } from "./colors.js";
 import { gapsOf } from "./gaps.js";
+import { labelOf } from "./picture.js";
 
 const LANE_PX = 24;
 const TALL_LANE_PX = 40; // in a chart without lines
-const LANES_PX_MAX = 168; // below lines
-const LABEL_PX_MIN = 10;
+const LANE_PX_MIN = 15; // fits a label
+const LANES_PX = 168; // below lines, lanes shrink to fit this height
 const COLORED_VALUES_MAX = 1_000;
 
 /** Returns the height that lanes take below the lines. */
-export const heightOfLanes = (count) => Math.min(count * LANE_PX, LANES_PX_MAX);
+export const heightOfLanes = (count) => Math.max(count * LANE_PX_MIN, Math.min(count * LANE_PX, LANES_PX));
 
 const colorIndexes = new Map(); // keeps a string's color while the user zooms
 
@@ -21,8 +22,9 @@ function shade(value, line) {
   return colorOf(colorIndexes.get(value));
 }
 
-/** Shortens a label to fit a width in the canvas's current font. */
-function shorten(ctx, label, width) {
+/** Returns the label of a series, shortened to fit a width in the canvas's current font. */
+function fittedLabel(ctx, series, width) {
+  const label = ctx.measureText(labelOf(series)).width <= width ? labelOf(series) : series.name;
   const fraction = width / ctx.measureText(label).width;
   return fraction >= 1 ? label : `${label.slice(0, Math.max(0, label.length * fraction - 1))}…`;
 }
@@ -53,7 +55,6 @@ export function drawLanes(plot, picture, lanes) {
     : Math.min(bbox.height, lanes.length * TALL_LANE_PX * scale);
   const first = hasLines ? ctx.canvas.height - total : bbox.top;
   const height = (0.8 * total) / lanes.length;
-  const hasLabels = height >= LABEL_PX_MIN * scale;
   ctx.save();
   ctx.font = `${11 * scale}px ${css("--font")}`;
   ctx.textBaseline = "middle";
@@ -69,7 +70,7 @@ export function drawLanes(plot, picture, lanes) {
       ctx.fillRect(left, top, width, height);
       ctx.globalAlpha = 1;
       ctx.fillStyle = css("--ink");
-      if (!hasLabels || width < 16 * scale) continue;
+      if (width < 16 * scale) continue;
       ctx.save();
       ctx.beginPath();
       ctx.rect(left, top, width - 2 * scale, height);
@@ -79,8 +80,7 @@ export function drawLanes(plot, picture, lanes) {
     }
     ctx.fillStyle = css("--soft");
     ctx.textAlign = "right";
-    if (hasLabels)
-      ctx.fillText(shorten(ctx, line.series.name, bbox.left - 8 * scale), bbox.left - 6 * scale, top + height / 2);
+    ctx.fillText(fittedLabel(ctx, line.series, bbox.left - 8 * scale), bbox.left - 6 * scale, top + height / 2);
     ctx.textAlign = "left";
   });
   ctx.restore();

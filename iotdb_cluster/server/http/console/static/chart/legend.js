@@ -1,7 +1,7 @@
 // The chart's legend, with each line's statistics and its value under the pointer.
 
 import { button, make, refill } from "../dom.js";
-import { formatTime, hasValue, number } from "../formats.js";
+import { countOf, formatTime, hasValue, number } from "../formats.js";
 import { markOf } from "./colors.js";
 import { labelOf } from "./picture.js";
 
@@ -33,7 +33,8 @@ export class Legend {
     this.cells = picture.lines.map(() => make("td", { class: "at" }));
     this.when = make("th", { class: "at" });
     const headings = ["lowest", "mean", "highest", ""].map((label) => make("th", {}, label));
-    const head = make("thead", {}, make("tr", {}, make("th", {}, "series"), this.when, headings));
+    const title = make("th", {}, countOf(picture.lines.length, "series", "series"));
+    const head = make("thead", {}, make("tr", {}, title, this.when, headings));
     refill(
       this.parent,
       make(

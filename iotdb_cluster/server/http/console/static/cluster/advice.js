@@ -60,7 +60,7 @@ function* diskAdvice({ nodes, lasting }) {
       member.figures.disk_free_bytes <
         FREE_FRACTION_MIN * (member.figures.disk_free_bytes + member.figures.disk_used_bytes),
   );
-  const todo = "Add a node (iotdb add), or shorten the retention period: SET TTL TO root.** 7776000000 keeps 90 days.";
+  const todo = "Add a node (iotdb add), or shorten the TTL of the largest tables and databases under Disk use.";
   const names = (members) =>
     `${members.length > 1 ? "disks" : "disk"} of ${listNames(members.map((node) => node.name))}`;
   if (soon.length) {

@@ -11,7 +11,7 @@ import { databaseRowId, tableRowId } from "../schema/table_nodes.js";
 import { repeat } from "../ticking.js";
 import { modeOf, showBuilder } from "./builder.js";
 import { load, loadNew, loadOutline } from "./points.js";
-import { firstRange, rangeOf, recentBounds, writeRange } from "./ranges.js";
+import { firstRange, mainExtent, rangeOf, recentBounds, writeRange } from "./ranges.js";
 import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
 import { showSilent } from "./silent.js";
 import { TableSource } from "./table_source.js";
@@ -36,6 +36,7 @@ class Explorer {
   source = null;
   picture = null; // of the current selection, possibly for another range
   pictures = new Map(); // URL parameters -> picture, shown while a view that the user returns to is loading
+  hasOutliers = false; // whether the initial range leaves out implausible times
   steps = 0; // history entries since this view was opened, which limit how far "Back" goes
 
   constructor(view, params, updateUrl) {
@@ -148,7 +149,7 @@ class Explorer {
   select(selection, range) {
     if (String(paramsOf(selection)) !== String(paramsOf(this.selection))) this.picture = null;
     if (subjectOf(selection) !== subjectOf(this.selection)) this.source = null;
-    Object.assign(this, { selection, range });
+    Object.assign(this, { selection, range, hasOutliers: false });
   }
 
   params() {
@@ -216,9 +217,10 @@ class Explorer {
       return;
     }
     if (!this.range) {
-      const extent = await this.source.extent(signal);
+      const extent = await mainExtent(this.source, signal);
       signal.throwIfAborted();
       this.range = firstRange(extent);
+      this.hasOutliers = extent?.hasOutliers;
     }
     this.toolbar.showRange(this.range, this.steps > 0);
     const earlier = this.pictures.get(String(this.params()));
@@ -265,6 +267,7 @@ class Explorer {
     fill(
       this.message,
       hint,
+      this.hasOutliers && notice('Some points are dated far in the past or future. Choose "all data" to see them.'),
       picture.hasNonFinite && notice("Values and means that are NaN or infinite are not drawn."),
       extent.some((time) => time < TIME_MIN || time > TIME_MAX) &&
         notice("Points outside the years 1000 to 9999 are not drawn. Check the unit of the sender's timestamps."),
@@ -290,8 +293,8 @@ class Explorer {
   /** Returns a message that says where there are points, for a range that has none. */
   async suggestLatest({ from, to }, signal) {
     if (!this.source.deviceCount && this.selection.filters.length) return notice("No device matches all filters.");
-    const latest = Math.max(...(await this.source.extent(signal)));
-    if (latest === -Infinity) return notice("There are no points yet.");
+    const latest = (await mainExtent(this.source, signal))?.last;
+    if (latest === undefined) return notice("There are no points yet.");
     if (latest > TIME_MAX || (from <= latest && latest < to))
       return notice("The charted series have no values in this range.");
     return [

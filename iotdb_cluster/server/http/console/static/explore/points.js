@@ -2,7 +2,7 @@
 //
 // A source hides the data model. It has `deviceCount`, the fields that can be `averaged`, the `labels` by which devices
 // can be grouped, and these methods:
-//   extent()                            some times, among them the first and the last
+//   extent(signal, bounds)              some times, among them the first and the last; `bounds` is optional
 //   planDevices(), planMean(), planTop() a plan, which is { series, isMean, paging }
 //   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
 //   newest(plan)                        the id of each series -> its newest value

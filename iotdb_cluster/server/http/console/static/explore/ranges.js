@@ -1,11 +1,12 @@
 // The selectable time ranges and their aggregation windows.
 
-import { clampRange } from "../chart/picture.js";
+import { clampRange, rangeAround } from "../chart/picture.js";
 
 export const SECOND = 1000;
 export const MINUTE = 60 * SECOND;
 export const HOUR = 60 * MINUTE;
 export const DAY = 24 * HOUR;
+const YEAR = 365 * DAY;
 
 export const RECENT_RANGES = [
   ["5m", "5 min", 5 * MINUTE],
@@ -19,14 +20,14 @@ export const RECENT_RANGES = [
   ["7d", "7 days", 7 * DAY],
   ["30d", "30 days", 30 * DAY],
   ["90d", "90 days", 90 * DAY],
-  ["1y", "1 year", 365 * DAY],
+  ["1y", "1 year", YEAR],
 ];
 
 const STEPS = [
   ...[1, 2, 5, 10, 20, 50, 100, 200, 500],
   ...[1, 2, 5, 10, 15, 30].map((count) => count * SECOND),
   ...[1, 2, 5, 10, 15, 30].map((count) => count * MINUTE),
-  ...[1, 2, 3, 4, 6, 8, 12].map((count) => count * HOUR),
+  ...[1, 2, 3].map((count) => count * HOUR), // larger parts of a day would draw a daily cycle as a dense zigzag
   ...[1, 2, 4, 7, 14, 28].map((count) => count * DAY),
 ];
 
@@ -40,11 +41,29 @@ export function recentBounds(last) {
   return { from: to - RECENT_RANGES.find(([name]) => name === last)[2], to };
 }
 
-/** Chooses the initial range from the first and last times: up to a day if the data is current, or else all of it. */
-export function firstRange(times) {
-  if (!times.length) return { last: "1h" };
-  const [first, last, now] = [Math.min(...times), Math.max(...times), Date.now()];
-  if (last < now - HOUR || last > now + MINUTE || first > now) return { all: true };
+/**
+ * Returns { first, last, hasOutliers } for the times of a source, or null if it has no points. Outliers are left out:
+ * times in 1970 or over a year ahead that are far from all others, which come from a wrong clock or unit.
+ */
+export async function mainExtent(source, signal) {
+  const extentOf = async (bounds) => {
+    const times = await source.extent(signal, bounds);
+    return times.length ? { first: Math.min(...times), last: Math.max(...times) } : null;
+  };
+  const [whole, plausible] = [await extentOf(), { from: YEAR, to: Date.now() + YEAR }];
+  if (!whole || (whole.first >= plausible.from && whole.last < plausible.to)) return whole;
+  const part = await extentOf(plausible);
+  const hasOutliers = part && part.last - part.first < (whole.last - whole.first) / 4;
+  return hasOutliers ? { ...part, hasOutliers } : whole;
+}
+
+/** Chooses the initial range for a `mainExtent`: up to a day if the data is current, or else all of it. */
+export function firstRange(extent) {
+  if (!extent) return { last: "1h" };
+  const [{ first, last, hasOutliers }, now] = [extent, Date.now()];
+  const skewMax = Math.min(DAY, MINUTE + (now - first) / 10); // some device's clock is usually ahead
+  if (last < now - HOUR || last > now + skewMax || first > now)
+    return hasOutliers ? rangeAround(first, last) : { all: true };
   return { last: RECENT_RANGES.find(([, , span]) => span >= Math.min(DAY, now - first))[0] };
 }
 

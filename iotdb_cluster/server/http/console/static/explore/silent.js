@@ -3,13 +3,14 @@
 import { button, grid, make, pager, refill } from "../dom.js";
 import { byName, countOf, formatTime, isoTimestamp, number, span } from "../formats.js";
 import { csv, fileName, save } from "../save.js";
+import { mainExtent } from "./ranges.js";
 
 const PAGE_ROWS = 100;
 
 /** Shows the silent devices of a source. `open(part)` receives the selection of a device that the user clicks. */
 export async function showSilent(parent, source, { silence, until }, open, signal) {
   const { devices, isComplete } = await source.lastSeen(signal);
-  const end = until === "now" ? Date.now() : Math.max(...(await source.extent(signal)));
+  const end = until === "now" ? Date.now() : (await mainExtent(source, signal))?.last;
   signal.throwIfAborted();
   const silent = devices.filter(({ time }) => time === null || time < end - silence);
   silent.sort((a, b) => (a.time ?? -Infinity) - (b.time ?? -Infinity) || byName(a.name, b.name));

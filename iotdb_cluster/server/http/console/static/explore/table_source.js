@@ -65,11 +65,9 @@ export class TableSource {
     return `${this.time} >= ${start} AND ${this.time} < ${end}`;
   }
 
-  async extent(signal) {
-    const [times] = await this.query(
-      `SELECT min(${this.time}), max(${this.time}) ${this.from}${where(this.conditions)}`,
-      signal,
-    );
+  async extent(signal, bounds) {
+    const conditions = bounds ? [...this.conditions, this.during(bounds)] : this.conditions;
+    const [times] = await this.query(this.select([`min(${this.time})`, `max(${this.time})`], conditions), signal);
     return times.filter((time) => time !== null).map((time) => toMs(time, this.unitsPerMs));
   }
 

@@ -80,10 +80,11 @@ export class TreeSource {
     return `time >= ${toTimestamp(from, this.unitsPerMs)} AND time < ${toTimestamp(to, this.unitsPerMs)}`;
   }
 
-  async extent(signal) {
+  async extent(signal, bounds) {
+    const where = bounds ? ` WHERE ${this.during(bounds)}` : "";
     const times = [];
     for (const operand of this.paths.map(belowRoot)) {
-      const sql = `SELECT min_time(${operand}), max_time(${operand}) FROM root GROUP BY LEVEL = 0`;
+      const sql = `SELECT min_time(${operand}), max_time(${operand}) FROM root${where} GROUP BY LEVEL = 0`;
       times.push(...(await tuples(sql, 1, signal)).flat());
     }
     return times.filter(hasValue).map((time) => toMs(time, this.unitsPerMs));

@@ -7,7 +7,7 @@ import { databaseRowId } from "../schema/table_nodes.js";
 import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
 import { lastNode, parentPath } from "../schema/paths.js";
 import { RequestError, executeUpdate, rows } from "../server.js";
-import { showResult } from "./result.js";
+import { FIRST_ROWS, rowLimitOf, showResult } from "./result.js";
 import { Completion } from "./completion.js";
 import { Editor } from "./editor.js";
 import { examplesOf, latestRows } from "./examples.js";
@@ -15,7 +15,6 @@ import { addToHistory, clearHistory, loadHistory } from "./history.js";
 import { databaseAfter, hasPassword, isRepeatable, locateError, split } from "./statements.js";
 import { sqlName, vocabularyOf } from "./vocabulary.js";
 
-const ROWS = 1000;
 const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
 
 /** Executes a statement and returns its rows, or null if it is not a query. */
@@ -27,6 +26,12 @@ async function executeStatement({ sql, database }, limit, signal) {
   }
   await executeUpdate(sql, database); // a write is not cancelled once it has started
   return null;
+}
+
+/** Returns the first table database if the user sees nothing in the tree, or else undefined. */
+async function defaultDatabase() {
+  const [[first], tree] = await Promise.all([listDatabases(), rows("SHOW DATABASES", 1)]);
+  return tree.columns[0]?.length ? undefined : first;
 }
 
 export function showQuery(view, params, updateUrl) {
@@ -68,7 +73,7 @@ export function showQuery(view, params, updateUrl) {
       insert(
         undefined,
         /\bfrom\s+root/i.test(editor.text) ? lastNode(path) : path,
-        `SELECT ${lastNode(path)} FROM ${parentPath(path)} LIMIT ${ROWS}`,
+        `SELECT ${lastNode(path)} FROM ${parentPath(path)} LIMIT ${FIRST_ROWS}`,
       ),
     onField: (table, field) => (editor.text.trim() ? insert(table.database, sqlName(field)) : preview(table, field)),
     onValue(table, column, value) {
@@ -173,7 +178,7 @@ export function showQuery(view, params, updateUrl) {
     const statements = split(from < to ? editor.text.slice(from, to) : editor.text, database, offset);
     if (!statements.length) return editor.field.focus();
     saveState();
-    return execute(statements, ROWS);
+    return execute(statements, rowLimitOf(resultPanel));
   }
 
   /** Runs statements and shows the last result. The position `at` of a statement is null if it is run again. */
@@ -199,7 +204,7 @@ export function showQuery(view, params, updateUrl) {
       closeResult();
       closeResult = () => {};
       const last = statements.at(-1);
-      const again = limit === ROWS && isRepeatable(last) && ((more) => execute([{ ...last, at: null }], more));
+      const again = limit === FIRST_ROWS && isRepeatable(last) && ((more) => execute([{ ...last, at: null }], more));
       const catalogColumns = async () =>
         (await (hasChanges ? vocabularyOf(last.database) : vocabulary)).columnsOf(last.sql);
       if (result)
@@ -272,6 +277,11 @@ export function showQuery(view, params, updateUrl) {
     empty("Run a query", make("p", { class: "soft" }, "Enter SQL above, or choose an example from the list.")),
   );
   follow(params);
+  if (!params.size)
+    defaultDatabase().then(
+      (name) => name && !database && !editor.text && selectDatabase(name),
+      (error) => note(error.message, true),
+    );
   showHistory();
   editor.field.focus();
   return {

@@ -1,13 +1,15 @@
 // Shows a query result as a table that grows on scrolling, and as a chart if it has a time column.
 
 import { button, fill, make } from "../dom.js";
-import { countOf, isNumeric, isoTimestamp, readable } from "../formats.js";
+import { countOf, isNumeric, isoTimestamp, number, readable } from "../formats.js";
 import { csv, fileName, save } from "../save.js";
 import { perMs } from "../server.js";
 import { isChartable, showChart } from "./result_chart.js";
 
+export const [FIRST_ROWS, MORE_ROWS] = [1_000, 20_000];
 const ROWS_PER_STEP = 200; // rows that are added at a time
 const COLUMNS_MAX = 100;
+const INCOMPLETE_CHART = "Only the first rows are charted. To see all data, group by longer periods or use Explore.";
 
 /** Returns the columns of a result as { name, type, cells }, including the times of a tree query. */
 const columnsOf = ({ names, types, columns, times }) => [
@@ -64,6 +66,9 @@ function tableOf(columns, unitsPerMs) {
   return frame;
 }
 
+/** Returns how many rows to request for a result in `parent`. A chart of only the first rows would lack devices. */
+export const rowLimitOf = (parent) => (parent.dataset.tab === "Chart" ? MORE_ROWS : FIRST_ROWS);
+
 /**
  * Shows a result, and returns a function that closes its chart. `again(limit)`, if given, repeats the query.
  * `catalogColumns()` returns the columns of the queried tables. The tab that the user chose is kept in `parent`.
@@ -73,14 +78,10 @@ export async function showResult(parent, result, { took, again, database, catalo
   const columns = columnsOf(result);
   const rows = columns[0]?.cells.length ?? 0;
   const hasChart = isChartable(columns);
-  const fields = new Set(
-    (hasChart ? await catalogColumns() : []).filter(({ category }) => category === "FIELD").map(({ name }) => name),
-  );
+  const catalog = hasChart ? await catalogColumns() : [];
   const container = make("div", { class: "place" });
   let chart = null;
-  const [asTable, asChart] = ["Table", "Chart"].map((tab) =>
-    button(tab, () => ((parent.dataset.tab = tab), draw()), { role: "tab" }),
-  );
+  const [asTable, asChart] = ["Table", "Chart"].map((tab) => button(tab, () => selectTab(tab), { role: "tab" }));
   const asCsv = () => {
     const cells = columns.map(({ type, cells }) => cells.map((cell) => readable(cell, type, unitsPerMs, isoTimestamp)));
     save(
@@ -98,7 +99,7 @@ export async function showResult(parent, result, { took, again, database, catalo
       "span",
       { class: "soft" },
       "more rows are available: ",
-      again && button("show 20,000", () => again(20_000), { class: "link" }),
+      again && button(`show ${number(MORE_ROWS)}`, () => again(MORE_ROWS), { class: "link" }),
       again ? "or export all with " : "export all with ",
       make("code", {}, `iotdb export ${database ? `--database ${database}` : "--dialect current"}`),
     );
@@ -106,12 +107,19 @@ export async function showResult(parent, result, { took, again, database, catalo
     columns.length > COLUMNS_MAX &&
     make("span", { class: "soft" }, `${COLUMNS_MAX} of ${countOf(columns.length, "column")}; the CSV has all`);
 
+  function selectTab(tab) {
+    parent.dataset.tab = tab;
+    draw();
+    if (tab === "Chart" && result.more && again) again(MORE_ROWS);
+  }
+
   function draw() {
     const isChart = hasChart && parent.dataset.tab === "Chart";
     asTable.setAttribute("aria-selected", String(!isChart));
     asChart.setAttribute("aria-selected", String(isChart));
     chart?.close();
-    chart = isChart ? showChart(container, columns, fields, unitsPerMs) : null;
+    chart = isChart ? showChart(container, columns, catalog, unitsPerMs) : null;
+    if (isChart && result.more) container.prepend(make("p", { class: "message warn" }, INCOMPLETE_CHART));
     if (!isChart) fill(container, rows ? tableOf(columns, unitsPerMs) : make("p", { class: "none soft" }, "No rows."));
   }
 

@@ -7,15 +7,18 @@ import { TIME_MAX, TIME_MIN, assemble, rangeAround } from "../chart/picture.js";
 import { button, dropDown, fill, make, pager, refill } from "../dom.js";
 import { byName, countOf, hasValue, isNumeric, isoDate, readable, tagText } from "../formats.js";
 import { lastNode, unquote } from "../schema/paths.js";
+import { isLabel } from "../schema/tables.js";
 import { fileName, save } from "../save.js";
 import { toMs } from "../server.js";
 
 const LINES_PER_PAGE = 50;
 const TOGGLES_MAX = 24; // columns that get a button for each role
+const KEY_CANDIDATES_MAX = 8; // each costs a pass over the rows
 
 const isTime = ({ type }) => type === "TIMESTAMP" || type === "DATE";
 const isText = ({ type }) => type === "TEXT" || type === "STRING";
-const canBeKey = (column) => !["FLOAT", "DOUBLE"].includes(column.type) && !isSeries(column);
+const hasFractions = ({ cells }) => cells.some((cell) => typeof cell === "number" && !Number.isInteger(cell));
+const canBeKey = (column) => !isSeries(column) && !isTime(column) && !hasFractions(column);
 const isSeries = ({ name }) => /\broot\./.test(name);
 const keyOf = (columns, row) =>
   JSON.stringify(columns.map(({ cells }) => (cells[row] === null ? null : String(cells[row]))));
@@ -24,22 +27,41 @@ const countDistinct = (columns) => new Set(columns[0].cells.map((_, row) => keyO
 export const isChartable = (columns) =>
   columns.length > 1 && columns.some((column) => isTime(column) && column.cells.some(hasValue));
 
-/** Guesses the layout. `fields` has the names that the catalog lists as fields, which are rarely keys. */
-function guessLayout(columns, time, fields) {
-  const others = columns.filter((column) => column !== time);
-  const device = others.find(({ name }) => name === "Device" || name === "Timeseries");
-  const keys = device
-    ? [device]
-    : others.filter((column) => isText(column) && canBeKey(column) && !fields.has(column.name.toLowerCase()));
-  // As in GROUP BY, other keys precede the values, and together identify the rows of one time.
-  const extended = [...keys];
-  const isUnique = (candidates) => countDistinct([time, ...candidates]) === time.cells.length;
-  for (const column of others.slice(0, -1).filter((other) => !keys.includes(other))) {
-    if (isUnique(extended) || !canBeKey(column) || isTime(column) || countDistinct([column]) > time.cells.length / 2)
-      break;
-    extended.push(column);
+/** Returns the columns that name a device. `identifies(keys)` tests that no line would have a time twice. */
+function deviceKeys(columns, catalog, identifies) {
+  const entryOf = (column) => catalog.find(({ name }) => name === column.name.toLowerCase());
+  const labels = columns.filter((column) => isText(column) && entryOf(column) && isLabel(entryOf(column)));
+  const computed = columns.filter((column) => isText(column) && !isSeries(column) && !entryOf(column));
+  // A tag that the query uses but does not return may be in a computed column, for example under an alias.
+  const returned = labels.map((column) => entryOf(column).name);
+  const lacksLabel = catalog.some((entry) => isLabel(entry) && entry.isMentioned && !returned.includes(entry.name));
+  return labels.length && !lacksLabel && identifies(labels) ? labels : [...labels, ...computed];
+}
+
+/** Adds the columns that distinguish rows of the same time and keys, as the other keys of a GROUP BY do. */
+function withGroupKeys(keys, columns, identifies) {
+  if (identifies(keys)) return keys;
+  const candidates = columns
+    .filter((column) => !keys.includes(column) && canBeKey(column))
+    .filter(({ cells }) => new Set(cells).size <= cells.length / 2)
+    .sort((a, b) => isNumeric(a.type) - isNumeric(b.type))
+    .slice(0, KEY_CANDIDATES_MAX);
+  let extended = [...keys, ...candidates];
+  if (!identifies(extended)) return keys;
+  for (const candidate of candidates.reverse()) {
+    const fewer = extended.filter((column) => column !== candidate);
+    if (identifies(fewer)) extended = fewer;
   }
-  const chosen = isUnique(extended) ? extended : keys;
+  return extended.length < columns.length ? extended : keys;
+}
+
+/** Guesses the layout. `catalog` has the columns of the queried tables. */
+function guessLayout(columns, time, catalog) {
+  const others = columns.filter((column) => column !== time);
+  const identifies = (keys) => countDistinct([time, ...keys]) === time.cells.length;
+  const device = others.find(({ name }) => name === "Device" || name === "Timeseries");
+  const keys = withGroupKeys(device ? [device] : deviceKeys(others, catalog, identifies), others, identifies);
+  const chosen = others.filter((column) => keys.includes(column));
   if (chosen.length === others.length && !device) chosen.pop();
   const rest = others.filter((column) => !chosen.includes(column));
   const numbers = rest.filter(({ type }) => isNumeric(type));
@@ -121,7 +143,7 @@ function prepare(columns) {
 }
 
 /** Shows the chart with controls for its layout, and returns it. */
-export function showChart(parent, resultColumns, fields, unitsPerMs) {
+export function showChart(parent, resultColumns, catalog, unitsPerMs) {
   const columns = prepare(resultColumns);
   const timeColumns = columns.filter((column) => isTime(column) && column.cells.some(hasValue));
   const [controls, message] = [make("div", { class: "tools layout" }), make("p", { class: "message soft" })];
@@ -167,15 +189,9 @@ export function showChart(parent, resultColumns, fields, unitsPerMs) {
           "Time column",
           timeColumns.map((column) => [column, column.name]),
           layout.time,
-          (time) => draw(guessLayout(columns, time, fields)),
+          (time) => draw(guessLayout(columns, time, catalog)),
         ),
-      toggles(
-        "A line per",
-        layout,
-        "keys",
-        "values",
-        others.filter((column) => canBeKey(column) && !isTime(column)),
-      ),
+      toggles("A line per", layout, "keys", "values", others.filter(canBeKey)),
       toggles(
         "Values",
         layout,
@@ -197,6 +213,6 @@ export function showChart(parent, resultColumns, fields, unitsPerMs) {
     chart.show(whole);
   }
 
-  draw(guessLayout(columns, timeColumns.find(({ name }) => name.toLowerCase() === "time") ?? timeColumns[0], fields));
+  draw(guessLayout(columns, timeColumns.find(({ name }) => name.toLowerCase() === "time") ?? timeColumns[0], catalog));
   return chart;
 }

@@ -76,7 +76,10 @@ function tableVocabulary(database) {
   const quoted = (items) =>
     items.map(({ name, kind, category }) => ({ name, kind: kind ?? category.toLowerCase(), text: sqlName(name) }));
 
-  /** Returns the columns of the tables that a statement mentions, or else of the database's first tables. */
+  /**
+   * Returns the columns of the tables that a statement mentions, or else of the database's first tables. Those that
+   * it names have `isMentioned`.
+   */
   async function columnsOf(statement) {
     const names = new Set(namesIn(statement));
     const searched = new Set([database, ...(await databases()).filter((name) => names.has(name))]);
@@ -85,7 +88,7 @@ function tableVocabulary(database) {
     const lists = (mentioned.length ? mentioned : tables)
       .slice(0, MENTIONED_TABLES_MAX)
       .map((table) => cached(`columns ${table.database}.${table.name}`, () => listColumns(table)));
-    return (await Promise.all(lists)).flat();
+    return (await Promise.all(lists)).flat().map((column) => ({ ...column, isMentioned: names.has(column.name) }));
   }
 
   async function candidates({ statement, before, qualifier }) {
