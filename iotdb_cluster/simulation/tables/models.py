@@ -286,7 +286,7 @@ class RollupWorkload(TableWorkload):
             _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
 
     async def _check_refresh(self, session: SimulatedTableSession, time: int) -> None:
-        """Check that REFRESH reflects a late row and its deletion, before other changes can recompute its window."""
+        """Check that REFRESH reflects a late row and its deletion."""
         device = f"late{next(self._numbers)}"
         for statement, expected in (
             (f"INSERT INTO plant.raw (time, k, v) VALUES ({time}, '{device}', 1)", [(time - time % self._width, 1)]),
@@ -313,6 +313,8 @@ class RollupWorkload(TableWorkload):
         for view, expected in (("coarse", list(totals.items())), ("fine", fine)):
             stored = await session.select(f"SELECT * FROM plant.{view}")
             _require(Counter(stored) == Counter(expected), f"the view {view} differs from its query", stored, expected)
+        await self._check_refresh(session, 1)  # no concurrent change can conceal a missed one now
+        for view in ("coarse", "fine"):
             await session.execute(f"DROP MATERIALIZED VIEW plant.{view}")  # the final checks need an idle cluster
         await asyncio.sleep(DROPPED_S)
 
@@ -370,10 +372,13 @@ class RollupExpiryWorkload(TableWorkload):
         elif kind == "flush":
             await session.execute("FLUSH", may_be_rejected=True)
         elif kind == "revoke":
-            request = await session.execute("REVOKE SELECT ON DATABASE plant FROM USER anna")
-            self._is_revoked |= request.succeeded
+            await self._revoke(session)
         else:
             await self._read(session, rng.choice(("kept", "shared")))
+
+    async def _revoke(self, session: SimulatedTableSession) -> None:
+        if (await session.execute("REVOKE SELECT ON DATABASE plant FROM USER anna")).succeeded:
+            self._is_revoked = True
 
     async def _insert(self, session: SimulatedTableSession, window: int, day: int) -> None:
         device = f"{'secret' if self._is_revoked else 'open'}{next(self._numbers)}"
@@ -390,6 +395,7 @@ class RollupExpiryWorkload(TableWorkload):
         return windows
 
     async def check(self, session: SimulatedTableSession) -> None:
+        await self._revoke(session)
         await self._insert(session, self.WINDOWS - 1, 0)
         await session.execute_all(self._expire(self.WINDOWS))
         await session.execute("FLUSH", may_be_rejected=True)  # it fails if a node stays down
