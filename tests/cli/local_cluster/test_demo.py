@@ -25,6 +25,8 @@ ROOT = Path(__file__).parents[3]
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/tables/select
 TESTED_ELSEWHERE |= {ROOT / "docs" / "tutorial.md"}  # its queries need its imports: tests/cli/test_tutorial.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "recipes.md"}  # tests/tables/select/test_recipes.py
+# tests/server/postgres/test_manual.py
+TESTED_ELSEWHERE |= {*(ROOT / "docs").glob("postgres*.md"), ROOT / "docs" / "table-arrays.md"}
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").glob("*.md")) - TESTED_ELSEWHERE)]
 BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
 SQL_START = re.compile(r"\s*(SELECT|INSERT|CREATE|ALTER|DELETE|DROP|SHOW|COUNT|SET|UNSET|GRANT|REVOKE|LIST|EXPLAIN) ")
