@@ -44,7 +44,8 @@ def typed_beside(value: SqlValue, other: Type, calendar: Calendar) -> SqlValue:
     """Convert a string constant so that it combines with the type `other`. Return any other value unchanged."""
     if not isinstance(text := value.constant, str):
         return value
-    if other in (DURATION, INTERVAL):
+    # A bare number is not an interval: it could mean seconds, the timestamp unit or a date.
+    if other in (DURATION, INTERVAL) and re.search("[a-zA-Z:]", text):
         return constant(parse_interval(text), INTERVAL)
     if other is LOCAL_TIMESTAMP and is_wall_clock_time(text):  # the session's zone may skip this time
         return constant(Calendar(UTC, "us").parse(text), LOCAL_TIMESTAMP)

@@ -111,6 +111,7 @@ ERRORS = {
     "INTERVAL '1 day' + 1": "cannot apply", "INTERVAL '999999999999 years'": "out of range",
     "time_bucket('0 s', time)": "must not be 0", "date_bin('1 us', time)": "whole ms", "to_char(time, 'RM')": "RM",
     "to_date(k, 'YYYY')": "does not match", "make_date(2025, v, 30)": "out of range", "to_timestamp(1e300)": "range",
+    "now() - time > '1000'": "cannot combine",
     "INTERVAL '1 day' / (v - 2)": "division by zero", "time - '5'": "cannot apply", "age(time)": r"use \(t2 - t1\)",
 }
 # fmt: on

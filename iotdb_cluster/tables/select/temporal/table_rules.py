@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC
@@ -66,9 +65,6 @@ class TableRules(TypeRules):
         if not isinstance(value.constant, str) or (other in (DURATION, INTERVAL) and symbol not in "+-"):
             return value
         is_interval = other in (TIMESTAMP, LOCAL_TIMESTAMP) and not starts_with_date(value.constant)
-        # A bare number could mean seconds, the timestamp unit or a date.
-        if (is_interval or other is DURATION) and not re.search("[a-zA-Z:]", value.constant):
-            return value
         return typed_beside(value, INTERVAL if is_interval else other, self.calendar)
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
