@@ -20,7 +20,7 @@ from typing import Any
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.tls import Tls
-from iotdb_cluster.simulation.loop import VirtualLoop
+from iotdb_cluster.simulation.loop import RESOLUTION_S, VirtualLoop
 from iotdb_cluster.simulation.transport import InFlightData, NetworkFaults, SimulatedTransport
 
 _WILDCARDS = ("", "0.0.0.0", "::")
@@ -187,7 +187,7 @@ class SimulatedNetwork:
             ):
                 break
             remaining = deadline - self.loop.time()
-            if remaining <= 0:
+            if remaining <= RESOLUTION_S:  # a shorter sleep may not advance the clock
                 self.trace("network", "connect", node, host, port, "times out")
                 raise OSError(errno.ETIMEDOUT, f"no response from {host}:{port} within {timeout_ms:.0f} ms")
             await asyncio.sleep(min(remaining, 0.2))
