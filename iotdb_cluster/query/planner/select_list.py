@@ -9,6 +9,7 @@ from typing import TypeVar
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.expressions.values import CompiledValue, invalid_query
+from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.registry import FUNCTIONS, LEGACY_FUNCTIONS, WITH_LEGACY_VARIANTS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.compiler import ExpressionCompiler, NamedSeries, NameMerger, SeriesFinder
@@ -93,8 +94,8 @@ def merge_level_columns(
         expression = query.items[first.item].expression
         if single_path(expression) is None:
             raise invalid_query(f"GROUP BY LEVEL gives different columns the name {name}: name each with AS")
-        calls = [column.value.aggregate for column in (first, *others) if column.value.aggregate is not None]
-        members = [(value.series, "") for call in calls for value in call.arguments if value.series is not None]
+        calls = [call for column in (first, *others) if isinstance(call := column.value.aggregate, AggregateCall)]
+        members: list[NamedSeries] = [(value.series, "") for call in calls for value in call.arguments if value.series]
         (merged[name],) = compiler_for(lambda _: members, context, merge).values(expression)  # noqa: B023
     return [replace(column, value=merged[column.name]) if column.name in merged else column for column in columns]
 
