@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
 from iotdb_cluster.common.cache import clear_caches
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.meta import NodeRecord
 
 
@@ -62,7 +62,12 @@ class ClusterMaintenance:
         await self._call_all_nodes(messages.CLEAR_CACHE, None, deadline)
 
     async def _call_all_nodes(self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline) -> None:
-        for response in await self._node.calls.call_each(self._node.registered, method, request, deadline):
+        calls, nodes = self._node.calls, self._node.registered
+        responses = dict(zip(nodes, await calls.call_each(nodes, method, request, deadline), strict=True))
+        # The first request after a node has lost power goes to its old connection. These requests can be repeated.
+        lost = [node for node in nodes if isinstance(responses[node], OutcomeUnknown) and deadline.left_ms > 0]
+        responses.update(zip(lost, await calls.call_each(lost, method, request, deadline), strict=True))
+        for response in responses.values():
             if response is not None:
                 raise response
 
