@@ -128,6 +128,7 @@ _DECODERS: dict[str, Callable[[bytes], str]] = {
     "int4": partial(_number, "!i"),
     "int8": partial(_number, "!q"),
     "interval": _interval,
+    "jsonb": lambda data: decode_text(data.removeprefix(b"\x01")),
     "numeric": _numeric,
     "time": lambda data: _clock(*struct.unpack("!q", data)),
     "timestamp": partial(_timestamp, ""),

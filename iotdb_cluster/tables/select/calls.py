@@ -71,6 +71,15 @@ class SqlCall:
         inside = ", ".join(map(self.apply_filter, arguments))
         return f"{function}({'DISTINCT ' * self.distinct}{inside}{' IGNORE NULLS' * self.ignore_nulls}){self.over}"
 
+    def collect(self, function: str, *options: str) -> str:
+        """Return a call of an aggregate that depends on the row order. It evaluates only the rows that FILTER keeps."""
+        value = self.apply_filter(self.sql[0])
+        order = self.order
+        if self.distinct:  # the argument is the only possible sort key
+            order = order.replace(self.sql[0], value, 1) or f" ORDER BY {value}"
+        sql = f"{function}({'DISTINCT ' * self.distinct}{', '.join((value, *options))}{order})"
+        return f"{sql} FILTER (WHERE {self.filter})" if self.filter else sql
+
     def pick(self, side: str, value: str, *keys: str) -> RowPick:
         return RowPick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
 

@@ -50,6 +50,7 @@ from iotdb_cluster.tables.select.values import (
     NULL,
     SqlValue,
     bind,
+    check_comparable,
     computed_value,
     condition,
     constant,
@@ -520,6 +521,8 @@ def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
 def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFunction, *values: SqlValue) -> SqlValue:
     """Apply an aggregate or window function to values, with the modifiers of `call`."""
     call = replace(call, values=function.check_arguments(values))
+    if call.distinct or function.name in ("min", "max", *_ORDERED_SETS):
+        check_comparable(*(value.type for value in values))
     if function.compose is not None:
         return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call))
     if compiler.rows and not call.over and _has_volatile_window(function, call):

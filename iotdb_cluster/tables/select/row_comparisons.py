@@ -22,15 +22,19 @@ _Translation: TypeAlias = Callable[[SqlCompiler, Any], SqlValue]
 
 
 def _row(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
-    if not isinstance(node, exp.Tuple) or not node.expressions:
+    if not isinstance(node, exp.Tuple) or len(node.expressions) < 2:
         raise unsupported("a comparison of a row with anything but a list of values")
     return [compiler.value(item) for item in node.expressions]
 
 
-def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Sequence[SqlValue]) -> SqlValue:
+def _pairs(left: Sequence[SqlValue], right: Sequence[SqlValue]) -> list[tuple[SqlValue, SqlValue]]:
     if len(left) != len(right):
         raise syntax_error("the rows of a comparison must have the same number of values")
-    pairs = list(zip(left, right, strict=True))
+    return list(zip(left, right, strict=True))
+
+
+def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Sequence[SqlValue]) -> SqlValue:
+    pairs = _pairs(left, right)
     if symbol in ("=", "<>"):
         return (all_of if symbol == "=" else any_of)([rules.compare(symbol, *pair) for pair in pairs])
 
@@ -47,7 +51,7 @@ def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Seq
 
 
 def _in_subquery(compiler: SqlCompiler, row: Sequence[SqlValue], node: exp.In) -> SqlValue:
-    relation = compiler.relation(node.args["query"])
+    relation = compiler.relation(node.args.get("query") or node.expressions[0])
     test = _compare(compiler.rules, "=", row, [field.value for field in relation.fields]).sql
     parent = node.parent
     while isinstance(parent, exp.And | exp.Or | exp.Paren):
@@ -62,9 +66,13 @@ def _translate(of_values: _Translation, compiler: SqlCompiler, node: exp.Expr) -
     if not isinstance(node.this, exp.Tuple):
         return of_values(compiler, node)
     rules, row = compiler.rules, _row(compiler, node.this)
+    if isinstance(node, exp.NullSafeEQ | exp.NullSafeNEQ):
+        pairs = (rules.comparable(*pair, "=") for pair in _pairs(row, _row(compiler, node.expression)))
+        same = " AND ".join(f"{left.sql} IS NOT DISTINCT FROM {right.sql}" for left, right in pairs)
+        return computed_value(same if isinstance(node, exp.NullSafeEQ) else f"NOT ({same})", BOOLEAN)
     if not isinstance(node, exp.In):
         return _compare(rules, COMPARISONS[type(node)], row, _row(compiler, node.expression))
-    if node.args.get("query"):
+    if node.args.get("query") or [type(item) for item in node.expressions] == [exp.Values]:
         return _in_subquery(compiler, row, node)
     if not node.expressions:
         raise syntax_error("IN needs values or a subquery in parentheses")
@@ -82,5 +90,8 @@ def _translate(of_values: _Translation, compiler: SqlCompiler, node: exp.Expr) -
 
 def with_row_comparisons(dialect: SqlDialect) -> SqlDialect:
     """Return a dialect whose comparisons also accept rows."""
-    extended = {node: partial(_translate, dialect.nodes[node]) for node in (*COMPARISONS, exp.In)}
+    extended = {
+        node: partial(_translate, dialect.nodes[node])
+        for node in (*COMPARISONS, exp.In, exp.NullSafeEQ, exp.NullSafeNEQ)
+    }
     return replace(dialect, nodes={**dialect.nodes, **extended})

@@ -40,6 +40,7 @@ class RelationField:
     qualifier: tuple[str, ...] = ()
     hidden: bool = False
     is_time: bool = False
+    is_whole_row: bool = False  # the only result of a function, which the alias of the function also denotes
     is_system: bool = False  # a hidden column that an alias keeps and `alias.*` omits
 
     def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
@@ -210,6 +211,11 @@ class Workspace:
             raise semantic_error("this function needs a session of the PostgreSQL port")
         self.uses_session = True
         return self.session
+
+    def check_database(self, name: str) -> None:
+        """Check the first part of a name such as plant.public.readings. Raises CallerError."""
+        if name != self.read_session().database:
+            raise semantic_error(f"cross-database references are not supported: connect to '{shorten(name)}'")
 
     def new_column(self, kind: Type) -> SqlValue:
         self._columns += 1

@@ -43,7 +43,16 @@ from iotdb_cluster.tables.select.scopes import (
 )
 from iotdb_cluster.tables.select.state_pushdown import push_end_rows, push_states
 from iotdb_cluster.tables.select.types import INT64, NUMERIC, STRING_TYPES
-from iotdb_cluster.tables.select.values import NULL, SqlValue, comparison_key, is_volatile, names_in, substitute, widen
+from iotdb_cluster.tables.select.values import (
+    NULL,
+    SqlValue,
+    check_comparable,
+    comparison_key,
+    is_volatile,
+    names_in,
+    substitute,
+    widen,
+)
 from iotdb_cluster.tables.select.windows import named_windows, ordering
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -70,6 +79,7 @@ class _Item:
 
 
 def _distinct_clause(values: Sequence[SqlValue]) -> str:
+    check_comparable(*(value.type for value in values))
     if all(value.type is not NUMERIC for value in values):
         return "DISTINCT "
     keys = (
@@ -112,6 +122,8 @@ class SelectTranslator:
         self._added: set[str] = set()  # the computed columns that the rows already have
         self._is_unfiltered = True  # the scan applies all of WHERE, and there is no HAVING
         self._is_barrier = False
+        options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
+        self._has_ties = bool(options and options.args.get("with_ties") and self._workspace.dialect.is_postgres)
         self._result_scope: ColumnScope | None = None
 
     def translate(self) -> Relation:
@@ -131,7 +143,7 @@ class SelectTranslator:
             body = self._push_end_rows(body, keys, fields, order)
         if node.parent is None and grouping is None and not self._distinct:
             fields = [_without_sort_key(field, order) for field in fields]
-        self._select_state.has_window |= bool(keys)
+        self._select_state.has_window |= bool(keys) or self._has_ties
         body = self._with_row_columns(body)
         self._is_unfiltered &= test is None and not self._added
         if not all(field.value.is_column for field in fields):
@@ -158,10 +170,19 @@ class SelectTranslator:
         body, resolve = self._with_window_picks(body, grouping), str if grouping is None else grouping.resolve
         # The key of a NUMERIC is an expression over it, in which DuckDB cannot refer to a volatile result column.
         has_volatile_key = any(key.type is NUMERIC and is_volatile(key.sql) for key in order)
-        if qualify is not None or keys or has_volatile_key:
+        if qualify is not None or keys or has_volatile_key or self._has_ties:
             keys = [replace(key, sql=resolve(key.sql)) for key in keys]
             body, fields, order = choose_rows(self._workspace, body, fields, order, qualify and resolve(qualify), keys)
-        return self._result(body, fields, order, grouping)
+        return self._result(self._keep_ties(body, order) if self._has_ties else body, fields, order, grouping)
+
+    def _keep_ties(self, body: str, order: Sequence[OrderTerm]) -> str:
+        """Apply FETCH FIRST ... WITH TIES to the rows of `body`, except for its OFFSET."""
+        if not order:
+            raise syntax_error("WITH TIES needs ORDER BY")
+        if self._distinct or (limit := self._count("limit")) is None:
+            raise unsupported("WITH TIES together with DISTINCT or a null row count")
+        last_rank = limit and limit + (self._count("offset") or 0)
+        return f"FROM (SELECT * {body} QUALIFY rank() OVER ({order_by(order)}) <= {last_rank})"
 
     def _qualify(self, fields: Sequence[RelationField], compiler: SqlCompiler) -> str | None:
         """Return the condition of QUALIFY. A name is an input column if there is one, and otherwise an alias."""
@@ -234,6 +255,8 @@ class SelectTranslator:
 
     def _items(self) -> list[_Item]:
         nodes = self._node.expressions if isinstance(self._node, exp.Select) else [exp.Star()]
+        if not nodes and isinstance(self._node.parent, exp.Exists):
+            return [_Item(None, exp.true())]
         if not nodes:
             raise syntax_error("SELECT needs at least one column")
         items: list[_Item] = []
@@ -352,6 +375,7 @@ class SelectTranslator:
         if not isinstance(node, exp.Select):
             raise semantic_error("an aggregate function is not allowed in ORDER BY here")
         sets = [[]] if group is None else self._grouping_sets(group, items)
+        check_comparable(*(key.type for keys in sets for key in keys))
         numeric_keys = self._select_state.numeric_keys
         for _ in range(NESTED_KEYS_MAX):
             if group is None or not (added := {key.sql for keys in sets for key in keys if key.derivation}):
@@ -415,7 +439,7 @@ class SelectTranslator:
             return None
         allow_only(node, "expression", "count", "direction", "limit_options")
         if node.args.get("limit_options"):
-            allow_only(node.args["limit_options"], "rows")
+            allow_only(node.args["limit_options"], "rows", *(("with_ties",) if self._has_ties else ()))
         count = node.args.get("count" if isinstance(node, exp.Fetch) else "expression")
         if count is None or isinstance(count, exp.Var):  # FETCH FIRST ROW ONLY, or LIMIT ALL
             return 1 if count is None else None
@@ -440,7 +464,7 @@ class SelectTranslator:
     ) -> Relation:
         """Add FILL, DISTINCT, ORDER BY and LIMIT to the rows in `body`."""
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
-        limit, offset = self._count("limit"), self._count("offset")
+        limit, offset = None if self._has_ties else self._count("limit"), self._count("offset")
         is_plain = fill is None and not self._select_state.has_window
         if limit == 0 and source.scan is not None and workspace.dialect.is_postgres:  # tools probe for columns this way
             source.scan.narrow(1, 0)

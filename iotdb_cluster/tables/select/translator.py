@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -31,9 +32,10 @@ from iotdb_cluster.tables.select.scopes import (
     ascending,
 )
 from iotdb_cluster.tables.select.selects import SelectTranslator
+from iotdb_cluster.tables.select.shared_ctes import SharedCte, may_vary, recursive_union, share, table_references
 from iotdb_cluster.tables.select.system_access import PythonFunction
 from iotdb_cluster.tables.select.types import NUMERIC, Type, client_type
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, comparison_key
+from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, check_comparable, comparison_key
 from iotdb_cluster.tables.select.window_tables import window_table
 
 QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
@@ -74,6 +76,7 @@ class _Cte:
     node: exp.Expr
     context: _Context
     unused: Relation | None
+    may_vary: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,7 @@ class _Context:
     """The columns and CTEs of enclosing queries that a subquery can refer to."""
 
     scope: ColumnScope
-    ctes: Mapping[str, _Cte]
+    ctes: Mapping[str, _Cte | SharedCte]
 
 
 def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> Translation:
@@ -141,7 +144,7 @@ class _Translator:
         self._queries += 1
         if self._queries > QUERIES_MAX:
             raise too_complex()
-        context = self._with_ctes(node, context)
+        context, shared = self._with_ctes(node, context)
         has_modifiers = any(node.args.get(clause) for clause in _MODIFIERS)
         if isinstance(node, exp.Select):
             allow_only(node, "with_", *_SELECT_PARTS, *_MODIFIERS)
@@ -168,6 +171,9 @@ class _Translator:
             source = SelectTranslator(
                 node, source, self._compiler(context), derived=derived, keeps_order=keeps_order
             ).translate()
+        if shared:
+            sql = f"(WITH {', '.join(cte.definition for cte in shared)} SELECT * FROM {source.sql})"
+            source = Relation(sql, source.fields, source.order, source.origins)
         if len(source.sql) > SQL_CHARS_MAX:
             raise too_complex()
         return source
@@ -178,19 +184,47 @@ class _Translator:
 
         return SqlCompiler(self._workspace, context.scope, "VALUES", subquery)
 
-    def _with_ctes(self, node: exp.Expr, context: _Context) -> _Context:
-        clause = node.args.get("with_")
+    def _with_ctes(self, node: exp.Expr, context: _Context) -> tuple[_Context, list[SharedCte]]:
+        """Translate a query's WITH. Return the new context, and the CTEs that the generated SQL must define."""
+        clause, dialect = node.args.get("with_"), self._workspace.dialect
         if clause is None:
-            return context
-        allow_only(clause, "expressions")
+            return context, []
+        allow_only(clause, "expressions", *(("recursive",) if dialect.is_postgres else ()))
         names = [cte.alias.lower() for cte in clause.expressions]
         if len(set(names)) < len(names):
             raise semantic_error("two queries in WITH have the same name", "42712")
-        for name, cte in zip(names, clause.expressions, strict=True):
+        uses, shared = Counter(table_references(node)), []
+        for index, (name, cte) in enumerate(zip(names, clause.expressions, strict=True)):
             allow_only(cte, "this", "alias", "materialized")
-            first = self._apply_alias(self.query(cte.this, context, derived=True), cte)
-            context = _Context(context.scope, {**context.ctes, name: _Cte(cte, context, first)})
-        return context
+            if is_recursive := bool(clause.args.get("recursive") and {*names[index:]} & {*table_references(cte)}):
+                first = self._recursive_cte(cte, names[index + 1 :], context)
+            else:
+                first = self._apply_alias(self.query(cte.this, context, derived=True), cte)
+            varying = [key for key, other in context.ctes.items() if isinstance(other, _Cte) and other.may_vary]
+            varies = dialect.is_postgres and (cte.args.get("materialized") or may_vary(cte.this, dialect, varying))
+            entry: _Cte | SharedCte = _Cte(cte, context, first, varies)
+            if is_recursive or (varies and uses[name] > 1):
+                # A recursion with one reader is streamed, so that a LIMIT can end it.
+                entry = share(self._workspace, first)._replace(is_materialized=not is_recursive or uses[name] > 2)
+                shared.append(entry)
+            context = _Context(context.scope, {**context.ctes, name: entry})
+        return context, shared
+
+    def _recursive_cte(self, cte: exp.Expr, later_names: Sequence[str], context: _Context) -> Relation:
+        name, union, references = cte.alias.lower(), cte.this, table_references(cte)
+        if set(later_names) & set(references):
+            raise unsupported("a reference to a later query of WITH")
+        if not isinstance(union, exp.Union) or references.count(name) > 1 or name in table_references(union.this):
+            raise semantic_error(f"'{shorten(name)}' must be a UNION whose last part refers to it once", "42P19")
+        allow_only(union, "this", "expression", "distinct")
+
+        def step(previous: SharedCte) -> Relation:
+            return self.query(
+                union.expression, _Context(context.scope, {**context.ctes, name: previous}), derived=False
+            )
+
+        start = self._apply_alias(self.query(union.this, context, derived=False), cte)
+        return recursive_union(self._workspace, start, step, distinct=bool(union.args.get("distinct")))
 
     def _apply_joins(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
@@ -232,11 +266,15 @@ class _Translator:
             return window_table(node.this, self._compiler(context), lambda table: self._table(table, context))
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")
-        if not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
+        if node.catalog and self._workspace.dialect.is_postgres:
+            self._workspace.check_database(node.catalog)
+        elif not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
             raise syntax_error("write a table as name or database.name; paths of the tree model are not valid here")
-        allow_only(node, "this", "db", "alias", "joins")
+        allow_only(node, "this", "db", "catalog", "alias", "joins")
         name = node.db.lower() or None, node.name.lower()
         cte = None if name[0] else context.ctes.get(name[1])
+        if isinstance(cte, SharedCte):
+            return cte.read(self._workspace)
         if cte is not None:
             relation, cte.unused = cte.unused, None
             return relation or self._apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
@@ -260,7 +298,7 @@ class _Translator:
             labels[: len(alias.columns)] = [column.name for column in alias.columns]
         qualifier = (alias.name.lower(),)
         fields = [
-            RelationField(label, field.value, qualifier, is_time=field.is_time)
+            replace(field, label=label, qualifier=qualifier, is_whole_row=field.is_whole_row and len(fields) == 1)
             for field, label in zip(fields, labels, strict=True)
         ]
         fields += [replace(field, qualifier=qualifier) for field in relation.fields if field.is_system]
@@ -324,6 +362,8 @@ class _Translator:
                 (first.value.literal or first.value, second.value.literal or second.value), operation
             )
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
+            if operation != "UNION ALL":
+                check_comparable(values[0].type)
             left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
             right_columns.append(values[1].sql)
         if keeps_devices:

@@ -25,6 +25,9 @@ class QueryType(Enum):
     NAME = auto()
     CHAR = auto()
     VARCHAR = auto()
+    JSON = auto()
+    JSONB = auto()
+    JSON_ROW = auto()  # the JSON of a whole row, as the argument of a function such as json_agg
     REGCLASS = auto()
     REGNAMESPACE = auto()
     REGOPERATOR = auto()
@@ -68,6 +71,8 @@ INTERVAL, TIME_OF_DAY = QueryType.INTERVAL, QueryType.TIME_OF_DAY
 MICRO_TIMESTAMP, LOCAL_TIMESTAMP = QueryType.MICRO_TIMESTAMP, QueryType.LOCAL_TIMESTAMP
 NUMERIC, INT16, OID = QueryType.NUMERIC, QueryType.INT16, QueryType.OID
 NAME, CHAR, VARCHAR = QueryType.NAME, QueryType.CHAR, QueryType.VARCHAR
+JSON, JSONB, JSON_ROW = QueryType.JSON, QueryType.JSONB, QueryType.JSON_ROW
+JSON_TYPES = (JSON, JSONB)
 INDEXED_ELEMENT = QueryType.INDEXED_ELEMENT
 OBJECT_TYPES = (
     QueryType.REGCLASS,
@@ -102,7 +107,7 @@ class _SqlTypes(dict[Type, str]):
 _PLAIN_SQL_TYPES: dict[Type, str] = {
     **{kind: kind.name for kind in (BOOLEAN, FLOAT, DOUBLE, DATE, BLOB, INTERVAL)},
     **dict.fromkeys((INT64, DURATION, *INSTANTS, LOCAL_TIMESTAMP, TIME_OF_DAY, OID, *OBJECT_TYPES), "BIGINT"),
-    **dict.fromkeys((*STRING_TYPES, NUMERIC, None), "VARCHAR"),
+    **dict.fromkeys((*STRING_TYPES, *JSON_TYPES, JSON_ROW, NUMERIC, None), "VARCHAR"),
     INT32: "INTEGER",
     INT16: "SMALLINT",
     INDEXED_ELEMENT: "STRUCT(x SMALLINT, n INTEGER)",

@@ -23,6 +23,8 @@ from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     FLOATS,
+    JSON_ROW,
+    JSON_TYPES,
     NUMERIC,
     SQL_TYPES,
     TIMESTAMP,
@@ -162,8 +164,15 @@ def failure(message: str, shown: str = "", sqlstate: str = "") -> str:
     return f"error({text_sql(f'iotdb{sqlstate}: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
 
 
+def check_comparable(*kinds: Type) -> None:
+    """Refuse the types whose values DuckDB would compare incorrectly. Raises CallerError."""
+    if any((kind.element if isinstance(kind, ArrayType) else kind) in (*JSON_TYPES, JSON_ROW) for kind in kinds):
+        raise semantic_error("JSON cannot be compared, grouped or sorted: extract text with ->>, or cast it to text")
+
+
 def comparison_key(sql: str, kind: Type) -> str:
     """Return SQL under which equal values are identical. Only NUMERIC has several forms of a value, as 1 and 1.0."""
+    check_comparable(kind)
     if kind == ArrayType(NUMERIC):
         return f"(list_transform({sql}, lambda e: {comparison_key('e', NUMERIC)}))"
     return f"(split_part({sql}, ' ', 1))" if kind is NUMERIC else sql

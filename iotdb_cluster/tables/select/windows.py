@@ -35,6 +35,7 @@ from iotdb_cluster.tables.select.values import SqlValue, comparison_key
 
 _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
+_EXCLUSIONS = {"": ""} | {rows: f" EXCLUDE {rows}" for rows in ("CURRENT ROW", "GROUP", "TIES", "NO OTHERS")}
 _SIDES = ("PRECEDING", "FOLLOWING")
 
 
@@ -98,7 +99,9 @@ def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Cale
 
 
 def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> str:
-    allow_only(frame, "kind", "start", "start_side", "end", "end_side")
+    allow_only(
+        frame, "kind", "start", "start_side", "end", "end_side", *(("exclude",) if rules.calendar.is_postgres else ())
+    )
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 
     def bound(name: str) -> str:
@@ -124,7 +127,7 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
             raise semantic_error("RANGE with an offset needs exactly one ORDER BY key, a number or a TIMESTAMP")
         return f"{offset.sql} {side}"
 
-    return f" {unit} BETWEEN {bound('start')} AND {bound('end')}"
+    return f" {unit} BETWEEN {bound('start')} AND {bound('end')}{_EXCLUSIONS[frame.text('exclude').upper()]}"
 
 
 def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: TypeRules) -> str:

@@ -89,6 +89,8 @@ def binary_values(array: pa.Array, kind: PostgresType) -> Piece:
         return (numbers - origin if origin else numbers).astype(target)
     if kind.name in _STRINGS:
         return array.cast(pa.large_binary()).view(buffers.STRING)
+    if kind.name == "jsonb":
+        return buffers.concatenate("\x01", array)  # the version of the format
     if kind.name == "bool":
         return buffers.flags_of(array)
     if kind.name == "interval":

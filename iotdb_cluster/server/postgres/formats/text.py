@@ -7,6 +7,7 @@ from datetime import tzinfo
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from numpy.typing import NDArray
 
 from iotdb_cluster.server.postgres.formats import buffers, times
 from iotdb_cluster.server.postgres.formats.buffers import STRING, choose, concatenate
@@ -53,6 +54,26 @@ def _format(array: pa.Array, zone: tzinfo) -> pa.Array:
     return array.cast(STRING)
 
 
+def _without_midpoints(strings: pa.Array, reals: NDArray[np.float32]) -> pa.Array:
+    """Add digits to the texts that lie halfway between two reals, which Arrow allows and PostgreSQL does not."""
+
+    def is_nearest(numbers: NDArray[np.float64]) -> NDArray[np.bool_]:
+        below, above = (np.nextafter(numbers, side).astype(np.float32) for side in (-np.inf, np.inf))
+        return np.logical_and(below == reals, above == reals)
+
+    with np.errstate(all="ignore"):
+        exact, shown = reals.astype(np.float64), buffers.numbers_of(strings.cast(pa.float64()), np.float64)
+        is_midpoint = ~is_nearest(shown) & (np.abs(exact) >= 2**24)
+        magnitudes = np.floor(np.log10(np.abs(exact)))
+        for digits in (9, 8, 7):
+            unit = 10 ** np.maximum(magnitudes + 1 - digits, 0)
+            rounded = np.round(exact / unit) * unit
+            shown = np.where(is_nearest(rounded), rounded, shown)
+    return pc.replace_with_mask(
+        strings, buffers.arrow_array(is_midpoint), buffers.arrow_array(shown[is_midpoint]).cast(STRING)
+    )
+
+
 def _floats(array: pa.Array) -> pa.Array:
     """Format floats with the fewest digits that identify them."""
     strings, width = array.cast(STRING), array.type.byte_width
@@ -60,6 +81,8 @@ def _floats(array: pa.Array) -> pa.Array:
     sizes = np.abs(values)
     if (((sizes >= 1e-4) & (sizes < 1e6)) | (sizes == 0)).all():
         return strings
+    if width == 4 and (sizes >= 2**24).any():
+        strings = _without_midpoints(strings, values)
     for exponent in _DIFFERING_EXPONENTS[width]:
         selected = (sizes >= float(f"1e{exponent}")) & (sizes < float(f"1e{exponent + 1}"))
         if selected.any():

@@ -18,14 +18,10 @@ FREQUENT_VALUES_MAX = 10_000
 
 
 def _string_agg(call: SqlCall) -> str:
-    value, separator = call.sql[0], call.values[1]
+    separator = call.values[1]
     if names_in(separator.sql):
         raise semantic_error("the separator of string_agg must be a constant")
-    order = call.order or f" ORDER BY {value}" * call.distinct
-    return (
-        f"string_agg({'DISTINCT ' * call.distinct}{value}, coalesce({separator.sql}, ''){order})"
-        + f" FILTER (WHERE {call.filter})" * bool(call.filter)
-    )
+    return call.collect("string_agg", f"coalesce({separator.sql}, '')")
 
 
 def _most_frequent(call: SqlCall) -> str:

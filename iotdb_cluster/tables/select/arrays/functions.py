@@ -20,7 +20,6 @@ from iotdb_cluster.tables.select.arrays.elements import (
 from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.scopes import ascending, order_by
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     INT16,
@@ -119,7 +118,7 @@ def _remove(rules: TypeRules, array: SqlValue, element: SqlValue) -> SqlValue:
     return computed_value(bind(body, a=reserve_copy(array), v=comparison_key(element.sql, element.type)), array.type)
 
 
-def _to_string(rules: TypeRules, array: SqlValue, separator: SqlValue, null_text: SqlValue = NULL) -> SqlValue:
+def array_to_string(rules: TypeRules, array: SqlValue, separator: SqlValue, null_text: SqlValue = NULL) -> SqlValue:
     strings = element_strings(array, rules.cast, is_postgres=rules.calendar.is_postgres)
     separator, null_text = (typed_argument(rules, text, STRING, "array_to_string") for text in (separator, null_text))
     # DuckDB accepts only a constant separator, so each element gets it as a prefix.
@@ -155,10 +154,7 @@ def _collect(call: SqlCall) -> str:
     (value,) = call.values
     if call.distinct and value.type is NUMERIC:  # DuckDB would tell 1.0 from 1.00
         raise unsupported("array_agg with DISTINCT over numbers without a fixed scale")
-    order = call.order or (order_by([ascending(value)]) if call.distinct else "")
-    return f"list({'DISTINCT ' * call.distinct}{value.sql}{order})" + (
-        f" FILTER ({call.filter})" if call.filter else ""
-    )
+    return call.collect("list")
 
 
 _COLLECT = TableSqlFunction(
@@ -182,7 +178,7 @@ ARRAY_CALLS = {
     "array_position": _call(_position, 2),
     "array_prepend": _call(_prepend, 2),
     "array_remove": _call(_remove, 2),
-    "array_to_string": _call(_to_string, 2, 3),
+    "array_to_string": _call(array_to_string, 2, 3),
     "array_upper": _call(array_length, 2),
     "cardinality": _call(_cardinality, 1),
     "string_to_array": _call(string_to_array, 2, 3),

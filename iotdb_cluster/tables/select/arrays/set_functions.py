@@ -24,6 +24,7 @@ class SetFunction:
 
     build: Callable[..., RowSet]
     counts: tuple[int, ...]
+    column_name: str = ""  # in FROM; by default the alias or the name of the function
 
     def __call__(self, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         """Translate a call in the select list."""
@@ -71,7 +72,10 @@ def function_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
         sets = [function.rows(compiler, name, call.expressions)]
     body, position = expand_rows(workspace, "FROM (SELECT 1)", sets)
     label = node.alias if node.alias and len(sets) == 1 else name
-    fields = [RelationField(label, rows.column, (name,)) for rows in sets]
+    if isinstance(function, SetFunction):
+        label = function.column_name or label
+    is_whole_row = len(sets) == 1 and not node.args.get("ordinality")
+    fields = [RelationField(label, rows.column, (name,), is_whole_row=is_whole_row) for rows in sets]
     ordinality = workspace.new_column(INT64)
     sql = f"(SELECT {', '.join(rows.column.sql for rows in sets)}, {position} + 1 AS {ordinality.sql} {body})"
     if node.args.get("ordinality"):

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction, internal_aggregate
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS, X
 from iotdb_cluster.tables.select.postgres.casts import is_number
@@ -197,6 +197,12 @@ POSTGRES_AGGREGATES = {
     **{name: replace(FUNCTIONS[name], compose=partial(_extreme, name)) for name in ("min", "max")},
     **{name: replace(FUNCTIONS[name], build=name) for name in ("lag", "lead")},  # the offset may be negative
     **_VARIANCES,
+    **{
+        name: replace(
+            internal_aggregate(name, None), parameters=(Parameter("x", (INT16, INT32, INT64)),), variadic=False
+        )
+        for name in ("bit_and", "bit_or", "bit_xor")
+    },
     "every": FUNCTIONS["bool_and"],
     "percentile_cont": _percentile("percentile_cont", (DOUBLE, INTERVAL)),
     "percentile_disc": _percentile("percentile_disc", ()),

@@ -71,6 +71,7 @@ from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, c
 DATE_TIMES = (DATE, LOCAL_TIMESTAMP, TIMESTAMP, MICRO_TIMESTAMP)
 
 _ISO_LOCAL = r"[1-9]\d{3}-\d\d?-\d\d?([ t]([01]\d|2[0-3]):\d\d(:\d\d(\.\d{1,6})?)?)?"
+_CLOCK = r"([01]?\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,6})?)?"
 _ISO_OFFSET = r"z|[-+](0\d|1[0-5])(:[0-5]\d)?"
 
 
@@ -202,6 +203,10 @@ def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     word = f"lower(trim({value.sql}, {text_sql(BLANKS)}))"
     if kind in DATE_TIMES:
         return convert(computed_value(bind(_time_from_text(kind, calendar), v=word), kind), target, calendar)
+    if kind is TIME_OF_DAY:
+        invalid = failure("this text is not a time in the format HH:MM:SS: ", "v")
+        body = f"if(NOT regexp_full_match(v, '{_CLOCK}'), {invalid}, epoch_us(CAST(v AS TIME)))"
+        return computed_value(bind(body, v=word), kind)
     if kind is BOOLEAN:
         valid = f"WHEN v IN {TRUE_WORDS} THEN true WHEN v IN {FALSE_WORDS} THEN false"
     elif kind is NUMERIC:

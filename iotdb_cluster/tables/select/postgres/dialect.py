@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 
+from sqlglot import exp
+
 from iotdb_cluster.tables.select.arrays.syntax import with_arrays
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.expressions import COMMON_NODES
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.grouping_sets import grouping_mask
 from iotdb_cluster.tables.select.postgres.aggregates import POSTGRES_AGGREGATES
+from iotdb_cluster.tables.select.postgres.json.dialect import with_json
 from iotdb_cluster.tables.select.postgres.lexer import split_query
 from iotdb_cluster.tables.select.postgres.math_functions import MATH_CALLS, MATH_OPERATORS
 from iotdb_cluster.tables.select.postgres.names import column_label, decode_names
@@ -18,6 +21,7 @@ from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
 from iotdb_cluster.tables.select.postgres.system.dialect import with_system_catalog
+from iotdb_cluster.tables.select.postgres.time_functions import OTHER_TIME_CALLS, overlaps
 from iotdb_cluster.tables.select.row_comparisons import with_row_comparisons
 from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
 
@@ -33,6 +37,7 @@ _SCALAR_DIALECT = SqlDialect(
         **COMMON_NODES,
         **TIME_NODES,
         **POSTGRES_NODES,
+        exp.Overlaps: overlaps,
     },
     operators={
         **PATTERN_OPERATORS,
@@ -46,6 +51,7 @@ _SCALAR_DIALECT = SqlDialect(
     calls={
         **GENERAL_CALLS,
         **POSTGRES_TIME_CALLS,
+        **OTHER_TIME_CALLS,
         "grouping": grouping_mask,
         **MATH_CALLS,
         **STRING_CALLS,
@@ -56,4 +62,4 @@ _SCALAR_DIALECT = SqlDialect(
     message=_message,
     is_postgres=True,
 )
-POSTGRES_DIALECT = with_system_catalog(with_arrays(with_row_comparisons(_SCALAR_DIALECT)))
+POSTGRES_DIALECT = with_json(with_system_catalog(with_arrays(with_row_comparisons(_SCALAR_DIALECT))))

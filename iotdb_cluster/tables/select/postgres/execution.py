@@ -24,6 +24,7 @@ from iotdb_cluster.tables.select.types import (
     INSTANTS,
     INT16,
     INTERVAL,
+    JSON_TYPES,
     LOCAL_TIMESTAMP,
     NAME,
     NUMERIC,
@@ -40,7 +41,7 @@ from iotdb_cluster.tables.select.types import (
 
 _ARROW_TYPES: dict[Type, pa.DataType] = {
     **{kind: arrow for kind, arrow in ARROW_TYPES.items() if kind is not TIMESTAMP},
-    **dict.fromkeys((None, NAME, CHAR, VARCHAR, NUMERIC), pa.large_string()),
+    **dict.fromkeys((None, NAME, CHAR, VARCHAR, *JSON_TYPES, NUMERIC), pa.large_string()),
     **dict.fromkeys(INSTANTS, pa.timestamp("us", "UTC")),
     INT16: pa.int16(),
     OID: pa.int64(),

@@ -8,8 +8,8 @@ from itertools import pairwise
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.tables.errors import syntax_error
-from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.literals import LiteralToken, QueryText, query_text
 from iotdb_cluster.tables.select.postgres.names import encode_name, truncated_name
 from iotdb_cluster.tables.select.postgres.parser import POSTGRES_GRAMMAR, POSTGRES_OPERATORS
@@ -75,9 +75,9 @@ def _tokens(text: str) -> Iterator[tuple[str, str]]:
             if _STANDARD_OPERATOR.fullmatch(token):  # the signs in 1<-2 belong to the operand
                 token = token[0] + token[1:].rstrip("+-")
             if token not in _OPERATORS:
-                raise unsupported(f"the operator {token}")
+                raise semantic_error(f"the operator {token} is not supported; see docs/postgres-sql.md")
         elif kind == "refused":
-            raise unsupported(f"a literal that starts with {token}")
+            raise semantic_error(f"a literal that starts with {token} is not supported; see docs/postgres-sql.md")
         elif kind == "invalid":
             raise syntax_error(f"syntax error at or near: {shorten(text[position:])}")
         yield kind, token

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
 from sqlglot import exp
 
+from iotdb_cluster.tables.select.arrays.elements import constant_elements
+from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.postgres.arithmetic import FLOAT_RANGE_FAILURE
 from iotdb_cluster.tables.select.postgres.casts import is_number
-from iotdb_cluster.tables.select.postgres.numerics import numeric_operation
+from iotdb_cluster.tables.select.postgres.numerics import numeric_operation, numeric_text, scale_sql
 from iotdb_cluster.tables.select.postgres.rules import (
     PostgresRules,
     converts_implicitly,
@@ -21,7 +25,17 @@ from iotdb_cluster.tables.select.postgres.rules import (
     rules_of,
     shared_type,
 )
-from iotdb_cluster.tables.select.types import DOUBLE, INT16, INT32, INT64, NUMERIC, SQL_TYPES, Type, is_numeric
+from iotdb_cluster.tables.select.types import (
+    DOUBLE,
+    INT16,
+    INT32,
+    INT64,
+    NUMERIC,
+    SQL_TYPES,
+    ArrayType,
+    Type,
+    is_numeric,
+)
 from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, evaluate_once, failure
 
 
@@ -92,8 +106,50 @@ def _abs(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     )
 
 
+def _gcd_or_lcm(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    left, right, _ = compiler.rules.unify([*compiler.arguments(node, 2), constant(0, INT32)], node.name)
+    if left.type not in _BITS:
+        raise unsupported(f"{node.name} of values that are not integers")
+    return computed_value(f"CAST({node.name}({left.sql}, {right.sql}) AS {SQL_TYPES[left.type]})", left.type)
+
+
+def _scale(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node, 1)
+    if not converts_implicitly(value, NUMERIC):
+        raise no_function(node.name, [value])
+    body = f"CASE WHEN regexp_matches(t, '[0-9]') THEN CAST({scale_sql('t')} AS INTEGER) END"
+    return computed_value(bind(body, t=numeric_text(compiler.rules.cast(value, NUMERIC))), INT32)
+
+
+def _threshold_bucket(rules: PostgresRules, value: SqlValue, thresholds: SqlValue) -> SqlValue:
+    """Translate width_bucket with an array of the buckets' lower bounds."""
+    thresholds = (
+        rules.cast(thresholds, ArrayType(NUMERIC if is_numeric(value.type) else value.type))
+        if is_unknown(thresholds)
+        else thresholds
+    )
+    bounds = thresholds.constant
+    if (
+        not isinstance(thresholds.type, ArrayType)
+        or bounds is None
+        or not all(isinstance(bound, int | float | Decimal) and not math.isnan(bound) for bound in bounds)
+        or list(bounds) != sorted(bounds)
+    ):
+        raise unsupported("width_bucket with anything but a sorted array of constant numbers")
+
+    def bucket(x: SqlValue, *lows: SqlValue) -> str:
+        cases = " ".join(f"WHEN {rules.compare('<', x, low).sql} THEN {index}" for index, low in enumerate(lows))
+        return f"CASE {cases} WHEN {x.sql} IS NOT NULL THEN {len(lows)} END"
+
+    return computed_value(
+        evaluate_once(rules.unify([value, *constant_elements(thresholds)], "width_bucket"), bucket), INT32
+    )
+
+
 def _width_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    rules, values = rules_of(compiler), compiler.arguments(node, 4)
+    rules, values = rules_of(compiler), compiler.arguments(node, 2, 4)
+    if len(values) == 2:
+        return _threshold_bucket(rules, *values)
     if not all(map(converts_implicitly, values, (DOUBLE, DOUBLE, DOUBLE, INT32))):
         raise no_function(node.name, values)
     is_exact = is_numeric(shared_type([value.type for value in values if not is_unknown(value)] or [DOUBLE]))
@@ -145,6 +201,9 @@ def bitwise_not(compiler: SqlCompiler, node: exp.BitwiseNot) -> SqlValue:
 
 MATH_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
     **dict.fromkeys((*_UNARY, *_BINARY, *_NUMERIC_UNARY, *_NUMERIC_BINARY, *_ALIASES), _call),
+    "gcd": _gcd_or_lcm,
+    "lcm": _gcd_or_lcm,
+    "scale": _scale,
     "abs": _abs,
     "mod": lambda compiler, node: compiler.rules.arithmetic("%", *compiler.arguments(node, 2)),
     "width_bucket": _width_bucket,

@@ -19,6 +19,7 @@ _ENCODED = re.compile("\0([0-9a-f]{6})", re.IGNORECASE)
 _FUNCTION_LIKE: dict[type, str] = {
     exp.Extract: "extract",
     exp.StrPosition: "position",
+    exp.Overlaps: "overlaps",
     exp.Exists: "exists",
     exp.Array: "array",
     exp.AtTimeZone: "timezone",
@@ -59,6 +60,27 @@ def column_label(node: exp.Expr) -> str:
     return _label(node)[0]
 
 
+def _first_column(source: exp.Expr) -> str:
+    """Return the name of the first column of an item of FROM."""
+    if source.alias_column_names:
+        return source.alias_column_names[0]
+    if not isinstance(source, exp.Table):
+        return column_label(source)
+    if isinstance(source.this, exp.Anonymous):
+        return source.alias or source.this.name
+    enclosing: exp.Expr = source
+    while (parent := enclosing.parent) is not None:
+        if isinstance(parent, exp.With):
+            ctes = parent.expressions[: enclosing.index]
+        else:
+            ctes = parent.ctes if isinstance(parent, exp.Query) and not isinstance(enclosing, exp.With) else []
+        for cte in ctes:
+            if cte.alias == source.name:
+                return next(iter(cte.alias_column_names), None) or column_label(cte.this)
+        enclosing = parent
+    return "time"
+
+
 def _label(node: exp.Expr | None) -> tuple[str, bool]:
     """Return an expression's name, and whether an enclosing cast or CASE keeps it."""
     while isinstance(node, _TRANSPARENT):
@@ -67,7 +89,7 @@ def _label(node: exp.Expr | None) -> tuple[str, bool]:
         return node.name, True
     if isinstance(node, exp.Select) and node.expressions:
         if node.expressions[0].is_star and (source := node.args.get("from_")):
-            return _label(source.this)
+            return _first_column(source.this), True
         return node.expressions[0].alias or column_label(node.expressions[0]), True
     if isinstance(node, exp.Values):
         return "column1", True

@@ -17,7 +17,13 @@ from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
 from iotdb_cluster.tables.select.constants import LITERAL_CHARS_MAX, integer_literal, literal_of
 from iotdb_cluster.tables.select.errors import shorten, unsupported
-from iotdb_cluster.tables.select.expressions import COMMON_NODES, SqlCompiler, call_function, visible_fields
+from iotdb_cluster.tables.select.expressions import (
+    COMMON_NODES,
+    COMPARISONS,
+    SqlCompiler,
+    call_function,
+    visible_fields,
+)
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.operators import any_of, between
 from iotdb_cluster.tables.select.parser import Conversion, UnaryPlus, operands, unsupported_node
@@ -30,6 +36,7 @@ from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, 
 from iotdb_cluster.tables.select.postgres.strings import concatenate
 from iotdb_cluster.tables.select.postgres.text_input import parse_input
 from iotdb_cluster.tables.select.postgres.type_names import sql_name, type_of_name, type_of_oid
+from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     DOUBLE,
@@ -49,6 +56,7 @@ from iotdb_cluster.tables.select.values import (
     NULL,
     SqlValue,
     bind,
+    check_comparable,
     comparison_key,
     computed_value,
     constant,
@@ -57,6 +65,8 @@ from iotdb_cluster.tables.select.values import (
 )
 
 PARAMETERS_MAX = 65_535
+GUARD_CHARS_MAX = 500  # length of a condition that may be repeated to protect a later operand
+_BOUNDED = (*COMPARISONS, exp.Between)
 _RELATIVE_DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
 
@@ -115,6 +125,14 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
         letter = compiler.value(node.this)  # catalog queries compare with 'f'::char; one letter needs no padding
         if letter.is_untyped and len(letter.constant) == 1 and letter.constant.isalpha():
             return constant(letter.constant, STRING)
+    if (
+        name in ("timestamptz", "timestamp", "date")
+        and isinstance(node.parent, _BOUNDED)
+        and isinstance(node.this, exp.Literal)
+    ):
+        bound = compiler.value(node.this)
+        if bound.constant in ("infinity", "-infinity") and node.arg_key != "this":
+            return bound  # left untyped, which is how the comparison recognizes it
     if name == "interval" and not modifiers and (multiple := _counted_interval(compiler, node.this)) is not None:
         return multiple
     value, target, rules = compiler.value(node.this), type_of_name(name), rules_of(compiler)
@@ -131,14 +149,23 @@ def _counted_interval(compiler: SqlCompiler, node: exp.Expr) -> SqlValue | None:
         return None
     count = compiler.value(parts[0])
     if fixed_scale(count.type) != 0:
-        raise unsupported("an interval from text that is not a constant (multiply an interval by the number)")
+        return rules.cast(concatenate(compiler, count, compiler.value(parts[1])), INTERVAL)
     return rules.arithmetic("*", rules.cast(constant(f"1{unit.text[1:-1]}", STRING), INTERVAL), count)
 
 
 def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
+    if enclosing_call(node) == "count" and (row := whole_row(compiler, node)) is not None:
+        return row.witness
+    if node.catalog:
+        compiler.workspace.check_database(node.catalog)
+        node = node.copy()
+        node.set("catalog", None)
     try:
         return compiler.scope.resolve(node).value
     except CallerError as error:
+        for field in () if node.table else visible_fields(compiler.scope):
+            if field.is_whole_row and field.qualifier == (node.name,):
+                return field.value
         tables = {field.qualifier[-1] for field in visible_fields(compiler.scope) if field.qualifier}
         if node.table and node.table not in tables:
             raise semantic_error(f'missing FROM-clause entry for table "{shorten(node.table)}"', "42P01") from None
@@ -162,10 +189,6 @@ def _counted_row(compiler: SqlCompiler, node: exp.Tuple) -> SqlValue:
 def _random(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate random(). The unique column name in its comment keeps it from being pushed down or merged."""
     compiler.arguments(node, 0)
-    if node.find_ancestor(exp.CTE):
-        names = [table.name for table in node.root().find_all(exp.Table)]
-        if any(names.count(cte.alias) > 1 for cte in node.root().find_all(exp.CTE)):
-            raise unsupported("random() in WITH, if one of its queries is used twice,")
     return computed_value(f"random() /* {compiler.workspace.new_column(DOUBLE).sql} */", DOUBLE)
 
 
@@ -178,6 +201,8 @@ def _plus(compiler: SqlCompiler, node: UnaryPlus) -> SqlValue:
 
 def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
     """Translate IN. If several candidates have no columns, they first get a type in common with the value."""
+    if len(node.expressions) == 1 and isinstance(rows := node.expressions[0], exp.Values):
+        return compiler.rules.quantified("=", False, compiler.value(node.this), *compiler.single_column(rows))
     if len(node.expressions) < 2:
         return COMMON_NODES[exp.In](compiler, node)
     rules, value = rules_of(compiler), compiler.value(node.this)
@@ -198,6 +223,26 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     return computed_value(
         evaluate_once([compiler.value(node.args[part]) for part in ("this", "low", "high")], either), BOOLEAN
     )
+
+
+def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
+    """Translate AND or OR so that, as in `n = 0 OR 10 / n > 1`, an operand guards the divisions and casts after it.
+
+    DuckDB does this by itself only for conditions, and not for boolean values.
+    """
+    parts = operands(node, type(node))
+    is_condition = isinstance(node.find_ancestor(exp.Where, exp.Join, exp.Select), exp.Where | exp.Join)
+    if is_condition or not any(part.find(exp.Div, exp.Mod, Conversion) for part in parts[1:]):
+        return COMMON_NODES[type(node)](compiler, node)
+    combine, decisive = (any_of, "true") if isinstance(node, exp.Or) else (operators.all_of, "false")
+    tests = [compiler.rules.condition(compiler.value(part), node.key.upper()) for part in parts]
+    guarded = tests[:1]
+    for index, test in enumerate(tests[1:], 1):
+        guard = combine(tests[:index]).sql
+        if len(guard) > GUARD_CHARS_MAX or "random()" in guard:
+            break
+        guarded.append(computed_value(f"if({guard} = {decisive}, {decisive}, {test.sql})", BOOLEAN))
+    return combine([*guarded, *tests[len(guarded) :]])
 
 
 def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:
@@ -223,6 +268,7 @@ def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 def _greatest_or_least(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate greatest or least. Of equal numerics, such as 0.0 and 0, the first one is returned."""
     values = compiler.rules.unify(compiler.arguments(node), node.name.upper())
+    check_comparable(*(value.type for value in values))
     if not values or values[0].type is not NUMERIC:
         return call_function(compiler, FUNCTIONS[node.name], values)
     extreme = comparison_key("list_min(l)" if node.name == "least" else "list_max(l)", NUMERIC)
@@ -269,5 +315,7 @@ POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     Conversion: _conversion,
     exp.In: _in,
     exp.Between: _between,
+    exp.And: _connective,
+    exp.Or: _connective,
     exp.Collate: _collate,
 }

@@ -22,8 +22,25 @@ from iotdb_cluster.tables.select.parser import (
     UnaryPlus,
 )
 
+_JSON_OPERATORS = ("->", "->>", "#>", "#>>", "?")
 POSTGRES_OPERATORS = frozenset(
-    (*QueryParser.OPERATORS, "&", "|", "#", "<<", ">>", "@>", "<@", "&&", "^@", "~~", "~~*", "!~~", "!~~*")
+    (
+        *QueryParser.OPERATORS,
+        "&",
+        "|",
+        "#",
+        "<<",
+        ">>",
+        "@>",
+        "<@",
+        "&&",
+        "^@",
+        "~~",
+        "~~*",
+        "!~~",
+        "!~~*",
+        *_JSON_OPERATORS,
+    )
 )
 
 _KEYWORD_FUNCTIONS = (
@@ -66,6 +83,7 @@ class _Tokenizer(QueryTokenizer):
         **{symbol: OPERATOR_TOKEN for symbol in POSTGRES_OPERATORS if len(symbol) > 1},
         "ISNULL": TokenType.ISNULL,
         "NOTNULL": TokenType.NOTNULL,
+        "OVERLAPS": TokenType.OVERLAPS,
         "SIMILAR TO": TokenType.SIMILAR_TO,
     }
 
@@ -78,7 +96,7 @@ class PostgresParser(QueryParser):
     INTERVAL_UNITS: ClassVar = frozenset(INTERVAL_FIELDS)
     FUNCTION_PARSERS: ClassVar = {
         name: parse for name, parse in QueryParser.FUNCTION_PARSERS.items() if name != "TRY_CAST"
-    }
+    } | {"OVERLAY": lambda self: self.closed(self.overlay())}
 
     def operand(self, *args: Any, **options: Any) -> exp.Expr | None:
         if self._match_text_seq("PG_CATALOG", ".") and self._next.token_type not in (
@@ -86,6 +104,9 @@ class PostgresParser(QueryParser):
             TokenType.STRING,
         ):
             self._retreat(self._index - 2)
+        if self._curr.token_type is TokenType.ROW and self._next.token_type is TokenType.L_PAREN:
+            self._advance()
+            return self.expression(exp.Tuple(expressions=self._parse_wrapped_csv(self._parse_disjunction)))
         if self._curr.token_type is TokenType.VAR and self._is_typed_literal():
             conversion = self.converted(exp.Null())
             conversion.set("this", self._required(self._parse_string()))
@@ -141,6 +162,19 @@ class PostgresParser(QueryParser):
             one = Conversion(this=exp.true(), to="int4")  # a literal would be taken for a placeholder
             call.set("expressions", [*call.expressions, one, self._required(self._parse_bitwise())])
         return call
+
+    def overlay(self) -> exp.Anonymous:
+        arguments = self._parse_csv(self._parse_bitwise)
+        for keyword in ("PLACING", "FROM", "FOR"):
+            if not self._match_text_seq(keyword):
+                break
+            arguments.append(self._required(self._parse_bitwise()))
+        return exp.Anonymous(this="overlay", expressions=arguments)
+
+    def _parse_table(self, *args: Any, **options: Any) -> exp.Expr | None:
+        if self._is_word("ONLY"):  # no table has children
+            self._advance()
+        return super()._parse_table(*args, **options)
 
     def _parse_null(self) -> exp.Expr | None:
         is_unknown = self._prev.token_type in (TokenType.IS, TokenType.NOT) and self._match_text_seq("UNKNOWN")

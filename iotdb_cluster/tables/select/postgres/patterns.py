@@ -10,6 +10,9 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.arrays.elements import ELEMENT_BYTES, with_reservation
+from iotdb_cluster.tables.select.arrays.expansion import array_rows
+from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.operators import all_of, any_of, like
@@ -158,10 +161,19 @@ def _regexp_match(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     )
 
 
+def _regexp_split(rules: TypeRules, *values: SqlValue) -> SqlValue:
+    text, pattern, *flags = _strings(rules, "regexp_split_to_array", *values)
+    regex = text_sql(_extracting_regex(pattern, "g" + _flags(flags, "i")).text)
+    # DuckDB's own split would match ^ again after each separator. Text in PostgreSQL has no zero bytes.
+    parts = f"string_split(regexp_replace(s, {regex}, chr(0), 'g'), chr(0))"
+    return computed_value(bind(with_reservation(f"{ELEMENT_BYTES} * strlen(s)", parts), s=text.sql), ArrayType(STRING))
+
+
 def _regexp_replace(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     text, pattern, replacement, *options = _arguments(compiler, node, 3, 4)
     flags = _flags(options, "gi")
-    regex = _extracting_regex(pattern, flags)
+    # Empty matches have no effect if they are replaced with nothing.
+    regex = _extracting_regex(pattern, flags if replacement.constant else flags.replace("g", ""))
 
     def reference(escape: re.Match[str]) -> str:
         if escape[1].isdigit():
@@ -182,7 +194,11 @@ PATTERN_OPERATORS = {
     **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
     **{symbol: partial(_like, symbol) for symbol in ("~~", "~~*", "!~~", "!~~*")},
 }
-PATTERN_CALLS = {
+PATTERN_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    "regexp_split_to_array": lambda compiler, node: _regexp_split(compiler.rules, *compiler.arguments(node, 2, 3)),
+    "regexp_split_to_table": SetFunction(
+        lambda workspace, *values: array_rows(workspace, _regexp_split(workspace.rules, *values)), (2, 3)
+    ),
     "regexp_like": _regexp_like,
     "regexp_substr": _regexp_substr,
     "regexp_count": _regexp_count,

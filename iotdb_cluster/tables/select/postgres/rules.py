@@ -40,6 +40,7 @@ from iotdb_cluster.tables.select.types import (
     INSTANTS,
     INT16,
     INTERVAL,
+    JSONB,
     LOCAL_TIMESTAMP,
     MICRO_TIMESTAMP,
     NUMERIC,
@@ -55,7 +56,7 @@ from iotdb_cluster.tables.select.types import (
     Type,
     is_numeric,
 )
-from iotdb_cluster.tables.select.values import SqlValue, comparison_key, computed_value, constant
+from iotdb_cluster.tables.select.values import SqlValue, check_comparable, comparison_key, computed_value, constant
 
 # Within each of these, a type converts implicitly to all that follow it.
 _LADDERS: tuple[tuple[Type, ...], ...] = (
@@ -68,7 +69,7 @@ _LADDERS: tuple[tuple[Type, ...], ...] = (
 # Families of PostgreSQL's functions. Those that the dialect lacks are reported as unsupported, not as misspelled.
 _MISSING_FUNCTIONS = re.compile(
     r".*(json|xml|range|uuid).*|(array|bit|convert|generate|get|justify|make|pg|regexp|regr|set|string|to|ts)_.*|sha\d+"
-    r"|a?(sin|cos|tan|cot)d?|random.*|decode|overlay|normalize|factorial|gcd|lcm|(min_)?scale|row|current_time|point"
+    r"|a?(sin|cos|tan|cot)d?|random.*|normalize|factorial|min_scale|current_time|point"
 )
 _SAMPLES: dict[Type, str] = {
     **dict.fromkeys(DATE_TIMES, "2000-01-01"),
@@ -171,6 +172,7 @@ class PostgresRules(TypeRules):
         kind = number_type(left.type, right.type)
         if kind is None:
             raise no_operator(context if context in MIRRORED else "=", left, right)
+        check_comparable(kind)
         scales = [scale for value in (left, right) if (scale := fixed_scale(value.type)) is not None]
         if kind is NUMERIC and len(scales) == 2:
             kind = DecimalType(max(scales))
@@ -227,6 +229,8 @@ class PostgresRules(TypeRules):
     def arithmetic(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         if is_unknown(left) and is_unknown(right):
             raise semantic_error(f"operator is not unique: unknown {symbol} unknown", "42725")
+        if left.type is JSONB:
+            raise unsupported(f"the operator {symbol} of jsonb")
         if left.type in TEMPORAL_TYPES or right.type in TEMPORAL_TYPES:
             return time_arithmetic(self, symbol, left, right)
         left, right = self.typed_operands(left, right)

@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFuncti
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler, call_function
 from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.postgres.bytea import BYTEA_FUNCTIONS
 from iotdb_cluster.tables.select.postgres.patterns import matching_substring
 from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
 from iotdb_cluster.tables.select.rules import TypeRules
@@ -22,7 +23,7 @@ from iotdb_cluster.tables.select.string_functions import (
     limit_growth,
     string_parameter,
 )
-from iotdb_cluster.tables.select.types import BLOB, BOOLEAN, INT32, INTEGERS, STRING, STRING_TYPES
+from iotdb_cluster.tables.select.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
 from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, failure
 
 _BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
@@ -44,8 +45,8 @@ def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
 
 def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlValue:
     """Translate || for operands that are not arrays."""
-    if BLOB in (left.type, right.type):
-        raise unsupported("|| with bytea")
+    if {BLOB, JSONB} & {left.type, right.type}:
+        raise unsupported("|| with bytea or jsonb")
     if not (converts_implicitly(left, STRING) or converts_implicitly(right, STRING)):
         raise no_operator("||", left, right)
     strings = [compiler.rules.cast(value, STRING) for value in (left, right)]
@@ -76,6 +77,16 @@ def _substring(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return matching_substring(compiler.rules, *values)
 
 
+def _overlay(call: SqlCall) -> str:
+    text, inserted, start, length = (*call.sql, f"length({call.sql[1]})")[:4]
+    result = (
+        f"left({text}, {start} - 1) || {inserted} || substr({text}, if({start} + {length} < 1, 1, {start} + {length}))"
+    )
+    invalid = failure("the start of overlay must be positive", sqlstate="22011")
+    checked = f"if({start} < 1 AND {result} IS NOT NULL, {invalid}, {result})"
+    return limit_growth("overlay", f"least(strlen({text}), strlen({inserted}) - least({length}, 0))", checked)
+
+
 def _upper(call: SqlCall) -> str:
     """Return SQL for upper that leaves ß unchanged."""
     text, sharp_s = call.sql[0], "chr(223)"
@@ -101,28 +112,31 @@ def _to_hex(call: SqlCall) -> str:
     return f"lower(right(hex(CAST({call.sql[0]} AS BIGINT)), {8 if call.values[0].type is INT32 else 16}))"
 
 
-def _encode(call: SqlCall) -> str:
-    data, encoding = call.values
-    if encoding.constant == "base64":
-        return rf"regexp_replace(base64({data.sql}), '.{{75}}[^=]', '\0' || chr(10), 'g')"
-    if encoding.constant != "hex" and not encoding.placeholder:
-        raise unsupported("an encoding other than 'hex' and 'base64'")
-    return f"lower(hex({data.sql}))"
-
-
 _function = partial(TableSqlFunction, description="", example="")
 _OWN = (
     replace(FUNCTIONS["upper"], build=_upper, repeats=True),
     _function("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
     _function("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
     _function("chr", (Parameter("code", (INT32,)),), STRING, _chr, fallible=True, repeats=True),
+    _function(
+        "overlay",
+        (
+            string_parameter("s"),
+            string_parameter("new"),
+            Parameter("start", (INT32,)),
+            Parameter("length", (INT32,), optional=True),
+        ),
+        STRING,
+        _overlay,
+        fallible=True,
+        repeats=True,
+    ),
     _function("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex),
-    _function("encode", (Parameter("data", (BLOB,)), string_parameter("format")), STRING, _encode),
 )
 POSTGRES_STRING_FUNCTIONS = {
     **{name: FUNCTIONS[name] for name in ("length", "lower", "replace", "strpos", "starts_with")},
     **dict.fromkeys(("char_length", "character_length"), FUNCTIONS["length"]),
-    **{function.name: function for function in (*STRING_FUNCTIONS, *_OWN)},
+    **{function.name: function for function in (*STRING_FUNCTIONS, *BYTEA_FUNCTIONS, *_OWN)},
     **{name: replace(FUNCTIONS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")},
     "btrim": replace(FUNCTIONS["trim"], build=partial(_trim, "trim")),
 }

@@ -121,3 +121,73 @@ SELECT 1 UNION SELECT 1, 2
 SELECT 1 +
 SELECT 'a' ~ '('
 SELECT $1
+
+-- Numerics of varying scale
+SELECT i, concat_ws(' ', x::numeric + y::numeric, y::numeric - 1.50, x::numeric * y::numeric, y::numeric / x::numeric, i % x::numeric) FROM (SELECT i, sin(i) * 10 ^ (i % 31 - 14) AS x, round(cos(3 * i) * 10 ^ (i % 7)) / 10 ^ (i % 5) AS y FROM generate_series(1, 1000) i) s ORDER BY 1
+SELECT i, concat_ws(' ', round(x::numeric, 9), round(y::numeric, 2), round(y::real::numeric, 1), trunc(x::numeric, 2), floor(x::numeric), y::numeric(9, 2)) FROM (SELECT i, sin(i) * 10 ^ (i % 31 - 14) AS x, round(cos(3 * i) * 10 ^ (i % 7)) / 10 ^ (i % 5) AS y FROM generate_series(1, 1000) i) s ORDER BY 1
+SELECT i, concat_ws(' ', rank() OVER (ORDER BY x::numeric), y::numeric >= -1, sum(x::numeric) OVER (PARTITION BY i % 31)) FROM (SELECT i, sin(i) * 10 ^ (i % 31 - 14) AS x, round(cos(3 * i) * 10 ^ (i % 7)) / 10 ^ (i % 5) AS y FROM generate_series(1, 1000) i) s ORDER BY 1
+SELECT round(level::numeric, 1), floor(n / 3.0), count(*) FROM readings GROUP BY level::numeric, n / 3.0 ORDER BY 1, 2, 3
+SELECT n / 3.0, n / 3.0 + 1, grouping(n / 3.0 + 1) FROM readings GROUP BY ROLLUP (2, 1) ORDER BY 1, 2, 3
+
+-- WITH
+WITH RECURSIVE t(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM t) SELECT * FROM t LIMIT 4
+WITH RECURSIVE t(i, x, s) AS (SELECT 1, 1.0, 'a' UNION ALL SELECT i + 1, x * 1.5, s || i FROM t WHERE i < 5) SELECT * FROM t a JOIN t b USING (i) ORDER BY 1
+WITH RECURSIVE t AS (SELECT 1 AS i UNION SELECT (i + 2) % 5 FROM t) SELECT t.i FROM t ORDER BY 1
+WITH RECURSIVE d AS (SELECT min(time) AS t FROM readings UNION ALL SELECT t + interval '1 month' FROM d WHERE t < '2024-09-01') SELECT * FROM d ORDER BY 1
+WITH RECURSIVE e AS (SELECT id, coalesce(power, 0) AS mean FROM readings WHERE id = 0 UNION ALL SELECT r.id, 0.5 * e.mean + coalesce(r.power, 0) FROM e JOIN readings r ON r.id = e.id + 1 WHERE r.id < 9) SELECT * FROM e ORDER BY 1
+WITH RECURSIVE t AS ((SELECT min(site) s FROM readings) UNION ALL SELECT (SELECT min(site) FROM readings WHERE site > s) FROM t WHERE s IS NOT NULL) SELECT * FROM t ORDER BY 1
+WITH RECURSIVE t(i, p) AS (SELECT 1, ARRAY[1] UNION ALL SELECT i + 1, p || i FROM t WHERE NOT 3 = ANY(p)) SELECT * FROM t ORDER BY 1
+WITH RECURSIVE t(i) AS (SELECT 1 UNION ALL SELECT i + 0.5 FROM t) SELECT * FROM t ORDER BY 1
+WITH RECURSIVE t(i) AS (SELECT i FROM t) SELECT * FROM t ORDER BY 1
+WITH t AS (SELECT random() r), u AS (SELECT * FROM t) SELECT a.r = b.r FROM u a, u b ORDER BY 1
+WITH t AS (SELECT site, sum(level / 7) s, max(n) FROM readings GROUP BY 1) SELECT site FROM t WHERE s = (SELECT max(s) FROM t) ORDER BY 1
+WITH t AS (SELECT * FROM readings LIMIT 5) SELECT count(*) FROM t a JOIN t b USING (id) ORDER BY 1
+WITH t AS (SELECT id, n, note, rank() OVER (ORDER BY id) r FROM readings) SELECT a.n / 3.0, b.note FROM t a JOIN t b ON a.r = b.r + 1 ORDER BY a.r DESC
+WITH t AS (SELECT site, count(*) c FROM readings GROUP BY 1) SELECT * FROM t WHERE site = 'north' UNION ALL SELECT 'all', sum(c) FROM t ORDER BY 2
+
+-- JSON
+SELECT json_agg(x), count(x), json_agg(ARRAY[a]) FROM unnest(ARRAY[1, NULL]) x(a)
+SELECT id, row_to_json(readings) FROM readings ORDER BY 1
+SELECT id, to_jsonb(readings.*) FROM readings ORDER BY 1
+SELECT id, json_build_object('n', n, id, ARRAY[note], 'x', json_build_array(odd, NULL, time - seen, seen::timestamp)), jsonb_build_object('bb', 1.50, 'c', due), json_build_array(), json_build_object() FROM readings ORDER BY 1
+SELECT id, to_json(note) #>> '{}', (to_jsonb(ARRAY[1.5, 2, id]) -> n)::int, (json_build_object('a', level)::text::jsonb ->> 'a')::float8 FROM readings ORDER BY 1
+SELECT id, note::json FROM readings ORDER BY 1
+SELECT site, json_agg(note ORDER BY id), jsonb_agg(DISTINCT n), json_object_agg(id, ok ORDER BY id), json_agg(n) FILTER (WHERE false) FROM readings GROUP BY 1 ORDER BY 1
+SELECT site, coalesce(json_agg(json_build_object('t', time) ORDER BY id) FILTER (WHERE n > 18), '[]'), jsonb_object_agg(meter, n ORDER BY id) FILTER (WHERE meter IS NOT NULL) FROM readings GROUP BY 1 ORDER BY 1
+SELECT json_agg(t) FROM (SELECT code AS "Code", message FROM events ORDER BY event_id) t
+SELECT json_agg(e ORDER BY id) FROM readings r LEFT JOIN events e USING (time)
+SELECT j -> 'a', j ->> 'a', j -> -1, j ->> 0, j #> '{b,1}', j #>> '{}', json_typeof(j), json_extract_path_text(j, 'b', '0'), b, b -> 0, b #> '{0}', b ? 'a', b @> '"a"', '{"b": [{}]}' <@ b, b @> '[1]' FROM (VALUES (' {"a":1, "b":["\u00e4\n", { "c" :1e2}], "\u0061":1.50} '), ('["a", true, null]'), ('"a"'), ('-0.0'), ('null'), ('{}'), ('[1.0 ]'), (NULL)) v(t), LATERAL (SELECT t::json j, t::jsonb b) c ORDER BY t
+SELECT e, e.value ->> 'a', jsonb_array_length('[1, []]') FROM jsonb_array_elements('[{"a": "x\"y"}, null, "NULL"]') e
+SELECT id, t, k FROM readings, json_array_elements_text(json_build_array(note, n)) t, json_object_keys(json_build_object(id, 1, 'a b', 2)) k WHERE id < 20 ORDER BY 1, 2, 3
+SELECT to_jsonb(site) ->> 0, count(*) FROM readings WHERE to_json(n) #>> '{}' <> '1' GROUP BY 1 ORDER BY 1
+SELECT $1::jsonb -> $2, $1::jsonb @> $3 USING: {"a":1},a,{}
+SELECT '"1"'::jsonb::int
+SELECT '[NaN]'::json
+SELECT json_array_length('{}')
+
+-- Ties, frames, rows and less common functions
+SELECT code, (WITH RECURSIVE t(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM t WHERE i < code) SELECT sum(i) FROM t) FROM events ORDER BY 1
+SELECT n FROM readings ORDER BY n OFFSET 2 FETCH FIRST 7 ROWS WITH TIES
+SELECT count(*) FROM readings GROUP BY n ORDER BY 1 FETCH FIRST ROW WITH TIES
+SELECT rank() OVER (ORDER BY n) / 2.0 FROM readings ORDER BY 1 DESC FETCH FIRST 2 ROWS WITH TIES
+SELECT n FROM readings UNION ALL SELECT code FROM events ORDER BY 1 FETCH FIRST 2 ROWS WITH TIES
+SELECT count(e), count(e.*), count(r.*) FROM ONLY readings r LEFT JOIN events e USING (time)
+SELECT (SELECT * FROM (VALUES (1)) v(a)), (SELECT * FROM generate_series(1, 1)), (WITH t AS (SELECT 1 z) SELECT * FROM t)
+SELECT * FROM other.public.events ORDER BY 1
+SELECT id, avg(n) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW), count(*) OVER (ORDER BY n GROUPS 1 PRECEDING EXCLUDE TIES), last_value(n) OVER (ORDER BY n RANGE 2 PRECEDING EXCLUDE GROUP) FROM readings ORDER BY 1
+SELECT id, n = 0 OR 10 / n > 1, ok AND n <> 0 AND 10 % n = 1, EXISTS (SELECT FROM events WHERE code = n) FROM readings ORDER BY 1
+SELECT id, n IN (VALUES (1), (2)), (n, ok) IN (VALUES (1, true), (2, NULL)), ROW(n, ok) IS DISTINCT FROM ROW(NULL, true) FROM readings ORDER BY 1
+SELECT id, (time, seen) OVERLAPS (due, date '2025-04-01'), (seen, n * interval '1 day') OVERLAPS (time, time), (due, due + n) OVERLAPS ('2025-01-31', '2025-03-01'), (due, seen) OVERLAPS (due, time) FROM readings ORDER BY 1
+SELECT id, time < 'infinity'::timestamptz, isfinite(seen), time < current_timestamp(0), extract(microseconds FROM localtimestamp(0)) % 1000000 FROM readings ORDER BY 1
+SELECT id, overlay(note PLACING site FROM abs(n) + 1), overlay(note PLACING 'x' FROM 2 FOR n), trim(note || chr(160)) FROM readings ORDER BY 1
+SELECT id, decode(encode(raw, 'base64'), 'base64'), decode(encode(raw, 'hex'), 'hex'), convert_from(convert_to(note, 'UTF8'), 'utf8'), get_byte(sha256(raw), abs(n)) FROM readings ORDER BY 1
+SELECT id, convert_from(raw, 'UTF8') FROM readings ORDER BY 1
+SELECT id, get_byte(raw, 2) FROM readings ORDER BY 1
+SELECT id, decode(note, 'hex') FROM readings ORDER BY 1
+SELECT id, gcd(n, total), lcm(n, -4), scale(odd::numeric), width_bucket(odd, ARRAY[0, 2.5, 10]), width_bucket(n, '{1,1,5}') FROM readings ORDER BY 1
+SELECT id, regexp_split_to_array(note, '[, ]'), regexp_split_to_array(note, '^.'), regexp_replace(note, '[^0-9]*', '', 'g') FROM readings ORDER BY 1
+SELECT id, to_char(seen, 'FMHH24:MI')::time, (level || ' days')::interval, (time - seen)::text::interval FROM readings ORDER BY 1
+SELECT id, (total * 7.0)::real, (level * 1e9)::real, (total / 8.0)::real::text, (id * 12371.125)::real::text, odd::real FROM readings ORDER BY 1
+SELECT site, bit_and(n), bit_or(total) FILTER (WHERE ok), bit_xor(n::smallint) FROM readings GROUP BY 1 ORDER BY 1
+SELECT id, regexp_split_to_table(note, ',') FROM readings ORDER BY 1, 2
+SELECT array_agg(10 / n ORDER BY id) FILTER (WHERE n <> 0), string_agg(DISTINCT (10 / n)::text, ',' ORDER BY (10 / n)::text DESC) FILTER (WHERE n <> 0) FROM readings

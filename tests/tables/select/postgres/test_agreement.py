@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from psycopg.types.json import Jsonb
 
 from tests.tables.select.postgres.agree import Verdict, compare, loaded_servers, run, set_zone
 from tests.tables.select.postgres.analyst_queries import QUERIES
@@ -44,6 +45,21 @@ def test_time_functions_and_analytic_clauses_give_the_same_rows(servers):
     assert [f"{text}: {why}" for text, (verdict, why) in outcomes.items() if verdict is not Verdict.SAME_ROWS] == []
 
 
+def test_reals_are_printed_with_the_same_digits(servers):
+    query = GeneratedQuery(
+        "SELECT x, x::text FROM (SELECT (i * 1.01::float8 ^ i)::real x FROM generate_series(1, 3000) i) s"
+    )
+    expected, actual = (run(server, query).rows for server in servers)
+    assert len(expected) == 3_000
+    assert actual == expected
+
+
+def test_jsonb_has_a_binary_format(servers):
+    assert servers[1].execute("SELECT %b -> 'a', NULL::jsonb", [Jsonb({"a": [1]})], binary=True).fetchall() == [
+        ([1], None)
+    ]
+
+
 @pytest.mark.parametrize("zone", ZONES)
 def test_generated_queries_give_the_same_results(servers, zone):
     set_zone(servers, zone)
@@ -60,13 +76,16 @@ def test_generated_queries_give_the_same_results(servers, zone):
         "SELECT regexp_replace('abc', 'b*', '-', 'g')",
         r"SELECT 'aa' ~ '(a)\1'",
         "SELECT 'a'::char(3)",
-        "SELECT '{}'::jsonb -> 'a'",
-        "SELECT json_agg(n) FROM readings",
+        "SELECT '{}'::jsonb || '[]'",
+        "SELECT '1'::jsonb = '1.0'",
+        "SELECT to_jsonb(n) FROM readings ORDER BY 1",
+        "SELECT count(DISTINCT to_jsonb(n)) FROM readings",
+        "WITH RECURSIVE a AS (SELECT * FROM events), events AS (SELECT 1) SELECT * FROM a",
         "SELECT timestamptz '2025-01-01 10:00 EST'",
         "SELECT 1e2000",
         "SELECT big::numeric * big * big FROM readings",
         "SELECT (SELECT max(r.n)) FROM readings r",
-        "SELECT n FROM readings ORDER BY n FETCH FIRST 1 ROW WITH TIES",
+        "SELECT DISTINCT n FROM readings ORDER BY n FETCH FIRST 1 ROW WITH TIES",
     ],
 )
 def test_valid_queries_that_would_give_another_result_are_refused(servers, text):

@@ -44,6 +44,24 @@ def test_nanosecond_times_compare_as_they_are_shown(db, symbol, micros):
     assert [time.microsecond for (time,) in db.postgres_query(text, precision="ns")[1]] == micros
 
 
+def test_names_may_start_with_the_current_database(db):
+    find_table = db.table
+    db.table = lambda _schema, name: find_table(None, name)
+    assert db.postgres_query("SELECT db.public.t.x FROM db.public.t WHERE k = 'b'")[1] == [(3.0,)]
+
+
+def test_an_aggregating_cte_is_read_once(db):
+    text = "WITH s AS (SELECT k, sum(x) AS v FROM t GROUP BY k) SELECT k FROM s WHERE v = (SELECT max(v) FROM s)"
+    assert db.postgres_query(text)[1] == [("b",)]
+    assert generated_sql(db, text).count("input") == 1
+
+
+def test_common_numeric_arithmetic_does_not_call_python(db, monkeypatch):
+    monkeypatch.delattr("iotdb_cluster.tables.select.engine.calculate_text")
+    text = "SELECT round((x::numeric / 7 + 1) * 1.5, 2), floor(-x::numeric / 2) FROM t WHERE k = 'b'"
+    assert db.postgres_query(text)[1] == [("2.14", "-2")]
+
+
 def test_generated_sql_contains_no_user_text(db):
     text = """SELECT $1 || E'secret' AS "Secret", regexp_replace(k, 'secret', $$secret$$) FROM t secret WHERE k ~ $1"""
     assert "secret" not in generated_sql(db, text, "secret'; --").lower()
@@ -62,6 +80,8 @@ def test_table_sessions_accept_casts_quotes_and_pattern_operators(db):
         "round({}::numeric, 2)",
         "{}::text || k",
         "upper({}::text)",
+        "({} = 0 OR 1 / x > 1)::int",
+        "{}::numeric * x::numeric + 1",
         "nullif({}, 1)",
         "ln({})",
         "width_bucket({}, 0, 9, 3)",

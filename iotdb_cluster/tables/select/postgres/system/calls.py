@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import typing
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,19 +13,17 @@ from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS
 from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG
-from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.arrays.elements import element_type, output_text
 from iotdb_cluster.tables.select.arrays.expansion import RowSet, array_rows
 from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.postgres.numerics import ALL_INTEGERS, WHOLE
+from iotdb_cluster.tables.select.postgres.numerics import WHOLE
 from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, is_unknown, no_function
 from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_name, type_of_oid
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.types import (
-    BOOLEAN,
     INDEXED_ELEMENT,
     INT16,
     INT32,
@@ -93,24 +90,6 @@ def _type_of(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return constant(kind.oid, QueryType.REGTYPE)
 
 
-def _json_object(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    """Translate json_build_object as far as catalog queries need it: for strings, integers and booleans.
-
-    There is no json type, so the result is text.
-    """
-    rules, values = _rules(compiler), compiler.arguments(node)
-    if not rules.system.is_used or any(value.type not in (*STRING_TYPES, *ALL_INTEGERS, BOOLEAN) for value in values):
-        raise unsupported("JSON")
-    if len(values) % 2 or not all(isinstance(key.constant, str) for key in values[::2]):
-        raise semantic_error("json_build_object needs pairs of a constant string and a value")
-    return rules.call(_json_text, values, STRING, strict=False)
-
-
-def _json_text(_catalog: SessionCatalog, *arguments: object) -> str:
-    items = [json.dumps(argument, ensure_ascii=False) for argument in arguments]
-    return "{" + ", ".join(f"{key} : {value}" for key, value in zip(items[::2], items[1::2], strict=True)) + "}"
-
-
 def _expand_array(workspace: Workspace, array: SqlValue) -> RowSet:
     """Translate _pg_expandarray, which pairs each column number `x` of a key with its position `n`."""
     if element_type(array) is not INT16:
@@ -149,7 +128,6 @@ SYSTEM_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
     **dict.fromkeys(SYSTEM_FUNCTIONS, _system_call),
     **dict.fromkeys(("set_config", "pg_sleep", "pg_cancel_backend", "pg_terminate_backend"), _misplaced_call),
     "pg_typeof": _type_of,
-    "json_build_object": _json_object,
     "_pg_expandarray": SetFunction(_expand_array, (1,)),
     "pg_partition_ancestors": SetFunction(_partition_ancestors, (1,)),
 }

@@ -11,9 +11,11 @@ from iotdb_cluster.tables.select.arrays.elements import build_array, reserve_cop
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type
+from iotdb_cluster.tables.select.temporal.intervals import parse_interval
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     INDEXED_ELEMENT,
+    INTERVAL,
     OBJECT_TYPES,
     OID,
     SQL_TYPES,
@@ -55,6 +57,8 @@ class CatalogRules(PostgresRules):
         source = value.type
         if source is None or source == target or (value.placeholder and source in STRING_TYPES):
             return super().cast(value, target)
+        if target is INTERVAL and source in STRING_TYPES and value.constant is None:
+            return self.call(_interval_text, [value], INTERVAL)
         if target in OBJECT_TYPES and source in STRING_TYPES:
             return self.call(OBJECT_CLASSES[postgres_type(target).name].parse, [value], target)
         if source in OBJECT_TYPES and target in STRING_TYPES:
@@ -71,6 +75,11 @@ class CatalogRules(PostgresRules):
         if value.type is INDEXED_ELEMENT:
             raise unsupported("a record in the result")
         return self.cast(value, STRING) if value.type in OBJECT_TYPES else super().output(value)
+
+
+def _interval_text(_catalog: object, text: str) -> str:
+    """Rewrite an interval in a form to which DuckDB gives the same meaning."""
+    return "{} months {} days {} microseconds".format(*parse_interval(text))
 
 
 def _decode(text: str | None, kind: Type) -> str | int | None:

@@ -1,0 +1,65 @@
+"""The functions that build and take apart bytea values."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.string_functions import string_parameter
+from iotdb_cluster.tables.select.types import BLOB, INT32, STRING
+from iotdb_cluster.tables.select.values import SqlValue, bind, failure
+
+_DECODERS = {
+    "hex": ("([0-9a-fA-F]{2})*", "unhex"),
+    "base64": ("([0-9a-zA-Z+/]{4})*([0-9a-zA-Z+/]{2}[0-9a-zA-Z+/=]=)?", "from_base64"),
+}
+
+
+def _format_name(value: SqlValue) -> str:
+    name = "hex" if value.placeholder else str(value.constant).lower()
+    if name not in _DECODERS:
+        raise unsupported("an encoding other than 'hex' and 'base64'")
+    return name
+
+
+def _encode(call: SqlCall) -> str:
+    if _format_name(call.values[1]) == "hex":
+        return f"lower(hex({call.sql[0]}))"
+    return rf"regexp_replace(base64({call.sql[0]}), '.{{75}}[^=]', '\0' || chr(10), 'g')"
+
+
+def _decode(call: SqlCall) -> str:
+    name = _format_name(call.values[1])
+    (pattern, function), invalid = _DECODERS[name], failure(f"invalid {name} data: ", "t", "22023")
+    body = f"if(NOT regexp_full_match(t, '{pattern}'), {invalid}, {function}(t))"
+    return bind(body, t=rf"regexp_replace({call.sql[0]}, '[ \t\n\r]', '', 'g')")
+
+
+def _convert(call: SqlCall) -> str:
+    data, encoding = call.values
+    if str(encoding.constant).upper() not in ("UTF8", "UTF-8") and not encoding.placeholder:
+        raise unsupported("a character encoding other than UTF8")
+    if data.type is not BLOB:
+        return f"encode({data.sql})"
+    text, invalid = f"try(decode({data.sql}))", failure("invalid byte sequence for encoding UTF8", sqlstate="22021")
+    return f"CASE WHEN NOT contains({text}, chr(0)) THEN {text} WHEN {data.sql} IS NOT NULL THEN {invalid} END"
+
+
+def _get_byte(call: SqlCall) -> str:
+    data, index = call.sql
+    outside = failure("the index of get_byte is out of range", sqlstate="2202E")
+    byte = f"CAST('0x' || substr(hex({data}), 2 * {index} + 1, 2) AS INTEGER)"
+    return f"if({data} IS NOT NULL AND {index} NOT BETWEEN 0 AND octet_length({data}) - 1, {outside}, {byte})"
+
+
+_function = partial(TableSqlFunction, description="", example="", fallible=True)
+_DATA, _TEXT, _FORMAT = Parameter("data", (BLOB,)), string_parameter("s"), string_parameter("format")
+BYTEA_FUNCTIONS = (
+    _function("encode", (_DATA, _FORMAT), STRING, _encode, fallible=False),
+    _function("decode", (_TEXT, _FORMAT), BLOB, _decode),
+    _function("convert_to", (_TEXT, _FORMAT), BLOB, _convert),
+    _function("convert_from", (_DATA, _FORMAT), STRING, _convert, repeats=True),
+    _function("get_byte", (_DATA, Parameter("index", (INT32,))), INT32, _get_byte, repeats=True),
+    _function("sha256", (_DATA,), BLOB, "unhex(sha256({0}))"),
+)

@@ -1,0 +1,220 @@
+"""Adds the operators and functions of JSON to the PostgreSQL dialect."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.arrays.elements import build_array, constant_elements, map_elements
+from iotdb_cluster.tables.select.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.tables.select.arrays.functions import ARRAY_AGG, array_to_string, typed_argument
+from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.calls import Parameter
+from iotdb_cluster.tables.select.dialects import SqlDialect
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, is_number
+from iotdb_cluster.tables.select.postgres.json import documents
+from iotdb_cluster.tables.select.postgres.json.rules import JsonRules
+from iotdb_cluster.tables.select.postgres.names import decode_names
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
+from iotdb_cluster.tables.select.postgres.type_names import sql_name
+from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
+from iotdb_cluster.tables.select.rules import TypeRules
+from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    INT32,
+    JSON,
+    JSON_ROW,
+    JSON_TYPES,
+    JSONB,
+    STRING,
+    ArrayType,
+    Type,
+    type_name,
+)
+from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant
+
+_TAKE_ROWS = ("row_to_json", "to_json", "to_jsonb", "json_agg", "jsonb_agg")
+
+
+def _enclose(opening: str, inside: SqlValue, closing: str) -> SqlValue:
+    return computed_value(f"'{opening}' || {inside.sql} || '{closing}'", JSON)
+
+
+def _join(rules: JsonRules, array: SqlValue, comma: str) -> SqlValue:
+    """Return the JSON of an array's elements, with a separator."""
+    items = map_elements(array, partial(_to_json, rules))
+    return array_to_string(rules, items, constant(comma, STRING), constant("null", STRING))
+
+
+def _to_json(rules: JsonRules, value: SqlValue) -> SqlValue:
+    if value.type in (*JSON_TYPES, JSON_ROW):
+        return replace(value, type=JSON)
+    if isinstance(value.type, ArrayType):
+        return _enclose("[", _join(rules, value, ","), "]")
+    text = rules.cast(value, STRING)
+    if value.type is BOOLEAN or is_number(value.type):
+        return computed_value(rf"""regexp_replace({text.sql}, 'NaN|-?Infinity', '"\0"')""", JSON)
+    if value.type in DATE_TIMES:
+        iso = rf"regexp_replace(replace({text.sql}, ' ', 'T'), 'T.*[-+]\d\d$', '\0:00')"
+        return _enclose('"', computed_value(iso, STRING), '"')
+    return rules.apply(documents.quote, JSON, text)
+
+
+def _members(rules: JsonRules, values: Sequence[SqlValue], colon: str = " : ", comma: str = ", ") -> SqlValue:
+    if len(values) % 2 or any(key.type in JSON_TYPES or isinstance(key.type, ArrayType) for key in values[::2]):
+        raise semantic_error("a JSON object needs pairs of a scalar key and a value", "22023")
+    return rules.apply(
+        documents.join_members, JSON, colon, comma, *(_to_json(rules, value) for value in values), strict=False
+    )
+
+
+def _column(of_value: Callable[..., SqlValue], compiler: SqlCompiler, node: exp.Column) -> SqlValue:
+    """Translate a column, or a table's row as the argument of a function that converts it to JSON."""
+    if enclosing_call(node) not in _TAKE_ROWS or (row := whole_row(compiler, node)) is None:
+        return of_value(compiler, node)
+    values = [
+        value for field in row.fields for value in (constant(decode_names(field.label or ""), STRING), field.value)
+    ]
+    document = _enclose("{", _members(typing.cast("JsonRules", compiler.rules), values, ":", ","), "}")
+    return computed_value(f"CASE WHEN {row.witness.sql} IS NOT NULL THEN {document.sql} END", JSON_ROW)
+
+
+def _build_array(rules: JsonRules, *values: SqlValue) -> SqlValue:
+    return _enclose("[", _join(rules, build_array([_to_json(rules, value) for value in values], JSON), ", "), "]")
+
+
+def _build_object(rules: JsonRules, *values: SqlValue) -> SqlValue:
+    return _enclose("{", _members(rules, values), "}")
+
+
+def _construct(
+    build: Callable[..., SqlValue], kind: Type, counts: Sequence[int], compiler: SqlCompiler, node: exp.Anonymous
+) -> SqlValue:
+    return compiler.rules.cast(build(compiler.rules, *compiler.arguments(node, *counts)), kind)
+
+
+def _aggregate(kind: Type, rules: JsonRules, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
+    """Collect values in an array, or pairs of a key and a value in an object."""
+    if len(values) == 2:
+        return rules.cast(_enclose("{ ", _join(rules, apply(ARRAY_AGG, _members(rules, values)), ", "), " }"), kind)
+    if isinstance(values[0].type, ArrayType):  # laid out like a row
+        values = [replace(_to_json(rules, values[0]), type=JSON_ROW)]
+    items = apply(ARRAY_AGG, *values)
+    if values[0].type is JSON_ROW:  # every row but the first starts a new line
+        lines = map_elements(items, lambda row: computed_value(f"chr(10) || ' ' || {row.sql}", JSON))
+        inside = computed_value(f"ltrim({_join(rules, lines, ', ').sql}, chr(10) || ' ')", STRING)
+    else:
+        inside = _join(rules, items, ", ")
+    return rules.cast(_enclose("[", inside, "]"), kind)
+
+
+def _document(rules: TypeRules, value: SqlValue, kind: Type) -> SqlValue:
+    if not converts_implicitly(value, kind):
+        raise semantic_error(
+            f"this operation needs {type_name(kind).lower()}, not {sql_name(value)}: add a cast", "42883"
+        )
+    return rules.cast(value, kind)
+
+
+def _follow_path(rules: JsonRules, document: SqlValue, *path: SqlValue) -> SqlValue:
+    steps = (typed_argument(rules, step, STRING, "a JSON path") for step in path)
+    return rules.apply(documents.follow_path, document.type, document, *steps)
+
+
+def _as_text(rules: JsonRules, document: SqlValue) -> SqlValue:
+    return rules.apply(documents.as_text, STRING, document)
+
+
+def _extract(symbol: str, rules: JsonRules, document: SqlValue, key: SqlValue) -> SqlValue:
+    if document.type not in JSON_TYPES:
+        raise no_operator(symbol, document, key)
+    if symbol[0] == "-":
+        key = typed_argument(rules, key, STRING if converts_implicitly(key, STRING) else INT32, symbol)
+        member = rules.apply(
+            documents.member if document.type is JSON else documents.jsonb_member, document.type, document, key
+        )
+    elif (path := rules.cast(key, ArrayType(STRING))).constant is None:
+        raise unsupported("a JSON path that is not a constant")
+    else:
+        member = _follow_path(rules, document, *constant_elements(path))
+    return _as_text(rules, member) if symbol.endswith(">>") else member
+
+
+def _has_key(rules: JsonRules, document: SqlValue, key: SqlValue) -> SqlValue:
+    arguments = _document(rules, document, JSONB), typed_argument(rules, key, STRING, "?")
+    return rules.apply(documents.has_key, BOOLEAN, *arguments)
+
+
+def _contains(
+    symbol: str, of_arrays: Callable[..., SqlValue], rules: JsonRules, left: SqlValue, right: SqlValue
+) -> SqlValue:
+    if JSONB not in (left.type, right.type):
+        return of_arrays(rules, left, right)
+    sides = (left, right) if symbol == "@>" else (right, left)
+    return rules.apply(documents.contains, BOOLEAN, *(_document(rules, side, JSONB) for side in sides))
+
+
+def _elements(rules: JsonRules, document: SqlValue) -> SqlValue:
+    return rules.apply(documents.elements, ArrayType(document.type), document)
+
+
+def _read(build: Callable[..., SqlValue], kind: Type, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    values = compiler.arguments(node)
+    if not values or (len(values) > 1) != ("path" in node.name):
+        raise no_function(node.name, values)
+    return build(compiler.rules, _document(compiler.rules, values[0], kind), *values[1:])
+
+
+def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, document: SqlValue) -> RowSet:
+    return array_rows(workspace, build(workspace.rules, _document(workspace.rules, document, kind)))
+
+
+# Each of these exists with the prefixes json_ and jsonb_.
+_READERS: dict[str, Callable[..., SqlValue]] = {
+    "typeof": lambda rules, document: rules.apply(documents.kind_of, STRING, document),
+    "array_length": lambda *arguments: computed_value(f"CAST(len({_elements(*arguments).sql}) AS INTEGER)", INT32),
+    "extract_path": _follow_path,
+    "extract_path_text": lambda rules, *values: _as_text(rules, _follow_path(rules, *values)),
+}
+_EXPANSIONS: dict[str, Callable[..., SqlValue]] = {
+    "array_elements": _elements,
+    "array_elements_text": lambda rules, document: map_elements(_elements(rules, document), partial(_as_text, rules)),
+    "object_keys": lambda rules, document: rules.apply(documents.object_keys, ArrayType(STRING), document),
+}
+
+
+def with_json(dialect: SqlDialect) -> SqlDialect:
+    """Return a dialect that also has json and jsonb. It must already have arrays and the system catalog."""
+    calls, functions = dict(dialect.calls), dict(dialect.functions)
+    operators: dict[str, Callable[..., SqlValue]] = dict(dialect.operators)
+    for prefix, kind in (("json", JSON), ("jsonb", JSONB)):
+        calls[f"to_{prefix}"] = partial(_construct, _to_json, kind, (1,))
+        calls[f"{prefix}_build_array"] = partial(_construct, _build_array, kind, ())
+        calls[f"{prefix}_build_object"] = partial(_construct, _build_object, kind, ())
+        calls |= {f"{prefix}_{name}": partial(_read, build, kind) for name, build in _READERS.items()}
+        for name, build in _EXPANSIONS.items():
+            calls[f"{prefix}_{name}"] = SetFunction(
+                partial(_expand, build, kind), (1,), "value" if "elements" in name else ""
+            )
+        for name, count in ((f"{prefix}_agg", 1), (f"{prefix}_object_agg", 2)):
+            functions[name] = replace(
+                ARRAY_AGG,
+                name=name,
+                parameters=(Parameter("x"),) * count,
+                compose=partial(_aggregate, kind),
+                refuses=("DISTINCT", "OVER") if count == 2 else ("OVER",),
+            )
+    calls["row_to_json"] = calls["array_to_json"] = calls["to_json"]
+    operators |= {symbol: partial(_extract, symbol) for symbol in ("->", "->>", "#>", "#>>")}
+    operators |= {symbol: partial(_contains, symbol, operators[symbol]) for symbol in ("@>", "<@")}
+    operators["?"] = _has_key
+    nodes = {**dialect.nodes, exp.Column: partial(_column, dialect.nodes[exp.Column])}
+    return replace(dialect, rules=JsonRules, nodes=nodes, calls=calls, functions=functions, operators=operators)

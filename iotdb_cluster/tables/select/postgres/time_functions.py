@@ -1,0 +1,72 @@
+"""The time functions that only the PostgreSQL dialect has."""
+
+from __future__ import annotations
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, apply_modifiers
+from iotdb_cluster.tables.select.postgres.rules import no_function
+from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS
+from iotdb_cluster.tables.select.types import BOOLEAN, DATE, INT32, INTERVAL, MICRO_TIMESTAMP, TIME_OF_DAY, TIMESTAMP
+from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, evaluate_once
+
+# The periods run from `s` to `e` and from `t` to `f`. Only the end is null if one bound is.
+_OVERLAPS = (
+    "CASE WHEN s > t THEN s < f OR nullif(e IS NULL, true) WHEN s < t THEN t < e OR nullif(f IS NULL, true) "
+    "WHEN e IS NOT NULL AND f IS NOT NULL THEN true END"
+)
+
+
+def overlaps(compiler: SqlCompiler, node: exp.Overlaps) -> SqlValue:
+    """Translate `(start, end or length) OVERLAPS (start, end or length)`."""
+    rules, periods = compiler.rules, (node.this, node.expression)
+    if not all(isinstance(period, exp.Tuple) and len(period.expressions) == 2 for period in periods):
+        raise syntax_error("OVERLAPS needs a pair of values on each side")
+    values = [compiler.value(bound) for period in periods for bound in period.expressions]
+
+    def test(*given: SqlValue) -> str:
+        bounds: list[SqlValue] = []
+        for start, end in (given[:2], given[2:]):
+            bounds += start, rules.arithmetic("+", start, end) if end.type is INTERVAL else end
+        if all(bound.type is DATE or bound.is_untyped for bound in bounds):
+            bounds = [rules.cast(bound, MICRO_TIMESTAMP) for bound in bounds]
+        a, b, c, d = rules.unify(bounds, "OVERLAPS")
+        if a.type not in (*DATE_TIMES, TIME_OF_DAY):
+            raise no_function("overlaps", values)
+        ordered = bind(_OVERLAPS, s="least(a, b)", e=_later("a", "b"), t="least(c, d)", f=_later("c", "d"))
+        return bind(ordered, a=a.sql, b=b.sql, c=c.sql, d=d.sql)
+
+    return computed_value(evaluate_once(values, test), BOOLEAN)
+
+
+def _later(first: str, second: str) -> str:
+    return f"CASE WHEN {first} < {second} THEN {second} WHEN {first} >= {second} THEN {first} END"
+
+
+def _clock(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate a function such as `current_timestamp(0)`, whose argument is a precision."""
+    now, digits = (
+        POSTGRES_TIME_CALLS[node.name](compiler, exp.Anonymous(this=node.name)),
+        compiler.arguments(node, 0, 1),
+    )
+    if not digits:
+        return now
+    if digits[0].type is not INT32 or digits[0].constant is None:
+        raise syntax_error(f"the precision of {node.name} must be an integer")
+    now = compiler.rules.cast(now, MICRO_TIMESTAMP) if now.type is TIMESTAMP else now
+    return apply_modifiers(now, [digits[0].constant])
+
+
+def _is_finite(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node, 1)
+    if value.type not in (*DATE_TIMES, INTERVAL):
+        raise no_function(node.name, [value])
+    return computed_value(f"nullif({value.sql} IS NOT NULL, false)", BOOLEAN)  # no time here can be infinite
+
+
+OTHER_TIME_CALLS = {
+    **dict.fromkeys(("current_timestamp", "localtimestamp", "localtime"), _clock),
+    "isfinite": _is_finite,
+}

@@ -1,0 +1,47 @@
+"""References to the whole row of a table, as in `count(e.*)` and `row_to_json(e)`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions import SqlCompiler, visible_fields
+from iotdb_cluster.tables.select.scopes import RelationField
+from iotdb_cluster.tables.select.types import BOOLEAN
+from iotdb_cluster.tables.select.values import SqlValue, constant
+
+
+class WholeRow(NamedTuple):
+    """The columns of a row. `witness` is null only if an outer join found no row."""
+
+    fields: Sequence[RelationField]
+    witness: SqlValue
+
+
+def enclosing_call(node: exp.Expr) -> str:
+    """Return the name of the function that has a node as its argument, or an empty string."""
+    parent = node.parent.parent if isinstance(node.parent, exp.Order) else node.parent
+    return parent.name if isinstance(parent, exp.Anonymous) else ""
+
+
+def whole_row(compiler: SqlCompiler, node: exp.Column) -> WholeRow | None:
+    """Return the row of the innermost query that a name denotes, or None. A column of that name takes precedence."""
+    if not node.is_star and (node.table or any(field.label == node.name for field in visible_fields(compiler.scope))):
+        return None
+    fields = [field for field in compiler.scope.fields if field.belongs_to((node.table or node.name,))]
+    if not fields or fields[0].is_whole_row:
+        return None
+    names = {field.value.sql for field in fields}
+    for scan in compiler.workspace.scans:
+        if names == scan.columns.keys():
+            for field in fields:
+                if scan.columns[field.value.sql].category is Category.TIME:
+                    return WholeRow(fields, field.value)
+    select = node.parent_select
+    if select is None or any(join.side and join.parent_select is select for join in select.find_all(exp.Join)):
+        raise unsupported("the whole row of a subquery in an outer join")
+    return WholeRow(fields, constant(True, BOOLEAN))
