@@ -16,8 +16,18 @@ from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, i
 from iotdb_cluster.tables.select.scopes import Relation, Workspace
 from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
 from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
-from iotdb_cluster.tables.select.types import DOUBLE, FLOATS, INT64, INTEGERS, SQL_TYPES, STRING, Type, client_type
-from iotdb_cluster.tables.select.values import SqlValue, column_value
+from iotdb_cluster.tables.select.types import (
+    BOOLEAN,
+    DOUBLE,
+    FLOATS,
+    INT64,
+    INTEGERS,
+    SQL_TYPES,
+    STRING,
+    Type,
+    client_type,
+)
+from iotdb_cluster.tables.select.values import SqlValue, column_value, names_in, substitute
 
 PARTIAL_COLUMNS_MAX = 256
 _MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_pop", "corr")
@@ -90,9 +100,7 @@ class _Splitter:
         if aggregate.pick is not None:
             return self._pick(aggregate.pick, call)
         if call.distinct or name == "approx_count_distinct":
-            keys = [SqlValue(f"({call.apply_filter(value.sql)})", value.type) for value in call.values]
-            columns = [column_value(self.key(key), key.type) for key in keys]
-            return function.translate(replace(call, values=columns, filter="")).sql
+            return function.translate(self._over_keys(call, keeps_nulls=name == "array_agg")).sql
         if name in ("count", "count_if"):
             return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
         if name == "exact_sum":
@@ -107,6 +115,18 @@ class _Splitter:
                 self._reaggregate("min", call, kind), self._reaggregate("max", call, kind), kind in FLOATS
             )
         return self._moments(name, call) if name in _MOMENTS else None
+
+    def _over_keys(self, call: SqlCall, *, keeps_nulls: bool) -> SqlCall:
+        """Group the rows by the arguments of a DISTINCT aggregate, and return the call over those keys."""
+        columns = [
+            value
+            if index and not names_in(value.sql)
+            else column_value(self.key(SqlValue(f"({call.apply_filter(value.sql)})", value.type)), value.type)
+            for index, value in enumerate(call.values)
+        ]
+        # The key of an excluded row is null, which all other aggregates skip.
+        test = self.key(SqlValue(f"({call.filter})", BOOLEAN)) if call.filter and keeps_nulls else ""
+        return replace(call, values=columns, filter=test, order=substitute(call.order, {call.sql[0]: columns[0].sql}))
 
     def _sum(self, call: SqlCall) -> str:
         rounded = self._partial(sum_sql(call), DOUBLE)

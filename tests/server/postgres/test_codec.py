@@ -71,7 +71,7 @@ def test_floats_switch_notation_at_the_exponents_of_postgres(dtype: type, fixed_
     for value in values:
         text = np.format_float_scientific(value, trim="-")
         digits = 6
-        while dtype is np.float32 and 2 * abs(float(text) - float(value)) == abs(float(np.spacing(value))):
+        while dtype is np.float32 and 2 * abs(float(text) - float(value)) >= abs(float(np.spacing(value))):
             text, digits = f"{float(value):.{digits}e}", digits + 1  # PostgreSQL avoids the midpoint of two reals
         is_fixed = -4 <= int(text.partition("e")[2]) < fixed_below
         expected.append(np.format_float_positional(value, trim="-") if is_fixed else text)

@@ -59,7 +59,7 @@ def _without_midpoints(strings: pa.Array, reals: NDArray[np.float32]) -> pa.Arra
 
     def is_nearest(numbers: NDArray[np.float64]) -> NDArray[np.bool_]:
         below, above = (np.nextafter(numbers, side).astype(np.float32) for side in (-np.inf, np.inf))
-        return np.logical_and(below == reals, above == reals)
+        return np.asarray((below == reals) & (above == reals))
 
     with np.errstate(all="ignore"):
         exact, shown = reals.astype(np.float64), buffers.numbers_of(strings.cast(pa.float64()), np.float64)

@@ -191,3 +191,4 @@ SELECT id, (total * 7.0)::real, (level * 1e9)::real, (total / 8.0)::real::text, 
 SELECT site, bit_and(n), bit_or(total) FILTER (WHERE ok), bit_xor(n::smallint) FROM readings GROUP BY 1 ORDER BY 1
 SELECT id, regexp_split_to_table(note, ',') FROM readings ORDER BY 1, 2
 SELECT array_agg(10 / n ORDER BY id) FILTER (WHERE n <> 0), string_agg(DISTINCT (10 / n)::text, ',' ORDER BY (10 / n)::text DESC) FILTER (WHERE n <> 0) FROM readings
+SELECT site, array_agg(DISTINCT n) FILTER (WHERE ok), array_agg(DISTINCT n + 1 ORDER BY n + 1 DESC), string_agg(DISTINCT note, ',') FROM readings GROUP BY 1 ORDER BY 1

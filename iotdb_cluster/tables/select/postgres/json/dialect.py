@@ -216,5 +216,8 @@ def with_json(dialect: SqlDialect) -> SqlDialect:
     operators |= {symbol: partial(_extract, symbol) for symbol in ("->", "->>", "#>", "#>>")}
     operators |= {symbol: partial(_contains, symbol, operators[symbol]) for symbol in ("@>", "<@")}
     operators["?"] = _has_key
-    nodes = {**dialect.nodes, exp.Column: partial(_column, dialect.nodes[exp.Column])}
+    nodes: dict[type, Callable[..., SqlValue]] = {
+        **dialect.nodes,
+        exp.Column: partial(_column, dialect.nodes[exp.Column]),
+    }
     return replace(dialect, rules=JsonRules, nodes=nodes, calls=calls, functions=functions, operators=operators)
