@@ -535,7 +535,7 @@ class SelectTranslator:
 
         # A constant string, as in SELECT 'export' AS direction, tells the sides of a union apart.
         strings = [field.value.sql for field in fields if field.value.type in STRING_TYPES]
-        labels = [sql for sql in strings if not names_in(sql)]
+        labels = [sql for sql in strings if not names_in(sql) and not is_volatile(sql)]
         for name, field in zip(list(outputs), fields, strict=True):
             keys = *(workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()), *labels
             workspace.device_keys[name] = tuple(export(key) for key in keys if key in names or not self._distinct)
