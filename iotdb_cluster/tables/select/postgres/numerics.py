@@ -38,7 +38,7 @@ _SCALED_TEXT = (
     "if(q <> '0' AND starts_with(a, '-') <> starts_with(b, '-'), '-', '') || CASE WHEN s = 0 THEN q "
     "WHEN strlen(q) > s THEN concat(left(q, -s), '.', right(q, s)) ELSE '0.' || repeat('0', s - strlen(q)) || q END"
 )
-_WORKING_SCALE = 24  # of the DECIMAL in which numbers of varying scales are added; most quotients fit
+_WORKING_SCALE = 24  # numbers of varying scales are added at this scale, which most quotients fit
 
 
 def numeric_constant(number: Decimal) -> SqlValue:
