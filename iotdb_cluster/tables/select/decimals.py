@@ -11,6 +11,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import partial, reduce
 
+from iotdb_cluster.common.postgres_doubles import large_double_text
 from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
 
 NUMERIC_DIGITS_MAX = 1_000  # on each side of the decimal point
@@ -177,6 +178,7 @@ _OPERATIONS: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
     "ceil": partial(_round, rounding=decimal.ROUND_CEILING),
     "abs": lambda number, _: number.copy_abs(),
     "sign": _EXACT.compare,
+    "double_digits": lambda number, _: Decimal(large_double_text(float(number))),
     "trim_scale": lambda number, _: _EXACT.normalize(number),
     "sqrt": lambda number, _: _sqrt(number),
     "deviation": lambda variance, _: _sqrt(variance, scale_of(variance)),

@@ -6,6 +6,7 @@ import struct
 from collections import Counter
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from fractions import Fraction
 from zoneinfo import ZoneInfo
 
 import numpy as np
@@ -71,8 +72,8 @@ def test_floats_switch_notation_at_the_exponents_of_postgres(dtype: type, fixed_
     for value in values:
         text = np.format_float_scientific(value, trim="-")
         digits = 6
-        while dtype is np.float32 and 2 * abs(float(text) - float(value)) >= abs(float(np.spacing(value))):
-            text, digits = f"{float(value):.{digits}e}", digits + 1  # PostgreSQL avoids the midpoint of two reals
+        while 2 * abs(Fraction(text) - Fraction(float(value))) >= abs(float(np.spacing(value))):
+            text, digits = f"{float(value):.{digits}e}", digits + 1  # PostgreSQL avoids the midpoint of two floats
         is_fixed = -4 <= int(text.partition("e")[2]) < fixed_below
         expected.append(np.format_float_positional(value, trim="-") if is_fixed else text)
     assert text_values(pa.array(values), UTC).to_pylist() == expected

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from iotdb_cluster.common.postgres_doubles import MIDPOINT_RANGE, large_double_text
 from iotdb_cluster.server.postgres.formats import buffers, times
 from iotdb_cluster.server.postgres.formats.buffers import STRING, choose, concatenate
 
@@ -54,7 +55,7 @@ def _format(array: pa.Array, zone: tzinfo) -> pa.Array:
     return array.cast(STRING)
 
 
-def _without_midpoints(strings: pa.Array, reals: NDArray[np.float32]) -> pa.Array:
+def _avoid_real_midpoints(strings: pa.Array, reals: NDArray[np.float32]) -> pa.Array:
     """Add digits to the texts that lie halfway between two reals, which Arrow allows and PostgreSQL does not."""
 
     def is_nearest(numbers: NDArray[np.float64]) -> NDArray[np.bool_]:
@@ -74,6 +75,22 @@ def _without_midpoints(strings: pa.Array, reals: NDArray[np.float32]) -> pa.Arra
     )
 
 
+def _avoid_double_midpoints(strings: pa.Array, doubles: NDArray[np.float64], large_rows: NDArray[np.int64]) -> pa.Array:
+    """Replace the texts of large doubles that lie halfway between two doubles."""
+    parts = pc.extract_regex(
+        pc.replace_substring(strings.take(buffers.arrow_array(large_rows)), ".", ""),
+        r"(?P<digits>\d+)e\+(?P<exponent>\d+)",
+    )
+    columns = parts.field(0), pc.binary_length(parts.field(0)), parts.field(1)
+    digits, count, exponent = (buffers.numbers_of(column.cast(pa.int64()), np.int64) for column in columns)
+    odd_part = digits // (digits & -digits) * 5.0 ** (exponent + 1 - count)
+    is_midpoint = np.zeros(len(doubles), np.bool_)
+    is_midpoint[large_rows] = (odd_part >= 2**53) & (odd_part <= 2**54)  # one bit more than a double has
+    corrected = [large_double_text(number) for number in doubles[is_midpoint].tolist()]
+    replacements = buffers.split_bytes("".join(corrected).encode(), np.fromiter(map(len, corrected), np.int64))
+    return pc.replace_with_mask(strings, buffers.arrow_array(is_midpoint), replacements)
+
+
 def _floats(array: pa.Array) -> pa.Array:
     """Format floats with the fewest digits that identify them."""
     strings, width = array.cast(STRING), array.type.byte_width
@@ -82,7 +99,9 @@ def _floats(array: pa.Array) -> pa.Array:
     if (((sizes >= 1e-4) & (sizes < 1e6)) | (sizes == 0)).all():
         return strings
     if width == 4 and (sizes >= 2**24).any():
-        strings = _without_midpoints(strings, values)
+        strings = _avoid_real_midpoints(strings, values)
+    if width == 8 and (is_large := (sizes >= MIDPOINT_RANGE[0]) & (sizes <= MIDPOINT_RANGE[1])).any():
+        strings = _avoid_double_midpoints(strings, values, np.flatnonzero(is_large))
     for exponent in _DIFFERING_EXPONENTS[width]:
         selected = (sizes >= float(f"1e{exponent}")) & (sizes < float(f"1e{exponent + 1}"))
         if selected.any():

@@ -143,7 +143,7 @@ def _number(value: SqlValue, target: Type) -> SqlValue:
     overflow = failure(out_of_range(target).message, sqlstate="22003")
     attempt = f"TRY_CAST(v AS {SQL_TYPES[target]})"
     if source in (NUMERIC, DOUBLE) and target in FLOATS:
-        is_ordinary = "regexp_matches(v, '[1-9]')" if source is NUMERIC else "isfinite(v) AND v <> 0"
+        is_ordinary = "regexp_matches(v, '^[^e]*[1-9]')" if source is NUMERIC else "isfinite(v) AND v <> 0"
         is_lost = f"coalesce(abs({attempt}) IN (0, 'inf'::DOUBLE), true) AND {is_ordinary}"
         body = f"CASE WHEN {is_lost} THEN {overflow} ELSE {attempt} END"
         return computed_value(bind(body, v=numeric_text(value) if source is NUMERIC else value.sql), target)

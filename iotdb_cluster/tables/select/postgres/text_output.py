@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from iotdb_cluster.common.postgres_doubles import MIDPOINT_RANGE
 from iotdb_cluster.tables.select.postgres.numerics import numeric_text
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (
@@ -24,7 +25,7 @@ def text_of(value: SqlValue, calendar: Calendar) -> str:
     if kind is BLOB:
         return rf"'\x' || lower(hex({value.sql}))"
     if kind in FLOATS:
-        digits = _real_digits(value.sql) if kind is FLOAT else f"CAST({value.sql} AS VARCHAR)"
+        digits = _real_digits(value.sql) if kind is FLOAT else _double_digits(value.sql)
         return bind(_float_text(6 if kind is FLOAT else 15), t=digits)
     if kind is LOCAL_TIMESTAMP:
         return f"CAST(make_timestamp({value.sql}) AS VARCHAR)"
@@ -35,6 +36,12 @@ def text_of(value: SqlValue, calendar: Calendar) -> str:
         text = f"CAST(w AS VARCHAR) || CASE WHEN epoch_us(w) < t THEN '-' ELSE '+' END || {offset}"
         return bind(bind(text, w=replace(calendar, precision="us").local("t")), t=value.sql)
     return numeric_text(value) if kind is NUMERIC else f"CAST({value.sql} AS VARCHAR)"
+
+
+def _double_digits(double: str) -> str:
+    (low, high), text = MIDPOINT_RANGE, "CAST(d AS VARCHAR)"
+    large = f"exact_numeric('double_digits', {text}, '0') || '.0'"
+    return bind(f"if(abs(d) BETWEEN {low} AND {high}, {large}, {text})", d=double)
 
 
 def _real_digits(real: str) -> str:

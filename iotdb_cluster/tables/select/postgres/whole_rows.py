@@ -32,7 +32,9 @@ def whole_row(compiler: SqlCompiler, node: exp.Column) -> WholeRow | None:
     """Return the row of the innermost query that a name denotes, or None. A column of that name takes precedence."""
     if not node.is_star and (node.table or any(field.label == node.name for field in visible_fields(compiler.scope))):
         return None
-    fields = [field for field in compiler.scope.fields if field.belongs_to((node.table or node.name,))]
+    fields = [
+        field for field in compiler.scope.fields if field.belongs_to((node.table or node.name,)) and not field.is_system
+    ]
     if not fields or fields[0].is_whole_row:
         return None
     names = {field.value.sql for field in fields}

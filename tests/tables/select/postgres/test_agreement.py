@@ -45,10 +45,11 @@ def test_time_functions_and_analytic_clauses_give_the_same_rows(servers):
     assert [f"{text}: {why}" for text, (verdict, why) in outcomes.items() if verdict is not Verdict.SAME_ROWS] == []
 
 
-def test_reals_are_printed_with_the_same_digits(servers):
-    query = GeneratedQuery(
-        "SELECT x, x::text FROM (SELECT (i * 1.01::float8 ^ i)::real x FROM generate_series(1, 3000) i) s"
-    )
+@pytest.mark.parametrize(
+    "value", ["(i * 1.01::float8 ^ i)::real", "-i * 1.02::float8 ^ i", "(i / 40 || 'e' || i % 40)::float8"]
+)
+def test_floats_are_printed_with_the_same_digits(servers, value):
+    query = GeneratedQuery(f"SELECT x, x::text FROM (SELECT {value} AS x FROM generate_series(1, 3000) i) s")
     expected, actual = (run(server, query).rows for server in servers)
     assert len(expected) == 3_000
     assert actual == expected
