@@ -47,9 +47,10 @@ class SharedCte(NamedTuple):
         fields = [replace(field, value=rename(field.value.sql, field.value.type)) for field in self.relation.fields]
         for name, column in list(columns.items()):
             workspace.device_keys[column.sql] = tuple(rename(key).sql for key in workspace.device_of(name))
+        order = [key._replace(sql=rename(key.sql).sql) for key in self.relation.order]
         workspace.definitions.update({column.sql: name for name, column in columns.items()})
         outputs = ", ".join(f"{name} AS {column.sql}" for name, column in columns.items())
-        return Relation(f"(SELECT {outputs} FROM {self.name})", fields)
+        return Relation(f"(SELECT {outputs} FROM {self.name})", fields, order)
 
 
 def share(workspace: Workspace, relation: Relation) -> SharedCte:
@@ -64,8 +65,8 @@ def table_references(node: exp.Expr) -> list[str]:
 def may_vary(query: exp.Expr, dialect: SqlDialect, varying_ctes: Collection[str]) -> bool:
     """Return whether two runs of a query over the same rows can differ, as sums of floats and choices among ties do."""
     for call in query.find_all(exp.Anonymous):
-        function = dialect.functions.get(call.name)
-        if call.name == "random" or (function is not None and function.kind is not SqlFunctionKind.SCALAR):
+        function = dialect.functions.get(call.name.lower())
+        if call.name.lower() == "random" or (function is not None and function.kind is not SqlFunctionKind.SCALAR):
             return True
     chooses_rows = query.find(exp.Limit, exp.Fetch, exp.Offset, exp.Distinct) is not None
     return chooses_rows or any(name in varying_ctes for name in table_references(query))

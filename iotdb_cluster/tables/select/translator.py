@@ -201,7 +201,7 @@ class _Translator:
             else:
                 first = self._apply_alias(self.query(cte.this, context, derived=True), cte)
             varying = [key for key, other in context.ctes.items() if isinstance(other, _Cte) and other.may_vary]
-            varies = dialect.is_postgres and (cte.args.get("materialized") or may_vary(cte.this, dialect, varying))
+            varies = cte.args.get("materialized") or may_vary(cte.this, dialect, varying)
             entry: _Cte | SharedCte = _Cte(cte, context, first, varies)
             if is_recursive or (varies and uses[name] > 1):
                 # A recursion with one reader is streamed, so that a LIMIT can end it.

@@ -61,6 +61,9 @@ PLANS = {
         "early stop: after the newest 5 groups", "aggregates by site, 3600000ms window: rows, d (count)",
     ],
     "SELECT i FROM m ORDER BY d DESC LIMIT 2 OFFSET 1": ["columns: i, d", "limit: top 3 rows"],
+    "WITH q AS (SELECT site, AVG(d) AS a FROM m GROUP BY 1) SELECT site FROM q WHERE a = (SELECT max(a) FROM q)": [
+        "aggregates by site: rows, d (count, sum)",  # one scan, since two could round differently
+    ],
     "SELECT DISTINCT site FROM m": ["latest values: time"],
     "SELECT min(time), max(time) FROM m": ["earliest and latest values: time"],
     "SELECT site, b, stddev(p) FROM (SELECT *, d * f AS p FROM m) GROUP BY 1, 2": [
@@ -102,6 +105,13 @@ def test_explain_shows_what_is_pushed_down(db: MemoryTables, text):
 def test_top_rows_are_the_first_rows_of_the_whole_result(db: MemoryTables, order, condition):
     text = f"SELECT time, site, unit, 9 AS nine FROM m WHERE {condition} ORDER BY {order}, time, site, unit"
     assert db.query(f"{text} LIMIT 4 OFFSET 2")[1] == db.query(text, pushdown=False)[1][2:6] != []
+
+
+@pytest.mark.parametrize("select", ["time, site, unit, diff(i)", "time, site, unit, counter_diff(i)"])
+def test_a_shared_cte_keeps_its_row_order_and_devices(db: MemoryTables, select):
+    rows = "(SELECT * FROM m ORDER BY time DESC, site, unit LIMIT 60)"
+    text = f"SELECT {select} FROM {{0}} WHERE time > (SELECT min(time) FROM {{0}}) ORDER BY 1, 2, 3"
+    assert db.query(f"WITH q AS {rows} {text.format('q')}") == db.query(text.format(rows))
 
 
 CHART_ROWS = [(-3, "a", 1), (4, "a", 2), (5, "a", 5), (14, "a", None), (25, "a", 7), (6, "b", 9)]
