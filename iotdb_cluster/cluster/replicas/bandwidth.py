@@ -16,7 +16,8 @@ from iotdb_cluster.common.limits import (
     COPY_PIECE_BYTES_BUSY,
     COPY_PIECE_BYTES_MIN,
     COPY_PIECES_QUEUED,
-    COPY_SLOWDOWN_TARGET,
+    COPY_SLOWDOWN_HIGH,
+    COPY_SLOWDOWN_LOW,
     COPY_UNSYNCED_BYTES,
     COPY_UNSYNCED_BYTES_BUSY,
     SNAPSHOT_PIECE_BYTES,
@@ -44,7 +45,7 @@ class Bandwidth:
         self.sending, self.receiving = Pacer(node.world.clock), Pacer(node.world.clock)
         self._rate = float(COPY_BYTES_PER_S_FIRST)
         self._window_began_ms = node.world.clock.monotonic_ms()
-        self._windows_without_clients = BUSY_WINDOWS
+        self._windows_without_clients = 0  # a joining node starts to copy before it has heard of the clients
         self._windows_without_transfers = 0
         self._disturbed_windows = 0  # since the rate was reset
         self._calibrating = False
@@ -72,7 +73,9 @@ class Bandwidth:
             self._rate, self._disturbed_windows = COPY_BYTES_PER_S_FIRST, 0
         elif transferred and not self._calibrating:
             step_max = STEP_MAX if achieved >= USED_SHARE_MIN * self._rate else 1.0
-            step = COPY_SLOWDOWN_TARGET / max(_mean_slowdown(writes), _mean_slowdown(queries))
+            slowdown = max(_mean_slowdown(writes), _mean_slowdown(queries))
+            # The rate is steady between the bounds. A join adds some latency at any rate, which must not stall it.
+            step = min(max(slowdown, COPY_SLOWDOWN_LOW), COPY_SLOWDOWN_HIGH) / slowdown
             self._rate = max(COPY_BYTES_PER_S_MIN, self._rate * min(step**GAIN, step_max))
         self._disturbed_windows += disturbed
         is_due = self._node.world.clock.wall_ms() % CALIBRATION_PERIOD_MS < CALIBRATION_MS
