@@ -79,3 +79,10 @@ def test_rate_stays_between_the_minimum_and_the_configured_limit() -> None:
         assert await disk.run(20) == 2
 
     run_virtual(main, limit_s=1_000)
+
+
+def test_new_node_limits_its_rate_before_it_has_heard_of_the_clients() -> None:
+    async def main() -> None:
+        assert await SharedDisk(200).run(1) < 200
+
+    run_virtual(main)

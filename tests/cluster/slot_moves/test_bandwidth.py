@@ -12,6 +12,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.cluster.multiraft.outbox import Channel
 from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
+from iotdb_cluster.cluster.replicas.bandwidth import BUSY_WINDOWS
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import ClientLoad
@@ -42,7 +43,8 @@ class SourceNode:
 
     def _bandwidth(self, context: NodeContext) -> Bandwidth:
         bandwidth = Bandwidth(context)
-        bandwidth.adapt([ClientLoad(writes=(50 * self._busy, 1.0))])
+        for _ in range(BUSY_WINDOWS):
+            bandwidth.adapt([ClientLoad(writes=(50 * self._busy, 1.0))])
         return bandwidth
 
     async def call(self, node: int, channel: Channel, method: str, body: bytes, timeout_ms: float) -> memoryview:
