@@ -154,7 +154,9 @@ def test_multi_device_plans_match_series_by_series_plans(
     monkeypatch.setattr(aggregation, "SEPARATE_SERIES_MAX", 0)
     monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.SORTED_ROWS_MIN", 1)
     for module in (pushdown, aggregation):
-        monkeypatch.setattr(module, "has_long_history", lambda _, names: np.array([name[-1] == "5" for name in names]))
+        monkeypatch.setattr(
+            module, "has_long_history", lambda _, names, *__: np.array([name[-1] == "5" for name in names])
+        )
     assert_same(table(database, text), expected, text)
 
 
@@ -249,7 +251,7 @@ def test_path_limits_count_result_columns_and_suggest_align_by_device(
 def test_aggregate_request_batches_devices_and_matches_the_naive_result(
     database: FleetDatabase, needs: requests.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(aggregation, "has_long_history", lambda _, names: np.zeros(len(names), np.bool_))
+    monkeypatch.setattr(aggregation, "has_long_history", lambda _, names, *__: np.zeros(len(names), np.bool_))
     series = [info for info in database.select("root.a.**") if info.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     arguments = series, [needs] * len(series), starts, ends

@@ -94,6 +94,10 @@ def test_only_a_device_with_a_long_history_gets_its_own_row_groups(fleet: Fleet)
     assert [group["device"] for group in fleet.flushed("row group")] == ["root.sg.d7"]
     with fleet.store.reader(SHARD) as reader:
         assert np.flatnonzero(has_long_history([reader], names(50))).tolist() == [7]
+        for width, expected in ((100, []), (100_000, [7])):  # short windows are faster to scan
+            starts = np.arange(3) * width
+            is_long = has_long_history([reader], names(50), (starts, starts + width - 1))
+            assert np.flatnonzero(is_long).tolist() == expected
 
 
 @pytest.mark.parametrize(("allowed", "version"), [(False, 3), (True, 4)])

@@ -82,7 +82,9 @@ class _Aggregation:
         elif self._is_small(part):
             self._add_blocks(readers, part)
         else:
-            is_long = has_long_history(readers, part.devices)
+            may_scan = self._window_count > 1 and len(part.devices) > CACHED_DEVICES_MAX
+            windows = (self._request.starts, self._request.ends) if may_scan else None
+            is_long = has_long_history(readers, part.devices, windows)
             for chosen, add in ((is_long, self._add_blocks), (~is_long, self._add_summary)):
                 if len(positions := chosen.nonzero()[0]):
                     add(readers, _with_devices(part, positions))

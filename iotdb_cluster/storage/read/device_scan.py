@@ -14,12 +14,13 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int32Array, Int64Array, TextColumn, offsets_of
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.overlap import overlap_groups
 from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.read.sources import (
+    FileUse,
     LocatedDevices,
     ScanPiece,
     ScanSelection,
@@ -35,6 +36,7 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
 LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
+SCANNED_WINDOW_ROWS_MAX = 8_192  # with fewer rows per window, the window edges touch every page anyway
 
 
 @dataclass(slots=True)
@@ -155,8 +157,13 @@ def ordered_rows(
         yield DeviceRows.of(piece, scan.wanted)
 
 
-def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
-    """Return for each device whether it has so many rows that `series_states` aggregates it faster than a scan."""
+def has_long_history(
+    readers: Sequence[SnapshotReader], devices: Sequence[str], windows: tuple[Int64Array, Int64Array] | None = None
+) -> BoolArray:
+    """Return for each device whether it has so many rows that `series_states` aggregates it faster than a scan.
+
+    With the starts and ends of `windows`, a row group counts only if it has many rows per window.
+    """
     runs = [
         source
         for source in scan_sources(readers, (), devices, None)
@@ -165,7 +172,27 @@ def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) 
     selection, rows = ScanSelection(devices), np.zeros(len(devices), np.int64)
     for source, positions, indexes in selection.locate(runs):
         rows[positions] += np.diff(source.device_set.starts)[indexes]
-    return selection.with_row_groups(file_uses(readers)) | (rows >= LONG_HISTORY_ROWS)
+    is_long = rows >= LONG_HISTORY_ROWS
+    if windows is None:
+        return is_long | selection.with_row_groups(file_uses(readers))
+    starts, ends = windows
+    low, high = starts.item(0), ends.item(-1)
+    uses, width = file_uses(readers, low, high), (high - low + 1) / len(starts)
+    for position in interruptible(np.flatnonzero(selection.with_row_groups(uses) & ~is_long).tolist()):
+        is_long[position] = any(_has_full_windows(use, devices[position], low, high, width) for use in uses)
+    return is_long
+
+
+def _has_full_windows(use: FileUse, device: str, low: int, high: int, width: float) -> bool:
+    """Return whether a device has a row group within [low, high] that puts many rows into a window of this width."""
+    with reporting_corruption(use.readers):
+        for number in use.file.row_groups().get(device, ()):
+            first, last = use.file.group_times(number)
+            if first > high or last < low:
+                continue
+            if use.file.group(number).rows * width > SCANNED_WINDOW_ROWS_MAX * (last - first + 1):
+                return True
+    return False
 
 
 def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
