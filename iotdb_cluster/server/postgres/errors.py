@@ -86,4 +86,6 @@ def state_of(error: CallerError) -> str:
         return error.state
     if isinstance(error, QueryKilled):
         return SqlState.CANCELED
+    if error.message.endswith("raise query_memory_mb"):  # this error has no status code of its own
+        return SqlState.OUT_OF_MEMORY
     return sqlstate_of(error) or _STATES.get(error.code, SqlState.SYSTEM_ERROR)

@@ -119,6 +119,12 @@ def test_prepared_statements_of_one_client_leave_memory_for_others(node: Postgre
         assert states(second.exchange(b"".join(many[200:400]) + SYNC)) == []
 
 
+def test_query_over_its_memory_limit_gets_out_of_memory(node: PostgresNode) -> None:
+    strings = ", ".join(f"repeat('x', i + {number})" for number in range(20))
+    with RawClient(node.port).log_in() as client:
+        assert states(client.exchange(raw.query(f"SELECT {strings} FROM generate_series(1, 9000) i"))) == ["53200"]
+
+
 def test_large_statements_in_progress_are_limited_for_each_client(node: PostgresNode) -> None:
     padding = f"--{' ' * 150 * KIB}"
     large = raw.query(f"SHOW jit {padding}")
