@@ -87,8 +87,10 @@ class StringSizes:
         if name not in ("lpad", "rpad", "repeat"):
             return 0
         count = node.expressions[1]
+        count = count.this if isinstance(count, exp.Neg) else count  # its magnitude is an upper bound
         number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
-        return min(STRING_GROWTH_BYTES_MAX, (number or STRING_GROWTH_BYTES_MAX) * (length if name == "repeat" else 4))
+        copies = STRING_GROWTH_BYTES_MAX if number is None else number
+        return min(STRING_GROWTH_BYTES_MAX, copies * (length if name == "repeat" else 4))
 
 
 def _is_sort_key(node: exp.Expr) -> bool:

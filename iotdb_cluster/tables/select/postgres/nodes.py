@@ -218,11 +218,18 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     def either(value: SqlValue, *bounds: SqlValue) -> str:
         return any_of([between(value, low, high, compiler.rules) for low, high in (bounds, bounds[::-1])]).sql
 
-    if not node.args.get("symmetric"):
+    divides_by_column = any(part.expression.find(exp.Column) for part in node.args["high"].find_all(exp.Div, exp.Mod))
+    if not node.args.get("symmetric") and not divides_by_column:
         return COMMON_NODES[exp.Between](compiler, node)
-    return computed_value(
-        evaluate_once([compiler.value(node.args[part]) for part in ("this", "low", "high")], either), BOOLEAN
-    )
+    value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
+    if node.args.get("symmetric"):
+        return computed_value(evaluate_once((value, low, high), either), BOOLEAN)
+    # The lower comparison guards the division. That repeats its operands, which must not multiply with nesting.
+    is_nested = any(node.args[part].find(exp.Predicate, exp.Query) for part in ("this", "low"))
+    if is_nested or "random()" in value.sql + low.sql:
+        return between(value, low, high, compiler.rules)
+    lower, upper = compiler.rules.compare(">=", value, low), compiler.rules.compare("<=", value, high)
+    return operators.all_of((lower, computed_value(f"if({lower.sql} = false, false, {upper.sql})", BOOLEAN)))
 
 
 def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:

@@ -192,3 +192,5 @@ SELECT site, bit_and(n), bit_or(total) FILTER (WHERE ok), bit_xor(n::smallint) F
 SELECT id, regexp_split_to_table(note, ',') FROM readings ORDER BY 1, 2
 SELECT array_agg(10 / n ORDER BY id) FILTER (WHERE n <> 0), string_agg(DISTINCT (10 / n)::text, ',' ORDER BY (10 / n)::text DESC) FILTER (WHERE n <> 0) FROM readings
 SELECT site, array_agg(DISTINCT n) FILTER (WHERE ok), array_agg(DISTINCT n + 1 ORDER BY n + 1 DESC), string_agg(DISTINCT note, ',') FROM readings GROUP BY 1 ORDER BY 1
+SELECT id, n::numeric BETWEEN 1 AND 100 / n FROM readings WHERE n IS NULL OR n + 0 NOT BETWEEN 1 AND 9 / n ORDER BY 1
+SELECT repeat(note, -2) || repeat(note, 0) FROM readings UNION SELECT message FROM events INTERSECT SELECT 'x' ORDER BY 1
