@@ -23,6 +23,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import EntryHeader, Expire, ExpirePaths, encode
 from iotdb_cluster.meta import DatabaseRecord, TtlRules, commands
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
@@ -173,11 +174,10 @@ class Expiry:
             headers = [EntryHeader(request, database.id) for request, (database, _) in zip(requests, due, strict=True)]
             entries = [encode(header, body) for header, (_, body) in zip(headers, due, strict=True)]
             futures = self._node.driver.propose(group, entries) if entries else []
-            if futures:
-                await asyncio.wait(futures, timeout=PROPOSAL_MS / 1000)
+            # gather retrieves every failure; asyncio would report those after the first as unhandled.
+            if not await completes_within(asyncio.gather(*futures, return_exceptions=True), PROPOSAL_MS):
+                raise OutcomeUnknown("the entries are not committed yet")
             for (database, body), future in zip(due, futures, strict=True):
-                if not future.done():
-                    raise OutcomeUnknown("the entries are not committed yet")
                 outcome = future.result()
                 if outcome.error is not None:
                     raise outcome.error
