@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.cluster.maintenance import checkpoints
 from iotdb_cluster.cluster.maintenance.expiry import READ_TTL_MS, Expiry
+from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport.proposals import Proposals
 from iotdb_cluster.common.errors import CallerError, Status
@@ -75,6 +77,30 @@ def test_expired_points_are_deleted_and_free_their_files() -> None:
         trial.crash(2)
         trial.restart(2)
         trial.verify()
+
+
+def test_expiry_handles_the_failure_of_every_entry_in_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    propose, batch_sizes = RaftDriver.propose, []
+
+    def lose_outcomes(driver: RaftDriver, group: RaftGroup, payloads: list[bytes]) -> Any:
+        futures = propose(driver, group, payloads)
+        if group.id and decode_header(payloads[0])[0] is EntryKind.EXPIRE:
+            batch_sizes.append(len(payloads))
+            for index in list(group.proposals):
+                group.fail_as_unknown(index)
+        return futures
+
+    with MaintenanceTrial(1) as trial:
+        now = trial.world.clock.wall_ms()
+        for number in range(4):  # more databases than groups
+            trial.insert(f"root.db{number}.d", [now])
+            trial.execute(f"SET TTL TO root.db{number} 10000")
+        trial.execute("FLUSH")
+        monkeypatch.setattr(RaftDriver, "propose", lose_outcomes)
+        trial.simulation.run_until(30_000)
+        gc.collect()  # an exception that was never retrieved fails the simulation once its future is freed
+        trial.verify()
+        assert max(batch_sizes) > 1
 
 
 @pytest.mark.parametrize("late", ["entry", "look"])
