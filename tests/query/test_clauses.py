@@ -113,3 +113,7 @@ def test_group_by_level_rejects_different_expressions_with_one_name(database: Na
     database.create("root.p.f.w", DataType.INT32)
     with pytest.raises(CallerError, match="name each with AS"):
         table(database, "SELECT sum(e.w) + 1, sum(f.w) + 1 FROM root.p GROUP BY LEVEL = 1")
+
+
+def test_group_by_level_ignores_an_aggregate_of_the_window_end(database: NaiveDatabase) -> None:
+    assert table(database, "SELECT count(__endTime), count(v) FROM root.p.* GROUP BY LEVEL = 1") == [(0, 5)]

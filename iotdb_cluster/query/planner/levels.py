@@ -77,7 +77,7 @@ def counts_twice(query: Query, context: QueryContext, matched: FleetMatch) -> bo
     by_series = context.dialect.query.selects_series
     unnamed = structs.replace(query, items=tuple(item for item in query.items if not item.alias), having=None, order=())
     for call in aggregate_calls(query if by_series else unnamed):
-        for path in paths_of(call):
+        for path in set(paths_of(call)) - {END_TIME}:
             has_starred_name = not by_series and _merges_measurements(query, context, path)
             groups.setdefault((call.name, has_starred_name), set()).add(matched.paths.index(path))
     for merged in (merged for merged in groups.values() if len(merged) > 1):
