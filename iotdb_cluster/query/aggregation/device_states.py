@@ -143,9 +143,10 @@ def sort_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends
     first, stop = int(firsts.min()), int(stops.max())
     present, ranks = np.unique(groups[rows.devices], return_inverse=True)
     width = stop - first
-    has_gaps = (starts[first + 1 : stop] - 1 != ends[first : stop - 1]).any() or rows.times.min() < starts[first]
-    if has_gaps or len(present) * width > min(SORTED_KEYS_MAX, segment_count // 2):
+    if len(present) * width > min(SORTED_KEYS_MAX, segment_count // 2):
         return None
+    if (starts[first + 1 : stop] - 1 != ends[first : stop - 1]).any() or rows.times.min() < starts[first]:
+        return None  # rows may lie between the windows
     local_keys = _window_indexes(rows.times, starts.item(first), ends[first:stop]).astype(np.uint16)
     if len(present) > 1:
         local_keys += (ranks * width).astype(np.uint16).repeat(np.diff(rows.starts))

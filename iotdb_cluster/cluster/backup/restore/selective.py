@@ -148,7 +148,7 @@ class SelectiveRestore:
         state, path = self._node.meta.state, self._selection.new_database or source.path
         if not path.startswith("root."):
             raise _invalid(f"{source.path} is a database of the tree model: give --as a path such as root.restored")
-        if (existing := state.database_of(path)) is not None and not existing.dropping:
+        if (existing := state.live_database_of(path)) is not None:
             raise _invalid(f"{existing.path} already exists: restore into another database with --as")
         definitions = self._tree_definitions(source, path)
         if (template := state.templates.of(path)) is not None and path not in definitions.template_paths:

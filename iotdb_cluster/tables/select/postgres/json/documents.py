@@ -88,7 +88,7 @@ def as_text(document: str | None) -> str | None:
 
 
 def _children(document: str, kind: str) -> Iterator[str]:
-    """Yield the original texts of an array's elements, or of an object's keys and values in turn."""
+    """Yield the original texts of an array's elements, or of an object's alternating keys and values."""
     document, position = require_kind(document, kind).strip(_BLANKS), 1
     while (gap := _SEPARATORS.match(document, position)) and gap.end() < len(document) - 1:
         _, position = _DECODER.raw_decode(document, gap.end())
@@ -155,7 +155,7 @@ def contains(document: str, part: str) -> bool:
 
 
 def join_members(colon: str, comma: str, *keys_and_values: str | None) -> str:
-    """Return the inside of an object, given the JSON of its keys and values in turn."""
+    """Return the inside of an object, given the JSON of its alternating keys and values."""
     members = []
     for key, value in zip(keys_and_values[::2], keys_and_values[1::2], strict=True):
         if key is None:
