@@ -46,6 +46,7 @@ class Config:
     committed_bytes_per_ready_max: int = limits.COMMITTED_BYTES_PER_READY_MAX
     committed_entries_per_ready_max: int = limits.COMMITTED_ENTRIES_PER_READY_MAX
     reads_waiting_max: int = limits.READS_WAITING_MAX  # unconfirmed reads; further ones are dropped and must be retried
+    durable_candidacy: bool = True  # a candidate syncs its term, vote and log before it requests votes; etcd does not
     check_single_leader: bool = True  # fail if a term has two leaders, which etcd's test harness can fabricate
 
     def verify(self) -> None:

@@ -172,7 +172,7 @@ class RaftCore:
 
     # --- sending ----------------------------------------------------------------------------------------------------
     def send(self, message: Message) -> None:
-        """Queue an outgoing message. Responses that vouch for durable state are held until the log is synced."""
+        """Queue an outgoing message. Messages that vouch for durable state are held until the log is synced."""
         kind = message.type
         if message.source == NO_NODE:
             message.source = self.id
@@ -182,7 +182,9 @@ class RaftCore:
             check(not message.term, "a message of type %d with term %d", kind, message.term)
             if kind not in _WITHOUT_TERM:
                 message.term = self.term
-        if kind in _AFTER_APPEND:
+        # A vote request vouches for the term, the vote and the log. If a crash lost any of them, the replica could
+        # campaign in the same term again, and win it twice or with a shorter log than its voters compared.
+        if kind in _AFTER_APPEND or (kind is MessageType.VOTE and self.config.durable_candidacy):
             self.after_append.append(message)
         else:
             check(message.to != self.id, "a message of type %d to itself", kind)

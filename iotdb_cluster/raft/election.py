@@ -102,6 +102,8 @@ def handle_vote_response(core: RaftCore, message: Message) -> None:
     core.votes.setdefault(message.source, not message.reject)
     result = core.tally()
     if result is VoteResult.WON:
+        if core.id not in core.votes and core.config.durable_candidacy:
+            return  # its own vote is waiting for the disk; a replica that cannot write must not raise the term or lead
         if core.role is Role.PRE_CANDIDATE:
             _campaign(core, pre=False)
         else:

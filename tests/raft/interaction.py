@@ -237,6 +237,7 @@ class Environment:
                 inflight_messages_max=number("inflight", 1 << 31),
                 inflight_bytes_max=0,
                 uncommitted_bytes_max=NO_LIMIT,
+                durable_candidacy=False,
                 check_single_leader=False,
                 committed_bytes_per_ready_max=number("max-committed-size-per-ready", NO_LIMIT),
             )

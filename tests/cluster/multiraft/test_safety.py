@@ -84,6 +84,7 @@ async def overtake(cluster: RaftCluster, old: int) -> None:
     cluster.isolate(old)
     others = [node for node in cluster.groups if node != old]
     for node in others:
+        cluster.drivers[node].timers.touch(cluster.groups[node])  # or a quiesced replica would time out at once
         cluster.groups[node].raw.forget_leader()
         cluster.drivers[node].wake(cluster.groups[node])
     cluster.groups[others[0]].raw.campaign()
@@ -157,6 +158,34 @@ def test_no_vote_is_given_before_it_is_on_disk() -> None:
         cluster.drivers[candidate].wake(cluster.groups[candidate])
         await asyncio.sleep(SOON_S)
         assert cluster.groups[voter].raw.vote == cluster.groups[candidate].replica
+        assert not cluster.groups[candidate].leads
+        release()
+        await asyncio.sleep(SOON_S)
+        assert cluster.groups[candidate].leads
+        await cluster.settle()
+        await cluster.close()
+
+    run_virtual(main)
+
+
+@pytest.mark.parametrize("transfer", [False, True], ids=["timeout", "transfer"])
+def test_no_vote_is_requested_before_the_candidates_state_is_on_disk(transfer: bool) -> None:
+    async def main() -> None:
+        cluster, leader = await start_cluster(12)
+        candidate, voter = (node for node in cluster.groups if node != leader)
+        term = cluster.groups[leader].raw.term
+        release = hold_the_disk(cluster, candidate)
+        if transfer:
+            cluster.drivers[leader].transfer_leader(cluster.groups[leader], cluster.groups[candidate].replica)
+        else:
+            cluster.isolate(leader)
+            for node in (candidate, voter):
+                cluster.groups[node].raw.forget_leader()
+            cluster.groups[candidate].raw.campaign()
+            cluster.drivers[candidate].wake(cluster.groups[candidate])
+        await asyncio.sleep(SOON_S)
+        assert cluster.groups[candidate].raw.term == term + 1
+        assert cluster.groups[voter].raw.term == term
         assert not cluster.groups[candidate].leads
         release()
         await asyncio.sleep(SOON_S)
