@@ -6,19 +6,23 @@ Every release supports a level. The level of a cluster is the highest one that a
 3. Chunk files and log entries that several shards share.
 4. Restore commands, and log entries that expire the points of some paths.
 5. Tables, failure domains, and blocks, entries, files and requests that span many devices.
-6. Everything in `Features`.
+6. Release 0.4.0.
+7. Release 0.5.0.
+
+From level 6 on, `FEATURE_LEVELS` names what each level adds.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from functools import cache
+from typing import Final, NamedTuple
 
-LEVEL = 6  # the level of this release
+LEVEL = 7  # the level of this release
 PREVIOUS_LEVEL = 5  # the level of the oldest release that can run alongside this one
 
 
 class Features(NamedTuple):
-    """Flags for the features that the previous release lacks. Use one only if every affected node supports it."""
+    """Flags for the features that earlier releases lack. Use one only if every affected node supports it."""
 
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
@@ -35,9 +39,27 @@ class Features(NamedTuple):
     typed_schema_reads: bool  # schema requests are structs, and the devices of a table are listed in pages
 
 
-ALL_FEATURES = Features(*[True] * len(Features._fields))
-_NO_FEATURES = Features(*[False] * len(Features._fields))
+FEATURE_LEVELS: Final = {
+    "account_ids": 6,
+    "atomic_ttl_rules": 6,
+    "backend_signals": 6,
+    "backup_repositories": 6,
+    "cleanup": 6,
+    "exempt_partitions": 6,
+    "line_sources": 6,
+    "materialized_views": 6,
+    "packed_comparisons": 6,
+    "page_statistics": 6,
+    "unified_reads": 6,
+    "table_fragments": 6,
+    "typed_schema_reads": 6,
+}
 
 
+@cache
 def features_at(level: int) -> Features:
-    return ALL_FEATURES if level > PREVIOUS_LEVEL else _NO_FEATURES
+    """Return the features of a cluster or a release at this level."""
+    return Features(**{name: level >= first_level for name, first_level in FEATURE_LEVELS.items()})
+
+
+ALL_FEATURES: Final = features_at(LEVEL)

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.meta import LEVEL
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_cluster import Trial
@@ -32,7 +33,7 @@ def select(trial: Trial, node: int, version: str | None) -> dict[int, float]:
 
 
 def test_a_leader_of_the_previous_release_serves_both_dialects(monkeypatch: pytest.MonkeyPatch) -> None:
-    trial, _, other = mixed_cluster(monkeypatch, LEVEL - 1)
+    trial, _, other = mixed_cluster(monkeypatch, PREVIOUS_LEVEL)
     with trial:
         assert select(trial, other, "V_1_0") == select(trial, other, None) == {1: 1.5}
 
@@ -43,7 +44,7 @@ def test_request_unsupported_by_an_older_node_advises_finishing_the_upgrade(
 ) -> None:
     if unknown == "call":
         monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {NAMED_SCHEMA.name})
-    trial, leader, other = mixed_cluster(monkeypatch, LEVEL - 1)
+    trial, leader, other = mixed_cluster(monkeypatch, PREVIOUS_LEVEL)
     with trial:
         calls = trial.nodes[leader].context.calls
         if unknown == "response":
