@@ -27,13 +27,10 @@ class Features(NamedTuple):
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     backend_signals: bool  # a PostgreSQL cancel request is forwarded to the node of its session
-    backup_repositories: bool  # uploads by each node, the backup history, partial restores and their checksums
     cleanup: bool  # removal of empty shards, devices without points and dropped columns
     exempt_partitions: bool  # a full database still accepts current and restored partitions
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
-    materialized_views: bool  # their definitions, and change tracking in the data groups
     packed_comparisons: bool  # inserts with truncated timestamps may have packed rows
-    page_statistics: bool  # chunk files with bounds per page and totals per device
     unified_reads: bool  # the scan, aggregate and latest requests
     table_fragments: bool  # data groups execute parts of table queries
     typed_schema_reads: bool  # schema requests are structs, and the devices of a table are listed in pages
@@ -43,13 +40,10 @@ FEATURE_LEVELS: Final = {
     "account_ids": 6,
     "atomic_ttl_rules": 6,
     "backend_signals": 6,
-    "backup_repositories": 6,
     "cleanup": 6,
     "exempt_partitions": 6,
     "line_sources": 6,
-    "materialized_views": 6,
     "packed_comparisons": 6,
-    "page_statistics": 6,
     "unified_reads": 6,
     "table_fragments": 6,
     "typed_schema_reads": 6,

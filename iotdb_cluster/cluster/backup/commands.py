@@ -122,12 +122,11 @@ class BackupCommands:
             writer = FullCopyWriter(node, request["directory"], job)
             await blocking(self._world, writer.prepare)
             backup, groups = await self._write_capture(writer, job)
-        if node.meta.state.features.backup_repositories:
-            record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
-            try:
-                await node.meta.propose(record, node.deadline(BARRIER_MS))
-            except CallerError as error:
-                logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
+        record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
+        try:
+            await node.meta.propose(record, node.deadline(BARRIER_MS))
+        except CallerError as error:
+            logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
         result = {"groups": groups, "bytes": backup.bytes}
         if not backup.snapshot:
             return {"directory": backup.location, **result}
@@ -168,7 +167,7 @@ class BackupCommands:
             data = DataRestore(node, self._checksums, archive, job)
             if selection.database:
                 return await SelectiveRestore(node, data, selection).run() | source
-            return await restore_cluster(node, data, self._contents) | source
+            return await restore_cluster(node, data) | source
 
     async def _open_snapshot(self, repository: Repository, snapshot_id: str, selection: RestoreSelection) -> Archive:
         state = self._node.meta.state

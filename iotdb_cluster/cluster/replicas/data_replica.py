@@ -96,7 +96,6 @@ class DataMachine:
         if candidate is not None:
             self.replaced.append(self.data)
             candidate.meta_epoch_of = self.data.meta_epoch_of
-            candidate.store.allows_page_statistics = self.data.store.allows_page_statistics
             self.data = candidate
             self.configured(snapshot.conf_state, snapshot.index)
             self.checkpointed = (snapshot.index, snapshot.conf_state)

@@ -307,7 +307,6 @@ class Replicas:
         base = await self._world.workers.run(self._directory_prefix, record, replica)
         data = await self._world.workers.run(self._load, record.id, base, view.first_index() - 1)
         data.meta_epoch_of = self._slot_epoch
-        data.store.allows_page_statistics = self._allows_page_statistics
         machine = DataMachine(data, self._changed)
         machine.configured(view.initial_state()[1], view.configured)
         if view.generation < record.generation and self._recovery is not None:
@@ -350,9 +349,6 @@ class Replicas:
     def _slot_epoch(self, slot: int) -> int:
         """Return a slot's epoch according to the local meta state, or 0 if unknown."""
         return self._meta.state.table.owner(slot)[1] if self._meta is not None and 0 <= slot < SLOTS else 0
-
-    def _allows_page_statistics(self) -> bool:
-        return self._meta is not None and self._meta.state.features.page_statistics
 
     def _directory_prefix(self, record: GroupRecord, replica: int) -> str:
         """Return the path prefix of a replica's directories, which includes the generation that created it."""

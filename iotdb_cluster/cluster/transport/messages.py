@@ -335,16 +335,9 @@ MOVE_FETCH = PeerMethod("move fetch", FetchMove, FetchProgress)
 MOVE_STAGED: PeerMethod[StagedMove, Any] = PeerMethod("move whole", StagedMove, object)  # the checksum, or null
 MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
 BACKUP_OPEN = PeerMethod("backup open", OpenBackup, BackedUpGroup)
-BACKUP_STORE = PeerMethod(
-    "backup store", StoreObject, StoredObject, needs=lambda features: features.backup_repositories
-)
-RESTORE_CHECKSUMS = PeerMethod(  # (shard key, checksum) pairs; a schema has key 0
-    "restore checksums",
-    ChecksumRequest,
-    list[tuple[int, int]],
-    read=True,
-    needs=lambda features: features.backup_repositories,
-)
+BACKUP_STORE = PeerMethod("backup store", StoreObject, StoredObject)
+# The response has (shard key, checksum) pairs. A schema has key 0.
+RESTORE_CHECKSUMS = PeerMethod("restore checksums", ChecksumRequest, list[tuple[int, int]], read=True)
 
 
 # --- snapshots, pushed by the leader of a group -----------------------------------------------------------------------

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from operator import attrgetter
 from types import NoneType
 from typing import TypeAlias
 
@@ -64,7 +63,6 @@ class RollupStatus(PeerMessage, frozen=True):
     failure: RefreshFailure | None
 
 
-_NEEDS = attrgetter("materialized_views")
-READ_TRACKER = PeerMethod("read tracker", ReadTracker, TrackerResponse, read=True, needs=_NEEDS)
-AWAIT_REFRESH = PeerMethod("await refresh", AwaitRefresh, RefreshOutcome, needs=_NEEDS)
-ROLLUP_STATUS = PeerMethod("rollup status", NoneType, list[RollupStatus], read=True, needs=_NEEDS)
+READ_TRACKER = PeerMethod("read tracker", ReadTracker, TrackerResponse, read=True)
+AWAIT_REFRESH = PeerMethod("await refresh", AwaitRefresh, RefreshOutcome)
+ROLLUP_STATUS = PeerMethod("rollup status", NoneType, list[RollupStatus], read=True)

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.backup.repository.pruning import Pruning, Retention
 from iotdb_cluster.cluster.backup.repository.stores import DirectoryStore
 from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.cluster.coordinator import DatabaseLoader
-from iotdb_cluster.meta import MetaState, levels
+from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.world import replace_file
 from tests.cluster.backup.scenario import REPOSITORY, WEEK_MS, Plant
 from tests.support.simulated_backups import files_below, run_job, target_with, wait_for_job
@@ -274,21 +274,17 @@ def test_a_table_that_is_dropped_before_it_is_pinned_is_not_in_the_snapshot() ->
         assert MetaState.load(plant.state().dump()).backups.last.snapshot == plant.snapshots()[0]
 
 
-def test_backup_and_full_restore_need_no_feature_that_the_previous_release_lacks() -> None:
-    with patch.object(MetaState, "features", levels.ALL_FEATURES._replace(backup_repositories=False)):
-        with Plant() as plant:
-            plant.write(range(-1, 5))
-            plant.job("backup")
-            assert plant.state().backups.last is None
-            assert "finish the upgrade" in plant.failure("restore", database="plant", new_database="copy")
-            files, content = dict(files_below(plant.disk(1), REPOSITORY)), plant.send_command(1, "content")
-        with target_with(files) as target:
-            with patch("iotdb_cluster.cluster.coordinator.DatabaseLoader.insert"):
-                assert (
-                    "differs from the backup in plant.m" in run_job(target, "restore", repository=REPOSITORY)["failure"]
-                )
-            assert not run_job(target, "restore", repository=REPOSITORY)["failure"]
-            assert target.send_command(1, "content") == content
+def test_a_full_restore_that_loses_points_fails_and_can_be_repeated() -> None:
+    with Plant() as plant:
+        plant.write(range(-1, 5))
+        plant.job("backup")
+        files, content = dict(files_below(plant.disk(1), REPOSITORY)), plant.send_command(1, "content")
+    with target_with(files) as target:
+        with patch("iotdb_cluster.cluster.coordinator.DatabaseLoader.insert"):
+            failure = run_job(target, "restore", repository=REPOSITORY)["failure"]
+        assert "differs from the backup in plant.m" in failure
+        assert not run_job(target, "restore", repository=REPOSITORY)["failure"]
+        assert target.send_command(1, "content") == content
 
 
 def test_the_age_metric_counts_from_the_last_successful_backup_across_restarts() -> None:

@@ -10,7 +10,6 @@ from iotdb_cluster.cluster.transport import NAMED_SCHEMA
 from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
-from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name

@@ -128,7 +128,7 @@ class SnapshotWriter:
 
     async def _store(self, upload: _GroupUpload, file: ArchivedFile, candidates: tuple[str, ...]) -> None:
         node, source, location = self._node, upload.copy.node, self._repository.location
-        uploader = source if is_shared(location) and node.meta.state.features.backup_repositories else node.id
+        uploader = source if is_shared(location) else node.id
         names, crc = [], 0
         for number, piece in enumerate(upload.copy.pieces(file)):
             request = StoreObject(

@@ -70,7 +70,6 @@ class DataRestore:
         self._steps: dict[int, list[_Step]] = {}  # by the backup's database id
         self._series = self._points = self._resumed_points = 0
         self.left_out: set[TypedSeries] = set()
-        self.compares = node.meta.state.features.backup_repositories  # if not, the caller must compare
 
     def partition_of(self, shard: ArchivedShard) -> int:
         """Return the cluster's time partition for a shard of the backup."""
@@ -113,7 +112,7 @@ class DataRestore:
         loader = DatabaseLoader(node, target, check_attempt)
         schema = await blocking(node.world, read_schema, self.archive, source)
         checksum = await self._create_series(loader, schema, path)
-        may_be_done = self.compares
+        may_be_done = True
         for step in self._steps[source.id]:
             span, done = (step.low, step.high), self._job.done
             rows = RowReader(schema, path, self.left_out)
@@ -126,7 +125,7 @@ class DataRestore:
                 rows, self._job.done = RowReader(schema, path, self.left_out), done
                 await self._read(step, rows, loader)
                 await self._compare(name, target, span, rows.checksum)
-                may_be_done = self.compares and not rows.points  # a step without points reveals no progress
+                may_be_done = not rows.points  # a step without points reveals no progress
             self._points += rows.points
         await self._compare(name, target, None, checksum)
         self._series += len(schema)
@@ -165,7 +164,7 @@ class DataRestore:
 
     async def _compare(self, name: str, target: DatabaseRecord, span: tuple[int, int] | None, expected: int) -> None:
         for _ in range(COMPARISONS_MAX):
-            if not self.compares or await self._checksums.of(target.id, span) == expected:
+            if await self._checksums.of(target.id, span) == expected:
                 return
             await asyncio.sleep(COMPARISON_PAUSE_S)
         raise content_differs([name], is_partial=target.staged)

@@ -83,8 +83,6 @@ class SelectiveRestore:
         self._attempt = 0
 
     async def run(self) -> dict[str, Any]:
-        if not self._node.meta.state.features.backup_repositories:
-            raise CallerError(Status.UNSUPPORTED_OPERATION, "finish the upgrade of all nodes before using --database")
         name, trees = self._selection.database, {database.path: database for database in self._backup.databases()}
         if name in trees and not self._selection.table:
             restored = await self._restore_tree(trees[name])

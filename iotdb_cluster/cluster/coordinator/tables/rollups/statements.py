@@ -52,8 +52,6 @@ class RollupStatements:
         access.require(TablePrivilege.CREATE, statement.table)
         if statement.replace:
             access.require(TablePrivilege.DROP, statement.table)
-        if not node.meta.state.features.materialized_views:
-            raise semantic_error("materialized views are available once all nodes are upgraded")
         if len(statement.query) > QUERY_CHARS_MAX:
             raise semantic_error(f"the query of a materialized view may have at most {QUERY_CHARS_MAX} characters")
 
