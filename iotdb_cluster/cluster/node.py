@@ -249,6 +249,7 @@ class ClusterNode:
             await calls.call(node, messages.IS_MEMBER, messages.IsMember(0), Deadline(world, timeout_ms))
 
         calls.features_of = lambda node: machine.state.features_of(node)
+        calls.runs_older_release = lambda node: machine.state.runs_older_release(node)
         leaders, machines = Leaders(world, driver.leader_node, members, probe), Machines()
         self._replicas = Replicas(
             world,

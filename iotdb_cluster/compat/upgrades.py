@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from iotdb_cluster.meta import MetaState, NodeRecord
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 
-PREVIOUS_RELEASE = "0.2.0 (commit 742e3cc2)"
+PREVIOUS_RELEASE = "0.4.0"
+FIRST_GUARDED_LEVEL = 6  # release 0.4.0 does not report its level, only that it guards upgrades
 
 
 def needs_full_restart(state: MetaState) -> bool:
@@ -26,10 +27,22 @@ def possibly_outdated(state: MetaState) -> list[NodeRecord]:
     return [node for node in state.nodes if node.registered and node.level < state.level]
 
 
-def rolling_upgrade_refusal(running: Sequence[NodeRecord]) -> str:
+def is_outdated(reported_level: int, state: MetaState, *, guards_upgrades: bool) -> bool:
+    """Return whether a member's release, as it reports it, is too old to work with this node in the cluster."""
+    level = reported_level or (FIRST_GUARDED_LEVEL if guards_upgrades else 0)
+    return level < (LEVEL if state.level < PREVIOUS_LEVEL else state.level)
+
+
+def rolling_upgrade_refusal(running: Sequence[NodeRecord], state: MetaState) -> str:
     """Return the message for a node that was upgraded while these members of a too old cluster are still running."""
-    names = ", ".join(f"node {node.id} ({node.address.name})" for node in running)
+    behind = [node for node in state.nodes if node.level < PREVIOUS_LEVEL]
     return (
-        f"the cluster is too old for a rolling upgrade to this release, and an older release is running on {names}. "
-        f"Either stop all nodes and then start them with this release, or first upgrade all nodes to {PREVIOUS_RELEASE}"
+        f"the cluster is too old for a rolling upgrade to this release, and an older release is running on "
+        f"{_names(running)}. The cluster is at level {state.level}, because release {PREVIOUS_RELEASE} has not been "
+        f"started on {_names(behind)}. Either stop all nodes and then start them with this release, or start this node "
+        f"with its former release again and first upgrade all nodes to {PREVIOUS_RELEASE}, removing dead ones"
     )
+
+
+def _names(nodes: Sequence[NodeRecord]) -> str:
+    return ", ".join(f"node {node.id} ({node.address.name})" for node in nodes)

@@ -15,6 +15,7 @@ from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
@@ -89,7 +90,8 @@ def register_node(
     """Build the command that records a node's start: its start number, its address and its supported cluster level.
 
     Since level 5, `labels` are its configured host and zone, and `log_loss` means that it may have lost part of its
-    log. `full_restart` means that no older release is running, so a cluster below level 5 rises to `level` at once.
+    log. `full_restart` means that no older release is running, so a cluster below `PREVIOUS_LEVEL` rises to `level`
+    at once. The command records that threshold, so that later releases replay it in the same way.
     """
     return _command(
         "register_node",
@@ -101,7 +103,7 @@ def register_node(
         level=level,
         **(labels._asdict() if labels else {}),
         **({"log_loss": 1} if log_loss else {}),
-        **({"full_restart": 1} if full_restart else {}),
+        **({"full_restart": PREVIOUS_LEVEL} if full_restart else {}),
     )
 
 

@@ -11,7 +11,6 @@ from iotdb_cluster.common.limits import SLOT_SALT
 from iotdb_cluster.meta.changes import begin_or_alter, check_can_begin, require_change
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, ClusterState, command_error
 from iotdb_cluster.meta.fields import CommandFields, address_of
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.losses import abandon_groups, groups_lost_with, record_log_loss, slots_text
 from iotdb_cluster.meta.records import META_GROUP, ChangeKind, GroupRecord, NodeRecord, NodeState, Replica, ReplicaRole
 from iotdb_cluster.partition.domains import Domain
@@ -20,6 +19,7 @@ from iotdb_cluster.partition.slots import SlotStrategy
 from iotdb_cluster.partition.table import PartitionTable
 
 PATHS_SHOWN_MAX = 20
+FIRST_FULL_RESTART_BELOW = 5  # release 0.4.0 wrote `full_restart` as 1, and meant clusters below this level
 # Given slots, returns the paths of the databases whose schema is in them.
 SchemasIn: TypeAlias = Callable[[set[int]], list[str]]
 
@@ -100,7 +100,8 @@ def _register(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     if not node.registered and cluster.supports_domains:
         _correct_bootstrap(cluster, index, node)
     cluster.level = max(cluster.level, min(member.level for member in cluster.nodes.values()))
-    if fields.optional_number("full_restart") and cluster.level < PREVIOUS_LEVEL:
+    restart_below = fields.optional_number("full_restart")
+    if restart_below and cluster.level < max(restart_below, FIRST_FULL_RESTART_BELOW):
         cluster.level = level
     if fields.optional_number("log_loss") and start > node.start:
         record_log_loss(cluster, index, identifier)

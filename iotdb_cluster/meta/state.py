@@ -20,7 +20,7 @@ from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.fields import CommandFields
-from iotdb_cluster.meta.levels import ALL_FEATURES, Features, features_at
+from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.partial_restores import PartialRestores, TreeDefinitions
 from iotdb_cluster.meta.records import (
     META_GROUP,
@@ -93,8 +93,15 @@ class MetaState:
 
     def features_of(self, identifier: int) -> Features:
         """Return the features of a node's release; those of this release if the node has not registered."""
+        return features_at(self._level_of(identifier))
+
+    def runs_older_release(self, identifier: int) -> bool:
+        """Return whether a node has registered with an older release than this one."""
+        return self._level_of(identifier) < LEVEL
+
+    def _level_of(self, identifier: int) -> int:
         node = self.cluster.nodes.get(identifier)
-        return features_at(max(node.level, self.level)) if node is not None and node.registered else ALL_FEATURES
+        return max(node.level, self.level) if node is not None and node.registered else LEVEL
 
     @property
     def settings(self) -> Mapping[str, Any]:

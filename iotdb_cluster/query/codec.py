@@ -34,7 +34,7 @@ from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import Partials, States
 
 Buffers: TypeAlias = list[memoryview]
-_TIME_BITS = 0b110  # first_time and last_time in the mask of `state_columns`
+_TIME_BITS = 0b110  # first_time and last_time in the mask of `_state_columns`
 _STATE_FIELDS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 # Windows are null in the head, because they travel as buffers.
 _REQUEST_ENCODER = msgspec.json.Encoder(enc_hook=lambda _: None)
@@ -43,11 +43,11 @@ _COUNTERS_DECODER = msgspec.json.Decoder(dict[str, int])
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
-def pack_windows(bounds: Sequence[Int64Array]) -> list[bytes]:
+def _pack_windows(bounds: Sequence[Int64Array]) -> list[bytes]:
     return [np.ascontiguousarray(times, "<i8").tobytes() for times in bounds]
 
 
-def unpack_windows(buffers: Buffers) -> list[Int64Array]:
+def _unpack_windows(buffers: Buffers) -> list[Int64Array]:
     return [np.frombuffer(buffer, "<i8").astype(np.int64) for buffer in buffers]
 
 
@@ -55,7 +55,7 @@ def encode_request(request: PointRequest) -> bytes:
     windows = (request.starts, request.ends) if isinstance(request, Aggregate) else ()
     # The last field of a scan, `shards_max`, is only used for routing and is not sent.
     header = ("scan", *msgspec.structs.astuple(request)[:-1]) if isinstance(request, Scan) else request
-    return join(_REQUEST_ENCODER.encode(header), pack_windows(windows))
+    return join(_REQUEST_ENCODER.encode(header), _pack_windows(windows))
 
 
 def decode_request(data: bytes | memoryview) -> PointRequest:
@@ -64,7 +64,7 @@ def decode_request(data: bytes | memoryview) -> PointRequest:
         head, buffers = split(data)
         request: PointRequest = _REQUEST_DECODER.decode(head)
         if isinstance(request, Aggregate):
-            starts, ends = unpack_windows(buffers)
+            starts, ends = _unpack_windows(buffers)
             return msgspec.structs.replace(request, starts=starts, ends=ends)
     except (TypeError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed request is corrupt: {error!r}") from None
@@ -72,7 +72,7 @@ def decode_request(data: bytes | memoryview) -> PointRequest:
 
 
 # --- responses --------------------------------------------------------------------------------------------------------
-def state_columns(state: Partials) -> tuple[int, list[Column]]:
+def _state_columns(state: Partials) -> tuple[int, list[Column]]:
     """Return a bit mask of the arrays that a state has, and these arrays as columns."""
     types = [DataType.INT64] * 3 + [DataType.DOUBLE] * 2 + [state.type] * 4
     present, columns = 0, []
@@ -85,7 +85,7 @@ def state_columns(state: Partials) -> tuple[int, list[Column]]:
 
 
 def _state_from_columns(kind: int, present: int, columns: Sequence[Column]) -> Partials:
-    """Rebuild a state from the bit mask and the columns of `state_columns`."""
+    """Rebuild a state from the bit mask and the columns of `_state_columns`."""
     values = iter(columns)
     parts: dict[str, Any] = {
         name: next(values).values if present >> bit & 1 else None for bit, name in enumerate(_STATE_FIELDS)
@@ -148,7 +148,7 @@ def _encode_states(response: StatesByKind, *, with_times: bool = True) -> tuple[
     heads: list[Any] = []
     buffers: list[bytes] = []
     for (kind, needs), states in response.items():
-        present, columns = state_columns(states.partials)
+        present, columns = _state_columns(states.partials)
         if not with_times and Needs.ENDS not in needs:
             present, columns = present & ~_TIME_BITS, [columns[0], *columns[3:]]
         types, new_buffers = pack_columns([Column(DataType.INT64, states.keys), *columns])
@@ -190,14 +190,9 @@ def _response_codec(request: Request) -> tuple[Callable[..., Any], Callable[...,
     return _RESPONSE_CODECS[type(request)]
 
 
-def encode_response(
-    request: Request, result: Any, counters: Counter[str] | None = None, *, compact: bool = False
-) -> bytes:
-    """Encode the result of a request, with the counters of what was read for it.
-
-    `compact` leaves out the times of states unless they were requested. The previous release cannot decode that.
-    """
-    if compact and isinstance(request, Aggregate):
+def encode_response(request: Request, result: Any, counters: Counter[str] | None = None) -> bytes:
+    """Encode the result of a request, with the counters of what was read for it."""
+    if isinstance(request, Aggregate):
         head, buffers = _encode_states(result, with_times=request.with_times)
     else:
         head, buffers = _response_codec(request)[0](

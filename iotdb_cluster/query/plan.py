@@ -29,7 +29,7 @@ class QueryContext:
     """The session and node settings that a statement's result depends on, besides the data.
 
     `zone` is the session's time zone, for calendar months, and `precision` is the unit of timestamps. `now_ms` is when
-    the statement arrived. `pushes_expressions` is true if all nodes can aggregate expressions.
+    the statement arrived.
     """
 
     zone: tzinfo = UTC
@@ -38,7 +38,6 @@ class QueryContext:
     dialect: Dialect = DEFAULT_DIALECT
     now_ms: int = 0
     user: str = ""
-    pushes_expressions: bool = True
     state_reader: StateReader | None = None  # set by the planner for a part of a plan
 
     @property

@@ -88,8 +88,6 @@ class Store:
         # The number of a database's sparse shards from which a flush writes a shared file. 0 disables sharing, for
         # older releases.
         self.shared_shards_min = 0
-        # Whether every node that may receive this store's files can read version 4. Called from any thread.
-        self.allows_page_statistics: Callable[[], bool] = lambda: True
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
@@ -787,18 +785,15 @@ class Store:
 
     def survey(self) -> CompactionSurvey | None:
         """Return a job that estimates deleted data and checks file versions for compaction, or None if none is due."""
-        versions = self.allows_page_statistics()
         changed = (
-            shard
-            for shard in self._shards.values()
-            if not shard.is_compacted or (versions and len(shard.outdated) < len(shard.files))
+            shard for shard in self._shards.values() if not shard.is_compacted or len(shard.outdated) < len(shard.files)
         )
         shards = (shard for shard in changed if not (shard.compacting or shard.id in self.corrupt))
-        due = ((shard, files) for shard in shards if (files := unsurveyed_files(shard, versions=versions)))
+        due = ((shard, files) for shard in shards if (files := unsurveyed_files(shard)))
         targets = [
             SurveyTarget(shard, self._open_reader(shard, files, ())) for shard, files in islice(due, SURVEY_SHARDS_MAX)
         ]
-        return CompactionSurvey(targets, versions=versions) if targets else None
+        return CompactionSurvey(targets) if targets else None
 
     def abandon(self, is_dropped: Callable[[int], bool]) -> None:
         """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -114,6 +116,20 @@ def test_cluster_level_rises_when_all_nodes_support_it(meta: Meta) -> None:
     assert (node.incarnation, node.start, node.level, node.registered) == (71, 2, 3, True)
     text = "the cluster is at level 2, node 2 only supports level 1: upgrade it"
     meta.refused(504, text, commands.register_node, 2, 72, 2, address(2), 1)
+
+
+@pytest.mark.parametrize(
+    ("cluster_level", "full_restart", "expected"),
+    [(4, 1, 7), (5, 1, 5), (4, 6, 7), (5, 6, 7), (6, 6, 6), (5, 0, 5)],  # release 0.4.0 wrote 1, and 0.5.0 writes 6
+)
+def test_a_full_restart_replays_with_the_threshold_of_the_release_that_wrote_it(
+    meta: Meta, cluster_level: int, full_restart: int, expected: int
+) -> None:
+    for node in (1, 2, 3):
+        meta.do(commands.register_node, node, 70 + node, 1, address(node), cluster_level)
+    with patch.object(commands, "PREVIOUS_LEVEL", full_restart):
+        register = partial(commands.register_node, full_restart=True)
+        assert meta.do(register, 1, 71, 2, address(1), 7) == {"level": expected}
 
 
 def test_registration_with_a_wrong_identity_or_address_is_rejected(meta: Meta) -> None:

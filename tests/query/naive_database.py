@@ -19,8 +19,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.query import QueryContext, QueryPlan, codec, drive, prepare
 from iotdb_cluster.query import requests as query_requests
-from iotdb_cluster.query.devices.series_reads import scan_parts, series_of_parts
-from iotdb_cluster.query.devices.sets import fleet_of_series
+from iotdb_cluster.query.devices.series_reads import scan_parts
+from iotdb_cluster.query.devices.sets import fleet_of_series, series_of
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
@@ -220,7 +220,12 @@ class NaiveDatabase:
     def on_Scan(self, request: query_requests.Scan) -> Any:
         if not request.batch_rows:
             return naive_points.scan(self.points, request)
-        columns = series_of_parts(request.parts)
+        columns = [
+            series_of(device, measurement, "", part.database_id, part.visible_from)
+            for part in request.parts
+            for device in part.devices
+            for measurement in part.measurements
+        ]
         groups: dict[int, list[int]] = {}
         for index, item in enumerate(columns):
             groups.setdefault(item.database_id, []).append(index)

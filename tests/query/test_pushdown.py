@@ -37,19 +37,14 @@ def spans(database: NaiveDatabase) -> list[tuple[int, int]]:
     return [request.span for request in database.requests if isinstance(request, Scan | Aggregate)]
 
 
-@pytest.mark.parametrize("pushes", [True, False])
 @pytest.mark.parametrize(("source", "align"), [("m0", ""), ("*", "ALIGN BY DEVICE")])
-def test_expression_aggregates_are_pushed_down_only_if_data_groups_support_it(
-    grid: NaiveDatabase, source: str, align: str, pushes: bool
-) -> None:
+def test_expression_aggregates_are_pushed_down(grid: NaiveDatabase, source: str, align: str) -> None:
     text = f"SELECT sum(volts * amps) FROM root.grid.{source} WHERE amps > 3 {align}"
-    assert [row[-1] for row in table(grid, text, pushes_expressions=pushes)] == [
+    assert [row[-1] for row in table(grid, text)] == [
         math.fsum(3 * value * value for time in TIMES if (value := amps(meter, time)) > 3)
         for meter in range(METERS if align else 1)
     ]
-    assert [type(request) for request in grid.requests if isinstance(request, PointRequest)] == [
-        Aggregate if pushes else Scan
-    ]
+    assert [type(request) for request in grid.requests if isinstance(request, PointRequest)] == [Aggregate]
 
 
 @pytest.mark.parametrize(("source", "align"), [("m0", ""), ("*", "ALIGN BY DEVICE")])

@@ -25,7 +25,6 @@ from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
-from iotdb_cluster.compat import point_requests
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges, TrackedSource
@@ -252,20 +251,9 @@ def test_response_with_counters() -> None:
     assert encode_response(request, decode_response(request, sent, counters), counters) == sent
 
 
-def test_point_requests_of_the_previous_release() -> None:
-    received = {
-        name: point_requests.decode_request(PINNED[f"ask/{name}"]) for name in ("open", "aggregate", "last", "nearest")
-    }
-    assert encode_request(*received["open"].requests) == encode_request(REQUESTS["scan"])
-    assert encode_request(*received["aggregate"].requests) == encode_request(REQUESTS["aggregate"])
-    assert [request.span for request in received["nearest"].requests] == [(0, 5), (5, 9)]
-    sent = {
-        "pull": encode_response(ask.Pull((7, 8)), [RowBatch(np.array([3]), [Column.of(DataType.TEXT, [None])]), None]),
-        "aggregate": received["aggregate"].respond([{}], None),
-        "last": received["last"].respond([one_point(1, 4, DataType.TEXT, b"text")], None),
-        "nearest": received["nearest"].respond([one_point(0, 3, DataType.DOUBLE, 1.5), {}], None),
-    }
-    check("answer", sent)
+def test_response_of_a_cursor() -> None:
+    batches = [RowBatch(np.array([3]), [Column.of(DataType.TEXT, [None])]), None]
+    check("answer", {"pull": encode_response(ask.Pull((7, 8)), batches)})
 
 
 # --- commands of the meta group ---------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ import re
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from hashlib import blake2b
 from typing import Any
 from unittest.mock import patch
@@ -17,6 +18,7 @@ from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Tablet, shape_
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices
+from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.latest_lookup import latest_by_series, latest_of
@@ -395,6 +397,13 @@ def tiny_pages() -> Iterator[None]:
         stack.enter_context(patch(f"{base}statistics.blocks.PACKED_BLOCKS_MIN", 5))
         for name, value in TINY_LIMITS.items():
             stack.enter_context(patch(base + name, value))
+        yield
+
+
+@contextmanager
+def page_statistics(*, enabled: bool) -> Iterator[None]:
+    """Make stores write chunk files with statistics, or without them as release 0.2.0 did."""
+    with patch("iotdb_cluster.storage.maintenance.jobs.ChunkWriter", partial(ChunkWriter, page_statistics=enabled)):
         yield
 
 

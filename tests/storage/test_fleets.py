@@ -100,14 +100,10 @@ def test_only_a_device_with_a_long_history_gets_its_own_row_groups(fleet: Fleet)
             assert np.flatnonzero(is_long).tolist() == expected
 
 
-@pytest.mark.parametrize(("allowed", "version"), [(False, 3), (True, 4)])
-def test_chunk_version_4_is_written_only_if_the_cluster_level_allows_it(
-    fleet: Fleet, allowed: bool, version: int
-) -> None:
-    fleet.store.allows_page_statistics = lambda: allowed
+def test_a_flush_writes_chunk_version_4(fleet: Fleet) -> None:
     fleet.write(names(5) * 100, np.arange(500) // 5, ["a"])
-    assert [file["version"] for file in fleet.flushed("file")] == [version]
-    assert any(page["codec"] == "LINES" for page in fleet.flushed("page")) == allowed
+    assert [file["version"] for file in fleet.flushed("file")] == [4]
+    assert any(page["codec"] == "LINES" for page in fleet.flushed("page"))
 
 
 def test_scan_slices_stay_within_their_byte_limit_with_long_strings(fleet: Fleet) -> None:

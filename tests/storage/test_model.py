@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import re
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 from crc32c import crc32c
@@ -192,7 +191,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
                 apply(store, entry)
                 apply_to_model(model, entry)
             elif op == "flush":
-                with patch.object(store, "allows_page_statistics", return_value=argument % 4 > 0):  # also older files
+                with store_model.page_statistics(enabled=argument % 4 > 0):  # also older files
                     store_model.flush(store)
                 assert old or store.memory_bytes() == 0
             elif op == "half":  # sealed, run but not finished: a snapshot is taken in between

@@ -34,6 +34,7 @@ from iotdb_cluster.storage.maintenance import rewrite
 from iotdb_cluster.storage.read import computed_totals, shard_scan
 from tests.storage import store_model
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
+from tests.storage.store_model import page_statistics
 
 SHARD = ShardId(1, 0)
 DEVICES = [f"root.sg.d{number}" for number in range(6)]
@@ -269,9 +270,8 @@ def test_page_skipping_and_totals_match_the_model_after_random_changes(either: H
 @pytest.mark.parametrize("shared_shards_min", [0, 1])
 def test_older_files_gain_statistics_once_when_idle(history: History, shared_shards_min: int) -> None:
     history.store.shared_shards_min = shared_shards_min
-    with patch.object(history.store, "allows_page_statistics", return_value=False):
+    with page_statistics(enabled=False):
         history.fill()
-        assert [history.compact(now_ms) for now_ms in (0, 1)] == [0, 0]
     assert history.facts()[0]["version"] == 3
     assert [history.compact(now_ms) for now_ms in (2, 1e5, 2e5, 3e5)] == [0, 1, 0, 0]
     assert history.summarized() == [12] * 6

@@ -169,10 +169,10 @@ class MemoryTables:
                     results.append(result)
         return results, types
 
-    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, fragments=True, engine=None):
+    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = TableQueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown, fragments=fragments)
+        options = TableQueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown)
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]

@@ -8,10 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.tables import fragment_scans, state_scans
 from iotdb_cluster.tables.fragments import FragmentConditions
 from iotdb_cluster.tables.select import fragment_execution, inputs
@@ -202,16 +200,3 @@ def test_an_error_at_a_data_group_has_the_same_status_through_every_node(plant, 
         with pytest.raises(CallerError) as caught:
             SqlSession(trial, node)(f"SELECT sum({expression}) FROM m WHERE time < {DAY}")
         assert caught.value.detailed_code == code
-
-
-def test_no_fragment_is_sent_before_all_nodes_are_upgraded():
-    with (
-        patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),
-        patch.object(FragmentServing, "execute") as execute,
-        Trial(1, nodes=1, replication=1, partition_interval_ms=7 * DAY) as trial,
-    ):
-        sql = SqlSession(trial)
-        rows = fill(sql)
-        for text, expected in (full_scans(rows) | early_stops(rows)).items():
-            assert sql(text) == expected, text
-    assert not execute.called

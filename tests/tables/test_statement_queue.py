@@ -6,11 +6,10 @@ import pytest
 
 from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.common.errors import OutcomeUnknown
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
-from tests.tables.test_atomicity import DELETE_RANGES, DEVICES, INCREMENT, filled, open_statements
+from tests.tables.test_atomicity import open_statements
 
 
 def test_committed_statements_survive_a_slot_move_and_a_checkpoint() -> None:
@@ -32,20 +31,3 @@ def test_committed_statements_survive_a_slot_move_and_a_checkpoint() -> None:
             trial.restart_all()
         trial.until(lambda: not open_statements(trial))
         assert [sql(f"SELECT n FROM {table}") for table in tables] == [[("01",)] * 3] * len(tables)
-
-
-def test_statement_queue_is_unused_until_all_nodes_are_upgraded() -> None:
-    with (
-        small_steps(),
-        patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),
-        patch("iotdb_cluster.data.group.begin_statement") as begin,
-        Trial(1, nodes=1, replication=1) as trial,
-    ):
-        sql = filled(trial)
-        sql(INCREMENT)
-        sql("ALTER TABLE m DROP COLUMN v")
-        assert sql("DELETE DEVICES FROM m WHERE k > 'd6'") == [("3",)]
-        assert sql("SELECT n FROM m") == [("1",)] * (DEVICES - 3)
-        sql(DELETE_RANGES)
-        assert sql("SELECT n FROM m") == []
-        begin.assert_not_called()

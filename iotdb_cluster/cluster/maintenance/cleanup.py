@@ -92,7 +92,7 @@ class MetadataCleanup:
             await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
             first_full_ms = node.world.clock.monotonic_ms() + FULL_SEARCH_MS
             self._progress = {key: self._progress.get(key) or _SearchState(first_full_ms) for key in self._databases()}
-            if not self._progress or not node.meta.state.features.cleanup:
+            if not self._progress:
                 continue
             try:
                 deletions = [

@@ -181,4 +181,5 @@ def describe_node(settings: Settings, incarnation: int, state: MetaState | None)
         incarnations,
         settings.labels,
         guards_upgrades=True,
+        level=LEVEL,
     )

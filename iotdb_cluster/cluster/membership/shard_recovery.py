@@ -132,7 +132,7 @@ class ShardRecovery:
             layout, generation = layouts.get(key_partition(key), UNDIVIDED), generations[key_partition(key)]
             if not key_bucket(key):
                 slot, devices = state.slot_map.slot_of(database.path, key), tuple(added) if key == widest else ()
-                listing = ListPartition(slot, *layout, devices, counters, exempt=state.features.exempt_partitions)
+                listing = ListPartition(slot, *layout, devices, counters, exempt=True)
                 await self._propose(database, key, listing, generation)
             elif key_bucket(key) < layout.buckets:
                 await self._propose(database, key, ListPartition(shards[key].slot, recovered=counters), generation)

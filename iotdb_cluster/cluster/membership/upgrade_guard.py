@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
 from iotdb_cluster.cluster.transport.messages import NODE_INFO
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.compat.upgrades import needs_full_restart, possibly_outdated, rolling_upgrade_refusal
+from iotdb_cluster.compat.upgrades import is_outdated, needs_full_restart, possibly_outdated, rolling_upgrade_refusal
 from iotdb_cluster.meta import MetaState, NodeRecord
 
 logger = logging.getLogger(__name__)
@@ -27,15 +27,18 @@ class UpgradeGuard:
         self._node = node
         self._peers = peers
         self._watched = {node.id}
+        self._checked_state = MetaState()
         self._has_checked_full_restart = False
 
     async def check(self, state: MetaState) -> None:
         """Block outdated members. Raises `NodeRejected` if one is running although a full restart is required."""
+        if state.bootstrapped:
+            self._checked_state = state
         members = self._block(state)
         if needs_full_restart(state):
             outdated = await asyncio.gather(*map(self._runs_outdated, members))
             if any(outdated):
-                raise NodeRejected(rolling_upgrade_refusal(list(compress(members, outdated))))
+                raise NodeRejected(rolling_upgrade_refusal(list(compress(members, outdated)), state))
             self._has_checked_full_restart = True
         for member in members:
             self._node.tasks.start(self._watch(member))
@@ -64,16 +67,21 @@ class UpgradeGuard:
             return False
         if member.registered and info.incarnation != member.incarnation:  # another node has its address
             return False
-        if info.guards_upgrades:
-            self._peers.blocked.discard(member.id)
-        return not info.guards_upgrades
+        if is_outdated(info.level, self._latest_state(), guards_upgrades=info.guards_upgrades):
+            return True
+        self._peers.blocked.discard(member.id)
+        return False
+
+    def _latest_state(self) -> MetaState:
+        """Return the node's meta state, or the checked one while a replay has not reached its level."""
+        return max(self._node.meta.state, self._checked_state, key=lambda state: state.level)
 
     async def _watch(self, member: NodeRecord) -> None:
         has_warned = False
         while member.id in self._peers.blocked and not self._node.meta.state.is_removed_node(member.id):
             if await self._runs_outdated(member) and not has_warned:
                 if self._has_checked_full_restart and self._is_not_upgraded_yet():
-                    raise NodeRejected(rolling_upgrade_refusal([member]))
+                    raise NodeRejected(rolling_upgrade_refusal([member], self._latest_state()))
                 logger.warning("ignoring node %d, which runs an older release: upgrade or remove it", member.id)
                 has_warned = True
             await asyncio.sleep(PROBE_PAUSE_MS / 1000)

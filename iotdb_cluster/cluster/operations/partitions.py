@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.coordinator import ShardDirectory
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import schema_call
+from iotdb_cluster.cluster.transport import READ_SCHEMA, ReadSchema
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import DatabaseRecord, MetaState
 from iotdb_cluster.query.metadata.schema_reads import PrefixDevices
@@ -52,6 +52,6 @@ async def _devices(
     slot = node.meta.state.slot_map.schema_slot_of(database.path)
     owner, epoch = node.meta.state.owner_of_slot(slot)
     items = [(database.id, database.path, slot, epoch)]
-    method, request = schema_call(node.meta.state.features, owner.id, "strong", items, read)
-    (response,) = await node.send_to_leader(owner.id, method, request, node.deadline(SCHEMA_TIMEOUT_MS))
+    request = ReadSchema.of(owner.id, "strong", items, read)
+    (response,) = await node.send_to_leader(owner.id, READ_SCHEMA, request, node.deadline(SCHEMA_TIMEOUT_MS))
     return read.decode(response.value), response.shards

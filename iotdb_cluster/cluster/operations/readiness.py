@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, schema_call
+from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.metadata.schema_reads import HasTag
 
@@ -27,10 +27,10 @@ async def unready_reason(node: NodeContext) -> str:
 
 async def _is_available(node: NodeContext, group: int, deadline: Deadline) -> bool:
     # A strong read of no databases costs only the leader's barrier.
-    method, request = schema_call(node.meta.state.features, group, "strong", [], HasTag(""))
+    request = ReadSchema.of(group, "strong", [], HasTag(""))
     try:
         async with deadline.timeout():
-            await node.send_to_leader(group, method, request, deadline)
+            await node.send_to_leader(group, READ_SCHEMA, request, deadline)
     except (CallerError, TimeoutError):
         return False
     return True

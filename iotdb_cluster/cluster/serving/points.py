@@ -21,11 +21,10 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.compat.point_requests import DecodedRequest, decode_request
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import MemoryAccount
-from iotdb_cluster.query.requests import Pull, Scan
+from iotdb_cluster.query.requests import PointRequest, Pull, Scan
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, run_by_cost
@@ -100,9 +99,10 @@ class PointServing:
             shards.append(ReadableShard.of_shard(reader, key, interval))
         return shards
 
-    async def _decode(self, message: ReadPoints) -> DecodedRequest:
+    async def _decode(self, message: ReadPoints) -> PointRequest:
         (body,) = message.buffers
-        return await run_by_cost(self._node.world.workers, len(body) / INLINE_MESSAGE_BYTES_MAX, decode_request, body)
+        cost = len(body) / INLINE_MESSAGE_BYTES_MAX
+        return await run_by_cost(self._node.world.workers, cost, codec.decode_request, body)
 
     async def points(self, message: ReadPoints, deadline: Deadline) -> memoryview | bytes:
         """Execute a point request that needs no cursor, and return its encoded response."""
@@ -110,8 +110,8 @@ class PointServing:
         with ExitStack() as pins:
             shards = await self._pin_shards(message, pins, deadline)
             try:
-                if isinstance(scan := request.requests[0], Scan) and scan.fragment:
-                    return await self._fragments.execute(shards, scan, self._account(pins))
+                if isinstance(request, Scan) and request.fragment:
+                    return await self._fragments.execute(shards, request, self._account(pins))
                 return await self._node.world.workers.run(
                     self._account(pins).run, _compute, shards, request, pool=Pool.LONG
                 )
@@ -125,7 +125,7 @@ class PointServing:
         return account
 
     async def open_scan(self, message: ReadPoints, deadline: Deadline) -> messages.CursorId:
-        request = (await self._decode(message)).requests[0]
+        request = await self._decode(message)
         if not isinstance(request, Scan):
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a scan cannot be opened by {type(request).__name__}")
         self.expire()
@@ -241,10 +241,10 @@ def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
     return codec.encode_response(_ONE_PULL, [batch]), batch is not None
 
 
-def _compute(shards: list[ReadableShard], received: DecodedRequest) -> bytes:
+def _compute(shards: list[ReadableShard], request: PointRequest) -> bytes:
     counters = ScanCounters()
-    results = [execute(shards, request, counters) for request in received.requests]
-    return received.respond(results, _by_name(counters))
+    result = execute(shards, request, counters)
+    return codec.encode_response(request, result, _by_name(counters))
 
 
 def _by_name(counters: ScanCounters) -> Counter[str] | None:

@@ -9,9 +9,8 @@ from weakref import ref
 from msgspec import Raw
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
-from iotdb_cluster.cluster.transport import NAMED_SCHEMA, READ_SCHEMA, Deadline, ReadSchema, SchemaResponse
+from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema, SchemaResponse
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.compat.schema_requests import NamedSchemaRequest, typed_read
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.query.metadata.schema_reads import FindSets, SchemaRead
@@ -49,27 +48,14 @@ class SchemaServing:
             "selected_sets", entries_max=SETS_CACHE_ENTRIES, bytes_max=SETS_CACHE_BYTES
         )
         node.calls.serve(READ_SCHEMA, self._serve)
-        node.calls.serve(NAMED_SCHEMA, self._serve_named)
 
     async def _serve(self, request: ReadSchema, deadline: Deadline) -> list[SchemaResponse]:
-        return await self._read(request.group, request.consistency, request.databases, request.read, deadline)
-
-    async def _serve_named(self, request: NamedSchemaRequest, deadline: Deadline) -> list[SchemaResponse]:
-        read = typed_read(request, self._node.settings.float_precision)
-        return await self._read(request.group, request.consistency, request.databases, read, deadline)
-
-    async def _read(
-        self,
-        group: int,
-        consistency: str,
-        databases: Sequence[tuple[int, str, int, int]],
-        read: SchemaRead[Any],
-        deadline: Deadline,
-    ) -> list[SchemaResponse]:
         node = self._node
-        await barrier_at_leader(node.driver, group, consistency, deadline, node.settings.read_lag_max)
+        group = request.group
+        read: SchemaRead[Any] = request.read
+        await barrier_at_leader(node.driver, group, request.consistency, deadline, node.settings.read_lag_max)
         data, generation = node.machines[group].data, node.driver.groups[group].generation
-        schemas = [_Schema.of(data, generation, *database) for database in databases]
+        schemas = [_Schema.of(data, generation, *database) for database in request.databases]
         if all(read.is_quick(schema.tree, schema.version) for schema in schemas):
             values = [_run_and_encode(read, schema.tree, schema.version) for schema in schemas]
         else:

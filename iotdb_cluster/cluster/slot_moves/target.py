@@ -189,7 +189,7 @@ class MoveTarget:
             if not fetch_round.final:
                 return 0
             shards = [
-                StagedShard(name, bytes(manifest), epoch, keeps_last_change=True)
+                StagedShard(name, bytes(manifest), epoch)
                 for (name, epoch), manifest in zip(copy.shards, copy.buffers, strict=True)
             ]
             durable = {(shard, file) for shard, file, *_ in staged.files}

@@ -31,18 +31,15 @@ from iotdb_cluster.cluster.transport.rollup_messages import (
     TrackerResponse,
 )
 from iotdb_cluster.cluster.transport.schema_messages import (
-    NAMED_SCHEMA,
     READ_SCHEMA,
     ReadSchema,
     SchemaResponse,
-    schema_call,
 )
 from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
     "AWAIT_REFRESH",
     "GROUP_PREFIX",
-    "NAMED_SCHEMA",
     "READ_SCHEMA",
     "READ_TRACKER",
     "ROLLUP_STATUS",
@@ -72,6 +69,5 @@ __all__ = [
     "encode_body",
     "failure_of",
     "messages",
-    "schema_call",
     "step_after",
 ]

@@ -96,6 +96,7 @@ class Calls:
         self._peers = peers
         self.handlers: dict[str, Handler] = {}
         self.features_of: Callable[[int], Features] = lambda _: ALL_FEATURES  # the features of a node's release
+        self.runs_older_release: Callable[[int], bool] = lambda _: False
 
     def serve(
         self,
@@ -151,11 +152,11 @@ class Calls:
             response = await self._peers.call(node, channel, method.name, encode_body(request), deadline.left_ms)
             return await self._decode_response(method, response)
         except CallerError as error:
-            if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and not all(self.features_of(node)):
+            if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and self.runs_older_release(node):
                 raise _upgrade_incomplete(node, error.code, error.message) from None
             raise
         except CorruptData as error:
-            if not all(self.features_of(node)):
+            if self.runs_older_release(node):
                 raise _upgrade_incomplete(node, Status.INTERNAL_SERVER_ERROR, str(error)) from None
             raise
 

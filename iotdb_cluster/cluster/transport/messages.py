@@ -16,7 +16,7 @@ import msgspec
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
 from iotdb_cluster.common.postgres_queries import BackendActivity
 from iotdb_cluster.data.set_lookups import SetLookup
-from iotdb_cluster.meta import Features, NodeAddress
+from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
@@ -96,7 +96,7 @@ PROPOSE: PeerMethod[memoryview, Any] = PeerMethod("propose", memoryview, object)
 # Request: `u32 group`, then a packed message with the entries. Response: a value or a failure per entry.
 PROPOSE_TOGETHER = PeerMethod("propose together", memoryview, list[tuple[Any, RemoteFailure | None]])
 LOOK_UP_SETS = PeerMethod("look up sets", LookUpSets, SetLookup)
-PURGE_COLUMNS = PeerMethod("purge columns", PurgeColumns, NoneType, needs=lambda features: features.cleanup)
+PURGE_COLUMNS = PeerMethod("purge columns", PurgeColumns, NoneType)
 AWAIT_DELETE = PeerMethod("retired", AwaitDelete, NoneType)
 
 
@@ -568,7 +568,8 @@ class NodeInfo(PeerMessage, frozen=True, omit_defaults=True):
     formed: bool  # it belongs to a bootstrapped cluster; for nodes without `IsMember.current`
     incarnations: dict[str, int]  # by node name: the incarnations that the cluster has registered
     labels: Domain = Domain()
-    guards_upgrades: bool = False  # its release can take part in the full restart of an old cluster
+    guards_upgrades: bool = False  # true from release 0.4.0 on
+    level: int = 0  # the level of its release; reported from 0.5.0 on
 
 
 class JoinRequest(PeerMessage, frozen=True, omit_defaults=True):
@@ -792,12 +793,8 @@ class DevicePage(PeerMessage, frozen=True):
     has_enough: bool = False
 
 
-def _supports_cleanup(features: Features) -> bool:
-    return features.cleanup
-
-
-DELETIONS = PeerMethod("deletions", GroupRequest, LastDeletions, read=True, needs=_supports_cleanup)
-EMPTY_SHARDS = PeerMethod("empty shards", ShardsRequest, list[int], read=True, needs=_supports_cleanup)
+DELETIONS = PeerMethod("deletions", GroupRequest, LastDeletions, read=True)
+EMPTY_SHARDS = PeerMethod("empty shards", ShardsRequest, list[int], read=True)
 # Response: the distinct `hash_devices` of the devices that have points.
-LIVE_HASHES = PeerMethod("live hashes", ShardsRequest, memoryview, read=True, needs=_supports_cleanup)
-LIVE_DEVICES = PeerMethod("live devices", FindLiveDevices, DevicePage, read=True, needs=_supports_cleanup)
+LIVE_HASHES = PeerMethod("live hashes", ShardsRequest, memoryview, read=True)
+LIVE_DEVICES = PeerMethod("live devices", FindLiveDevices, DevicePage, read=True)

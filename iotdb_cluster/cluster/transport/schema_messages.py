@@ -7,9 +7,7 @@ from typing import Any, cast
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
-from iotdb_cluster.compat.schema_requests import NamedSchemaRequest, named_request
 from iotdb_cluster.data.shards import ShardMap
-from iotdb_cluster.meta import Features
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead, TreeSchemaRead
 from iotdb_cluster.tables.schema_reads import TableSchemaRead
 
@@ -22,6 +20,13 @@ class ReadSchema(PeerMessage, frozen=True):
     databases: list[tuple[int, str, int, int]]
     read: TreeSchemaRead | TableSchemaRead
 
+    @classmethod
+    def of(
+        cls, group: int, consistency: str, databases: list[tuple[int, str, int, int]], read: SchemaRead[Any]
+    ) -> ReadSchema:
+        """Return the request for any schema read. The field has a union type only because decoding needs one."""
+        return cls(group, consistency, databases, cast("TreeSchemaRead | TableSchemaRead", read))
+
 
 class SchemaResponse(PeerMessage, frozen=True, omit_defaults=True):
     """The encoded result of a schema read for one database, with its schema epoch and its shards."""
@@ -33,13 +38,3 @@ class SchemaResponse(PeerMessage, frozen=True, omit_defaults=True):
 
 
 READ_SCHEMA = PeerMethod("read schema", ReadSchema, list[SchemaResponse], read=True)
-NAMED_SCHEMA = PeerMethod("schema", NamedSchemaRequest, list[SchemaResponse], read=True)
-
-
-def schema_call(
-    features: Features, group: int, consistency: str, databases: list[tuple[int, str, int, int]], read: SchemaRead[Any]
-) -> tuple[PeerMethod[Any, list[SchemaResponse]], ReadSchema | NamedSchemaRequest]:
-    """Return the method and the request for a read, in the form that all members of the cluster understand."""
-    if features.typed_schema_reads:
-        return READ_SCHEMA, ReadSchema(group, consistency, databases, cast("TreeSchemaRead | TableSchemaRead", read))
-    return NAMED_SCHEMA, named_request(group, consistency, databases, read)

@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind
-from iotdb_cluster.query.devices.sets import measurement_of, series_of
+from iotdb_cluster.query.devices.sets import measurement_of
 from iotdb_cluster.query.requests import (
     Aggregate,
     AggregateOutput,
@@ -50,16 +50,6 @@ def scan_parts(series: Sequence[SeriesInfo]) -> tuple[DevicePart, ...]:
             previous = database_id, visible_from, measurements
             parts.append(DevicePart(database_id, visible_from, [device], measurements, returned=len(measurements)))
     return tuple(parts)
-
-
-def series_of_parts(parts: Sequence[DevicePart]) -> list[SeriesInfo]:
-    """Return the series of each column of a cursor."""
-    return [
-        series_of(device, measurement, "", part.database_id, part.visible_from)
-        for part in parts
-        for device in part.devices
-        for measurement in part.measurements
-    ]
 
 
 def state_parts(

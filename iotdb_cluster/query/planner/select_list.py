@@ -44,7 +44,7 @@ def compiler_for(
         merge=merge,
         precision=context.precision,
         stored=stored,
-        pushdown=context.pushes_expressions,
+        pushdown=True,
         functions=LEGACY_FUNCTIONS if options.legacy_functions_only else functions,
     )
 

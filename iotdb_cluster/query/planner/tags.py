@@ -72,9 +72,7 @@ def plan_by_tags(query: Query, context: QueryContext, series_by_pattern: SeriesB
     parts = []
     for labels, by_path in interruptible(groups.items()):
         find = _finder(by_path)
-        compiler = ExpressionCompiler(
-            find, merge=_merged_name, precision=context.precision, pushdown=context.pushes_expressions
-        )
+        compiler = ExpressionCompiler(find, merge=_merged_name, precision=context.precision, pushdown=True)
         part_columns = compile_columns(unlimited, compiler)
         if part_columns:
             parts.append(ResultPart(labels, tuple(part_columns), compiler, find))

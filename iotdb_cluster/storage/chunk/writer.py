@@ -40,10 +40,12 @@ WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 class ChunkWriter:
     """Writes one chunk file. Add row groups and multi-device groups, then call `finish`.
 
-    Without `page_statistics` the file has version 3, which the previous release can read.
+    Without `page_statistics` the file has version 3, as in release 0.2.0. Tests of the reader use this.
     """
 
-    def __init__(self, files: FileSystem, path: str, level: int, page_rows: int, *, page_statistics: bool) -> None:
+    def __init__(
+        self, files: FileSystem, path: str, level: int, page_rows: int, *, page_statistics: bool = True
+    ) -> None:
         self.page_statistics = page_statistics
         self._version = layout.STATISTICS_VERSION if page_statistics else layout.MULTI_DEVICE_VERSION
         self._page_rows = page_rows

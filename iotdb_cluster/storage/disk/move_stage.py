@@ -27,13 +27,12 @@ COMPLETE_MARKER = "whole"
 class StagedShard(NamedTuple):
     """A moving shard's directory name, its final manifest at the source, and the epoch that its slot will get.
 
-    If `keeps_last_change` is set, the new manifest records `before_move`, by which backups recognize the shard.
+    The new manifest records `before_move`, by which backups recognize the shard.
     """
 
     name: str
     manifest: bytes
     epoch: int
-    keeps_last_change: bool = False
 
 
 def checksum_of(shards: Sequence[StagedShard]) -> int:
@@ -146,9 +145,8 @@ class MoveStage:
                 info.check_size(file.size())
                 if (shard.name, info.name) not in durable:
                     file.sync()
-        before_move = state.last_change if shard.keeps_last_change else None
         # All of the shard's data was written in an earlier epoch.
-        state = replace(state, opened=(shard.epoch, 0), flushed=(shard.epoch, 0), before_move=before_move)
+        state = replace(state, opened=(shard.epoch, 0), flushed=(shard.epoch, 0), before_move=state.last_change)
         listed = {info.name for info in state.files.values()}
         with disk_faults(path):
             for name in self._files.list(path):

@@ -34,7 +34,6 @@ class JobStore(Protocol):
     options: StoreOptions
     cache: FileCache
     shared: SharedFiles
-    allows_page_statistics: Callable[[], bool]
 
     def flush_finished(self, shard: Shard, upto: SealedMemtable) -> None: ...
     def compaction_finished(self, shard: Shard, old: Sequence[ShardFile], new: ShardFile | None) -> None: ...
@@ -59,7 +58,7 @@ def write_file(
 
     This generator yields the size so far whenever `fill` yields. Closing it early discards the file.
     """
-    writer = ChunkWriter(store.files, path, level, page_rows, page_statistics=store.allows_page_statistics())
+    writer = ChunkWriter(store.files, path, level, page_rows)
     try:
         for _ in fill(writer):
             yield writer.size

@@ -25,14 +25,14 @@ def _applicable_tombstones(info: FileInfo, tombstones: Sequence[Tombstone]) -> l
     return [s for s in tombstones if s.position > since and s.low <= info.last_time and s.high >= info.first_time]
 
 
-def unsurveyed_files(shard: Shard, *, versions: bool) -> list[ShardFile]:
-    """Return a shard's files that have new deletions to estimate or, with `versions`, an unchecked format version."""
+def unsurveyed_files(shard: Shard) -> list[ShardFile]:
+    """Return a shard's files that have new deletions to estimate or an unchecked format version."""
     deletions = [tombstone for tombstone in shard.tombstones if tombstone.pattern is not None]
     files = []
     for file in shard.files:
         tombstones, estimate = _applicable_tombstones(file.info, deletions), shard.hidden.get(file)
         is_touched = tombstones and (estimate is None or estimate.position < tombstones[-1].position)
-        if is_touched or (versions and file not in shard.outdated):
+        if is_touched or file not in shard.outdated:
             files.append(file)
     return files
 
@@ -95,8 +95,7 @@ class CompactionSurvey:
     Call `run` on a worker, then `finish` on the event loop, even after a failure.
     """
 
-    def __init__(self, targets: Sequence[SurveyTarget], *, versions: bool) -> None:
-        self._versions = versions
+    def __init__(self, targets: Sequence[SurveyTarget]) -> None:
         self._outdated: list[tuple[Shard, ShardFile, bool]] = []
         self._targets = targets
         self._shares: list[tuple[Shard, ShardFile, HiddenShare]] = []
@@ -115,9 +114,8 @@ class CompactionSurvey:
                 self._corrupt += [(target.shard, str(error)) for target, _ in members]
 
     def _examine(self, chunk_file: ChunkFile, members: Sequence[tuple[SurveyTarget, ShardFile]]) -> None:
-        if self._versions:
-            is_outdated = _is_outdated(chunk_file)
-            self._outdated += [(target.shard, file, is_outdated) for target, file in members]
+        is_outdated = _is_outdated(chunk_file)
+        self._outdated += [(target.shard, file, is_outdated) for target, file in members]
         extents = None
         for (shard, reader), file in members:
             tombstones = _applicable_tombstones(file.info, reader.snapshot.tombstones)

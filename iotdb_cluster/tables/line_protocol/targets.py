@@ -28,7 +28,7 @@ class LineTarget(msgspec.Struct, frozen=True):
     precision: str
     table_id: int = 0  # 0 if the table does not exist
     is_claimed: bool = False  # the catalog already assigns the table to the source
-    stores_apart: bool = True  # the cluster's level allows names with suffixes
+    stores_apart: bool = True  # names may get suffixes; false for an import into a server before 0.4.0
     keeps_backslashes: bool = True
     oldest: int = INT64_MIN  # the earliest time that the TTL admits
     imported_from: str = ""  # see `Table.imported_from`

@@ -64,14 +64,12 @@ class TableQueryOptions:
     """The session and cluster settings that affect a table query.
 
     `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
-    `fragments` is true if all nodes can execute fragments.
     """
 
     times: ParseContext
     database: str | None = None
     pushdown: bool = True
     target_id: int | None = None
-    fragments: bool = True
     time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
     dialect: SqlDialect = TABLE_DIALECT
     session: PostgresSession | None = None
@@ -94,7 +92,6 @@ class TableQueryOptions:
             self.calendar,
             self.times.now,
             self.pushdown and statement.pushdown,
-            push_fragments=self.fragments,
             session=self.session,
             catalog=self.catalog,
             parameters=self.parameters,
@@ -175,7 +172,7 @@ class Execution:
 
     def _translation(self, text: str, unreduced: frozenset[str], *, push_states: bool) -> Translation:
         options, lookup = self._options, self._reader.table
-        context = options.dialect, options.database, options.calendar, options.pushdown, options.fragments
+        context = options.dialect, options.database, options.calendar, options.pushdown
         key = text, options.parameters, context, push_states, unreduced
         query = _translations.get(key)
         # The lookup also checks this user's privileges.

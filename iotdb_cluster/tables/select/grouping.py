@@ -178,11 +178,8 @@ class GroupByTranslator:
             partials = source.scan and source.scan.partials
             keys = [partials.label or key if partials and key == partials.key else key for key in self._names]
             return AggregateMerge(keys, states[0], body, {}), states[1]
-        if workspace.push_fragments:
-            return push_reduction(
-                workspace, source, self._row_keys, list(select_state.aggregates.values()), remaining
-            ), True
-        return None, True
+        aggregates = list(select_state.aggregates.values())
+        return push_reduction(workspace, source, self._row_keys, aggregates, remaining), True
 
     def push_limit(self, order: OrderTerm, rows: int) -> None:
         """Limit the scan to the first `rows` groups if `order` sorts by window. Call `translate` first."""

@@ -75,21 +75,21 @@ def push_condition(
         return True
     in_scan = {column.name: name for name, column in scan.columns.items()}
     sql = substitute(test.sql, {name: in_scan[column] for name, column in columns.items()})
-    return _push_filters(workspace, scan, [RowPredicate(sql, node)])
+    return _push_filters(scan, [RowPredicate(sql, node)])
 
 
-def push_remaining(workspace: Workspace, source: Relation, tests: Sequence[RowPredicate]) -> bool:
+def push_remaining(source: Relation, tests: Sequence[RowPredicate]) -> bool:
     """Push all remaining WHERE conditions into a table's scan if possible, and return whether they were pushed.
 
     These conditions can fail, so they must stay together: one may exclude the rows on which another fails.
     """
     if source.scan is None or not all(is_local(test.sql, source) for test in tests):
         return False
-    return not keeps_whole_devices(source, tests) and _push_filters(workspace, source.scan, tests)
+    return not keeps_whole_devices(source, tests) and _push_filters(source.scan, tests)
 
 
-def _push_filters(workspace: Workspace, scan: ScanPlan, tests: Sequence[RowPredicate]) -> bool:
-    if not workspace.push_fragments or sum(len(test.sql) for test in (*scan.filters, *tests)) > FRAGMENT_CHARS_MAX:
+def _push_filters(scan: ScanPlan, tests: Sequence[RowPredicate]) -> bool:
+    if sum(len(test.sql) for test in (*scan.filters, *tests)) > FRAGMENT_CHARS_MAX:
         return False
     scan.filters += tests
     return True
@@ -149,7 +149,7 @@ def push_limit(
         clause = order_by([term for term in order if names_in(term.sql)])  # a constant would be read as a position
         is_portable = all(is_local(term.sql, source) and not is_volatile(term.sql) for term in order)
         is_small = rows <= TOP_ROWS_MAX and len(clause) <= FRAGMENT_CHARS_MAX
-        if workspace.push_fragments and is_portable and is_small and not remaining:
+        if is_portable and is_small and not remaining:
             scan.top = TopRows(clause, rows)
         return
     newest = key is not None and key.descending

@@ -176,7 +176,6 @@ class Workspace:
     now: int
     pushdown: bool = True
     push_states: bool = True
-    push_fragments: bool = True
     unreduced: frozenset[str] = frozenset()  # names of the scans whose fragments must not aggregate
     uses_now: bool = False
     scans: list[ScanPlan] = field(default_factory=list)

@@ -316,7 +316,7 @@ class SelectTranslator:
             body = self._with_row_columns(f"{body} WHERE {all_of([test for _, test in pushed]).sql}")
         enforced = self._push_conditions(pushed, source.origins)
         remaining = [RowPredicate(test.sql, node) for node, test in tests if test.sql not in enforced]
-        if not remaining or (self._workspace.pushdown and push_remaining(self._workspace, source, remaining)):
+        if not remaining or (self._workspace.pushdown and push_remaining(source, remaining)):
             return body
         self._remaining, self._is_unfiltered = remaining, False
         return f"{body} WHERE {' AND '.join(test.sql for test in remaining)}"

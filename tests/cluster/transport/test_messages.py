@@ -27,7 +27,6 @@ from iotdb_cluster.cluster.transport.failures import error_response, unwrap_resp
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.common.postgres_queries import BackendActivity
-from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
@@ -104,23 +103,6 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
         "retired",
         '{"epoch":1,"group":3,"intent":4,"slot":7396,"storage_group":7}',
         m.AwaitDelete(3, 7, 7396, 1, 4),
-    ),
-    (
-        "schema",
-        '{"consistency":"strong","group":3,"limit":1001,"patterns":["root.a.*"],"question":"series",'
-        '"storage_groups":[[7,"root.a",7396,1]]}',
-        NamedSchemaRequest(3, "strong", "series", [(7, "root.a", 7396, 1)], patterns=["root.a.*"], limit=1001),
-    ),
-    (
-        "schema",
-        '{"consistency":"weak","group":3,"level":1,"pattern":"root.a","question":"count by level",'
-        '"storage_groups":[[7,"root.a",7396,1]]}',
-        NamedSchemaRequest(3, "weak", "count by level", [(7, "root.a", 7396, 1)], pattern="root.a", level=1),
-    ),
-    (
-        "schema",
-        '{"consistency":"weak","group":3,"key":"k","question":"is tag","storage_groups":[[7,"root.a",7396,1]]}',
-        NamedSchemaRequest(3, "weak", "is tag", [(7, "root.a", 7396, 1)], key="k"),
     ),
     (
         "points",
@@ -298,7 +280,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         SetLookup(3, [SetSchema((("a", 9),), (("a", "s1"),), True)], [[0]], ["root.a.d"]),
     ),
     (
-        "schema",
+        "read schema",
         '[{"epoch":0,"partitions":[-1,2],"value":[[["root.a.d.s1",4,8,1]]]}]',
         [SchemaResponse(0, [-1, 2], Raw(b'[[["root.a.d.s1",4,8,1]]]'))],
     ),

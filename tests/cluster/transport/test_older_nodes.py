@@ -6,14 +6,18 @@ import asyncio
 
 import pytest
 
-from iotdb_cluster.cluster.transport import NAMED_SCHEMA
+from iotdb_cluster.cluster.transport import READ_SCHEMA, ReadSchema
 from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.compat.schema_requests import NamedSchemaRequest
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.query.metadata.schema_reads import HasTag, SchemaRead
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_cluster import Trial
+
+
+class FutureRead(SchemaRead[int], frozen=True):
+    """A read that the receiver cannot decode."""
 
 
 def mixed_cluster(monkeypatch: pytest.MonkeyPatch, level: int) -> tuple[Trial, int, int]:
@@ -42,12 +46,12 @@ def test_request_unsupported_by_an_older_node_advises_finishing_the_upgrade(
     unknown: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if unknown == "call":
-        monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {NAMED_SCHEMA.name})
+        monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {READ_SCHEMA.name})
     trial, leader, other = mixed_cluster(monkeypatch, PREVIOUS_LEVEL)
     with trial:
         calls = trial.nodes[leader].context.calls
         if unknown == "response":
-            calls.serve(NAMED_SCHEMA, lambda *_: asyncio.sleep(0, {"another": "form"}))
-        request = NamedSchemaRequest(leader, "weak", "a future request" if unknown == "request" else "series", [])
+            calls.serve(READ_SCHEMA, lambda *_: asyncio.sleep(0, {"another": "form"}))
+        request = ReadSchema.of(leader, "weak", [], FutureRead() if unknown == "request" else HasTag(""))
         with pytest.raises(CallerError, match=f"node {leader} runs an older release.*finish the upgrade"):
-            trial.run(trial.nodes[other].context.send(leader, NAMED_SCHEMA, request, 1_000))
+            trial.run(trial.nodes[other].context.send(leader, READ_SCHEMA, request, 1_000))

@@ -8,7 +8,7 @@ import pytest
 
 from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
+from iotdb_cluster.meta.levels import features_at
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, parse
@@ -166,11 +166,17 @@ def test_the_import_refuses_to_merge_policies_on_an_older_server() -> None:
     assert [imported_names(tables, policy, "m v=1 0") for policy in ("raw", "hourly")] == [[("m", "v")], []]
 
 
+def create_at_level_5(trial: Trial, definition: str) -> None:
+    """Create a table of `plant` as a replay of the log of release 0.2.0 does."""
+    with patch.object(MetaState, "features", features_at(5)):
+        SqlSession(trial)("CREATE DATABASE plant")
+        SqlSession(trial)(f"CREATE TABLE {definition}")
+        trial.until(lambda: all(node.context.meta.state.tables.get("plant", "m") for node in trial.nodes.values()))
+
+
 def test_lines_map_to_same_tables_and_devices_after_upgrade(trial: Trial) -> None:
-    with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
-        assert send(trial, 1, r"m,p=\\srv f\\g=1 0" + "\nM v=1 0\nm p=1 0", "plant/raw") == [2, 3]
-        (table,) = trial.state().tables.dump()["tables"]
-        assert (len(table), len(table[2][1])) == (10, 7)  # the fields of level 5
+    create_at_level_5(trial, "m (p TAG)")
+    assert send(trial, 1, r"m,p=\\srv f\\g=1 0", "plant/raw") == []
     assert send(trial, 2, r"m,p=\\srv f\\g=2 1000000", "plant/raw") == []
     SqlSession(trial)("CREATE TABLE new (p TAG)")
     assert send(trial, 2, "new,p=\\\\srv v=1 0\nnew,p=\\srv v=2 0") == []
@@ -183,8 +189,8 @@ def test_lines_map_to_same_tables_and_devices_after_upgrade(trial: Trial) -> Non
 
 def test_legacy_backslash_escaping_can_be_disabled() -> None:
     with Trial(1, nodes=1, replication=1, influx_legacy_backslashes=False) as trial:
-        with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
-            send(trial, 1, r"m,p=\srv v=1 0")
+        create_at_level_5(trial, "m (p TAG)")
+        send(trial, 1, r"m,p=\srv v=1 0")
         send(trial, 1, r"m,p=\\srv v=2 0")
         assert contents(trial) == {"m": [{"p": r"\\srv", "v": 2}, {"p": r"\srv", "v": 1}]}
 

@@ -29,10 +29,10 @@ def test_random_queries_agree_with_pushdown_on_and_off(db: MemoryTables, monkeyp
     if streamed:
         monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 400)
     queries, with_rows = random_queries.Queries(random.Random(streamed)), 0
-    for number in range(80):
+    for _ in range(80):
         text = queries.query()
         (header, pushed), (same_header, plain) = (
-            db.query(text, fragments=number % 4 > 0),
+            db.query(text),
             db.query(text, pushdown=False),
         )
         assert header == same_header, text

@@ -70,12 +70,6 @@ class AccountStatements:
         return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
 
     async def _create_user(self, statement: CreateUser, deadline: Deadline) -> None:
-        state = self._node.meta.state
-        if not state.features.account_ids and state.auth.password_of(statement.user) is None:
-            for query in state.continuous.all():
-                if query.user == statement.user:
-                    text = f"the new user would inherit the continuous query {query.name}: drop that query first"
-                    raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         hashed = await self._hash_password(statement.password)
         await self._propose(lambda request: commands.create_user(request, statement.user, hashed), deadline)
 
@@ -86,8 +80,7 @@ class AccountStatements:
         meta, user = self._node.meta, statement.user
         account = account_id(meta.state.auth.password_of(user) or "")
         hashed = await self._hash_password(statement.password, account)
-        expected = account if meta.state.features.account_ids else None
-        await self._propose(lambda request: commands.alter_password(request, user, hashed, expected), deadline)
+        await self._propose(lambda request: commands.alter_password(request, user, hashed, account), deadline)
 
     async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
         await self._propose(lambda request: commands.create_role(request, statement.role), deadline)

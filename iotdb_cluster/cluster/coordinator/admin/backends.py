@@ -52,17 +52,12 @@ class PostgresBackends:
         finally:
             del self._backends[pid]
 
-    def _owners(self) -> list[int]:
-        """Return the nodes to call. While a release without this port may be running, that is only this node."""
-        node = self._node
-        return list(node.registered) if node.meta.state.features.backend_signals else [node.id]
-
     async def visible_to(self, user: str) -> list[BackendActivity]:
         """Return a user's sessions on the nodes that respond, or all sessions if the user may run SHOW QUERIES."""
         node = self._node
         request = messages.ListBackends(None if node.meta.state.auth.permits(user, "SHOW_NODES") else user)
         responses = await node.calls.collect_responses(
-            self._owners(), messages.LIST_BACKENDS, request, node.deadline(CALL_TIMEOUT_MS)
+            list(node.registered), messages.LIST_BACKENDS, request, node.deadline(CALL_TIMEOUT_MS)
         )
         return [activity for activities in responses.values() for activity in activities]
 
@@ -72,7 +67,7 @@ class PostgresBackends:
     async def signal(self, request: messages.SignalBackend) -> bool:
         """Deliver a signal to a session on any node, and return whether the session exists. Raises CallerError."""
         node = self._node
-        for owner in self._owners():
+        for owner in list(self._node.registered):
             if owner % PID_PREFIXES == request.pid // PIDS_PER_NODE and await node.calls.call(
                 owner, messages.SIGNAL_BACKEND, request, node.deadline(CALL_TIMEOUT_MS)
             ):

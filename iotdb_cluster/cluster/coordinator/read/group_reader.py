@@ -13,7 +13,6 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.compat import point_requests
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import PointRequest
@@ -104,7 +103,6 @@ class GroupReader:
         return await self.read(owner, attempt)
 
     def _encode(self, target: OwnedShards, request: PointRequest, consistency: str) -> bytes:
-        encode = codec.encode_request if self._node.meta.state.features.unified_reads else point_requests.encode_request
         message = messages.ReadPoints(
             group=target.owner,
             consistency=consistency,
@@ -113,6 +111,6 @@ class GroupReader:
             shards=target.shards,
             interval=self._node.partition_interval,
             client=self._client,
-            buffers=[encode(request)],
+            buffers=[codec.encode_request(request)],
         )
         return bytes(encode_body(message))

@@ -230,7 +230,6 @@ class QueryExecutor:
             dialect=call.session.dialect,
             now_ms=now_ms,
             user=call.session.user,
-            pushes_expressions=self._services.node.meta.state.features.unified_reads,
         )
 
     async def _execute(

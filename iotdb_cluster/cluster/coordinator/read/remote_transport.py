@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, 
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, SchemaResponse, messages, schema_call
+from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema, SchemaResponse, messages
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
@@ -65,8 +65,8 @@ class RemoteTransport:
 
         async def call(owner: int, items: list[tuple[int, str, int, int]]) -> None:
             async def attempt(node: int, deadline: Deadline, consistency: str) -> list[SchemaResponse]:
-                method, request = schema_call(self._node.meta.state.features, owner, consistency, items, read)
-                return await self._node.calls.call(node, method, request, deadline)
+                request = ReadSchema.of(owner, consistency, items, read)
+                return await self._node.calls.call(node, READ_SCHEMA, request, deadline)
 
             received = await self._group_reader.read(owner, attempt)
             responses.update(zip([item[0] for item in items], received, strict=True))

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, data
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.schema.series_creation import create_declared
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, schema_call
+from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.cluster.transport.messages import AWAIT_DELETE, AwaitDelete
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -430,8 +430,8 @@ class SchemaChanges:
         async def send() -> T:
             location = self._catalog.schema_location(database)
             item = (database.id, database.path, location.slot, location.epoch)
-            method, request = schema_call(self._node.meta.state.features, location.group, "strong", [item], read)
-            (response,) = await self._node.send_to_leader(location.group, method, request, deadline)
+            request = ReadSchema.of(location.group, "strong", [item], read)
+            (response,) = await self._node.send_to_leader(location.group, READ_SCHEMA, request, deadline)
             cost = len(response.value) / read.decoded_inline_bytes
             return await run_by_cost(self._node.world.workers, cost, read.decode, response.value)
 

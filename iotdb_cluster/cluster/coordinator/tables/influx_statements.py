@@ -92,17 +92,15 @@ class InfluxStatements:
         """Create a database. Collectors do so at every start, so any privilege on an existing one is enough."""
         check_lengths(spelling, policy)
         state, name, ttl_ms = self._node.meta.state, spelling.lower(), duration_ms or None
-        access, has_policies = TableAccess(self._node, session), state.features.line_sources
+        access = TableAccess(self._node, session)
         if state.tables.database(name) is not None:
             database = access.database(name)
             if duration_ms is not None and ttl_ms != database.ttl_ms:
                 raise semantic_error("retention policy conflicts with an existing policy: change the TTL with SQL")
             may_record = access.permits(TablePrivilege.CREATE, GrantScope(name)) and not self._privileges.read_only
-            if not (has_policies and may_record) or any(other.database == spelling for other in database.policies):
+            if not may_record or any(other.database == spelling for other in database.policies):
                 return
-        change: changes.AnyChange = changes.CreateDatabase(name, ttl_ms, if_not_exists=True)
-        if has_policies:
-            change = changes.CreateLineDatabase(name, DefaultPolicy(spelling, policy or DEFAULT_POLICY, ttl_ms))
+        change = changes.CreateLineDatabase(name, DefaultPolicy(spelling, policy or DEFAULT_POLICY, ttl_ms))
         await self._change(session, TablePrivilege.CREATE, change)
 
     async def _drop(self, session: Session, spelling: str) -> None:

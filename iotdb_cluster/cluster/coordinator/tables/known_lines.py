@@ -67,7 +67,7 @@ class KnownLines:
 
     def __init__(self, node: NodeContext, writes: WriteService) -> None:
         self._node, self._writes = node, writes
-        self._tables = Cache[tuple[str, bytes, bool], tuple[LineConverter, Database | None]](
+        self._tables = Cache[tuple[str, bytes], tuple[LineConverter, Database | None]](
             "line_tables", bytes_max=TABLES_BYTES_MAX
         )
         self._devices = ComputedCache(device_of, cached_bytes, SERIES_KEYS_BYTES_MAX, "series_keys")
@@ -108,7 +108,7 @@ class KnownLines:
     def _table(self, request: LineRequest, measurement: bytes) -> LineConverter | None:
         """Return the table named after a measurement, or None unless it exists and the sender may write to it."""
         state = self._node.meta.state
-        key = request.bucket, measurement, state.features.line_sources
+        key = request.bucket, measurement
         if (entry := self._tables.get(key)) is not None:
             cached_table, database = entry
             if (

@@ -18,7 +18,6 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
-from iotdb_cluster.tables.line_protocol.escapes import legacy_name
 from iotdb_cluster.tables.line_protocol.targets import (
     NEW_TABLE,
     LineTarget,
@@ -50,12 +49,12 @@ class LineCatalog:
         check_lengths(source.database, source.policy, source.measurement)
         node, state = self._node, self._node.meta.state
         database = state.tables.database(database_name) or Database(database_name)
-        table_named, stores_apart = partial(state.tables.get, database_name), state.features.line_sources
+        table_named = partial(state.tables.get, database_name)
         allows_legacy, measurement = node.settings.influx_legacy_backslashes, source.measurement
         if allows_legacy:
-            measurement = resolve_measurement(measurement, table_named) if stores_apart else legacy_name(measurement)
+            measurement = resolve_measurement(measurement, table_named)
         source = LineSource(source.database, source.policy or database.default_policy(source.database), measurement)
-        scope = GrantScope(database_name, table_name(source, table_named) if stores_apart else measurement.lower())
+        scope = GrantScope(database_name, table_name(source, table_named))
         if table_named(scope.table) is None:
             self._access.require(TablePrivilege.INSERT, scope)
             table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
@@ -70,9 +69,8 @@ class LineCatalog:
             NEW_TABLE if table is None else table.by_name,
             node.settings.timestamp_precision,
             table_id=0 if table is None else table.id,
-            is_claimed=table is not None and (table.line_source if stores_apart else table.spelling) is not None,
-            stores_apart=stores_apart,
-            keeps_backslashes=not allows_legacy or (stores_apart if table is None else table.keeps_backslashes),
+            is_claimed=table is not None and table.line_source is not None,
+            keeps_backslashes=not allows_legacy or table is None or table.keeps_backslashes,
             oldest=node.valid_from(node.world.clock.wall_ms(), ttl_ms),
             imported_from="" if table is None else table.imported_from,
         )
@@ -121,14 +119,10 @@ class LineCatalog:
             raise error
         steps: list[changes.AnyChange] = []
         if not target.table_id and node.meta.state.tables.database(scope.database) is None:
-            plain = changes.CreateDatabase(scope.database, if_not_exists=True)
-            steps.append(changes.CreateLineDatabase(scope.database) if target.stores_apart else plain)
-        if target.stores_apart:
-            steps.append(
-                changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated, imported_from)
-            )
-        else:
-            steps += _level_5_steps(target, columns, is_truncated)
+            steps.append(changes.CreateLineDatabase(scope.database))
+        steps.append(
+            changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated, imported_from)
+        )
         try:
             for step in steps:
                 await change_catalog(node, step, deadline)
@@ -138,21 +132,3 @@ class LineCatalog:
         await node.meta.barrier(deadline)
         if not target.is_claimed and scope.table != target.source.measurement.lower():
             logger.warning("%r is stored in the separate table %r: see docs/influx.md", target.source, str(scope))
-
-
-def _level_5_steps(target: LineTarget, columns: tuple[TableColumn, ...], is_truncated: bool) -> list[changes.AnyChange]:
-    """Return the catalog changes that are equivalent to `DeclareLines`, for a cluster still at level 5."""
-    database, table = target.scope
-    added = tuple(TableColumn(new.name, new.type, new.category) for new in columns if new.name not in target.columns)
-    record = changes.RecordLineSource(
-        database,
-        table=table,
-        measurement=target.source.measurement,
-        keys=tuple(column.spelling or column.name for column in columns),
-        has_truncated_times=is_truncated,
-    )
-    if not target.table_id:
-        return [changes.CreateTable(database, table, added, if_not_exists=True), record]
-    if added:
-        return [changes.AddColumns(database, table=table, columns=added, if_column_not_exists=True), record]
-    return [record]

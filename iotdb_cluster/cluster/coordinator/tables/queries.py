@@ -147,11 +147,9 @@ class TableQueries:
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.tables.select.execution import TableQueryOptions
 
-        settings, fragments = self._node.settings, self._node.meta.state.features.table_fragments
+        settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
-        return TableQueryOptions(
-            context, call.session.database, settings.table_query_pushdown, fragments=fragments, **specific
-        )
+        return TableQueryOptions(context, call.session.database, settings.table_query_pushdown, **specific)
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]

@@ -15,8 +15,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB, MIB, STATEMENT_LEASE_MS
-from iotdb_cluster.data.entries import AbortStatement, BeginStatement, DeleteIntent, SetAttributes, StageSteps
-from iotdb_cluster.data.statement_steps import StatementStep, decode_step, encode_step
+from iotdb_cluster.data.entries import AbortStatement, BeginStatement, StageSteps
+from iotdb_cluster.data.statement_steps import StatementStep, encode_step
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -70,10 +70,7 @@ class StatementQueue:
         except TimeoutError:
             raise _not_executed("an earlier statement is still changing the table") from None
         try:
-            if not self._node.meta.state.features.cleanup:
-                await self._run_unqueued(storage, await self._plan_steps(plan))
-            else:
-                await self._run_queued(storage, plan, deadline)
+            await self._run_queued(storage, plan, deadline)
         finally:
             lock.release()
 
@@ -144,22 +141,3 @@ class StatementQueue:
             )
         except CallerError as error:
             logger.debug("statement %d of %s will end with its lease: %s", statement_id, storage.path, error.message)
-
-    async def _run_unqueued(self, storage: DatabaseRef, steps: list[str]) -> None:
-        """Run the steps directly from this node, because some nodes do not support the statement queue yet."""
-        for position, step in enumerate(map(decode_step, steps)):
-            try:
-                if isinstance(step, DeleteIntent):
-                    await self._changes.delete_in(storage, step, self._deadline())
-                    continue
-                values: dict[str, dict[str, str | None]] = {}
-                for device, changes in step.devices.items():
-                    for key, (_, new) in changes.items():
-                        values.setdefault(key, {})[device] = new
-                await self._catalog.propose_at_schema_slot(
-                    storage, SetAttributes(step.measurement, values), self._deadline()
-                )
-            except CallerError as error:
-                if not position:
-                    raise
-                raise OutcomeUnknown(f"only a part of the statement was executed: {error.message}") from None

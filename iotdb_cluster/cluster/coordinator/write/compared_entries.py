@@ -16,7 +16,6 @@ from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
-from iotdb_cluster.data.splitting import as_tablet
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import time_collision
 
@@ -61,9 +60,7 @@ class ComparedEntries:
             header = EntryHeader(
                 request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
             )
-            return encode_insert(
-                header, [block if self._node.meta.state.features.packed_comparisons else as_tablet(block)]
-            )
+            return encode_insert(header, [block])
 
         open_shard = partial(self._open_shard, part, deadline)
         entry = ProposedEntry(payload, open_shard, method=INSERT_COMPARED)

@@ -107,8 +107,6 @@ class ShardLayouts:
     def is_exempt(self, database: DatabaseRef, partition: int) -> bool:
         """Return whether a partition is exempt from the partition limit: it is near the present, or being restored."""
         node = self._node
-        if not node.meta.state.features.exempt_partitions:
-            return False
         current = self.current_partition()
         is_restored = node.meta.state.restoring or node.meta.state.is_staged(database.path)
         return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or is_restored
