@@ -92,6 +92,33 @@ groups:
           description: >-
             Every insert waits for a log sync. `iotdb doctor` measures the disk; consider a faster one for wal_dir.
 
+      - alert: IotdbCertificateExpires
+        expr: iotdb_certificate_expiry_timestamp_seconds - time() < 30 * 86400 > 3 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: >-
+            `nodetool status` names the certificate and its file. Replace the file; the node loads it by itself.
+
+      - alert: IotdbCertificateExpiresNow
+        expr: iotdb_certificate_expiry_timestamp_seconds - time() <= 3 * 86400
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.instance }} has expired, or expires within three days"
+          description: >-
+            An expired certificate makes all new TLS connections fail. Replace the file; the node loads it by itself.
+
+      - alert: IotdbCertificateRenewalFails
+        expr: iotdb_certificate_renewal_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load the changed files of {{ $labels.setting }}"
+          description: >-
+            It uses the previous certificate until it restarts. `nodetool status` says what is wrong with the files.
+
       - alert: IotdbBackupOld
         expr: min without (instance) (iotdb_backup_age_seconds) > 26 * 3600 < +Inf
         for: 1h

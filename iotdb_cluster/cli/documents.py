@@ -36,12 +36,19 @@ def _configuration_page() -> str:
         ),
         "",
         *textwrap.wrap(
-            "*Hot* keys can be changed while the node runs: edit the file and run `LOAD CONFIGURATION`. The result "
-            "and the log list what changed and what requires a restart; an invalid file changes nothing. `LOAD "
-            "CONFIGURATION -GLOBAL` copies the hot values of the connected node to all nodes. It does not modify "
-            "their files, so the values last until their next reload or restart.",
+            "*Hot* keys can be changed while the node runs: edit the file and reload it. The result and the log list "
+            "what changed and what requires a restart. An invalid file changes nothing on its node.",
             118,
         ),
+        "",
+        "| Reload | Effect |",
+        "|---|---|",
+        "| `LOAD CONFIGURATION [ON CLUSTER]` | Each node reads its own files. In the 0.12 dialect, only the connected "
+        "node does |",
+        "| `LOAD CONFIGURATION ON LOCAL` | The connected node reads its files |",
+        "| SIGHUP, `systemctl reload iotdb` | The node reads its files. This needs no login and no quorum |",
+        "| `LOAD CONFIGURATION -GLOBAL`, in the 0.12 dialect | Copies the connected node's hot values to all nodes, "
+        "until their next reload or restart |",
     ]
     for file in (CLUSTER_FILE, ENGINE_FILE):
         lines += ["", f"## {file}", "", "| key | default | | meaning |", "|---|---|---|---|"]

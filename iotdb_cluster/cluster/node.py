@@ -7,7 +7,7 @@ the meta group, the data groups that have a replica on this node, and the client
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any
@@ -115,6 +115,10 @@ class ClusterNode:
     def replicas(self) -> list[RaftGroup]:
         """Return the Raft replicas that run on this node."""
         return list(self.context.driver.groups.values()) if self.built else []
+
+    def start_task(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a background task until the node stops. If the task fails, the node stops."""
+        self._tasks.start(work)
 
     def log_exposure(self) -> None:
         """Log warnings about insecure network settings. Call this once the node is serving."""

@@ -27,12 +27,16 @@ class Features(NamedTuple):
 
     account_ids: bool  # password changes and continuous queries are bound to an account, not to its name
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
+    certificate_warnings: bool  # `nodetool status` collects them from all nodes
+    configuration_reloads: bool  # LOAD CONFIGURATION makes each node read its own files
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
 
 
 FEATURE_LEVELS: Final = {
     "account_ids": 6,
     "atomic_ttl_rules": 6,
+    "certificate_warnings": 7,
+    "configuration_reloads": 7,
     "line_sources": 6,
 }
 

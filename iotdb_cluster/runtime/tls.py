@@ -32,9 +32,6 @@ class Tls:
     server_context: ssl.SSLContext
     client_context: ssl.SSLContext | None = None
 
-    def renew(self, new: Tls) -> None:
-        self.server_context, self.client_context = new.server_context, new.client_context
-
 
 def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     """Create an SSL context that trusts the authorities in the file `authority`, or the system's if that is empty.

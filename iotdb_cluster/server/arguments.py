@@ -20,6 +20,7 @@ USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-ho
        {name} -r IP META_PORT | host=NAME [-c CONF_DIR] [-seed_nodes LIST]
 
 Run one node in the foreground, or several with --processes, until Ctrl-C or SIGTERM.
+SIGHUP reloads the configuration.
 
   -c CONF_DIR        directory of iotdb-cluster.properties and iotdb-engine.properties
   -home DIR          directory for data/, logs/ and node.pid; default: the parent of CONF_DIR, or {home}

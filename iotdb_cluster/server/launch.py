@@ -13,7 +13,7 @@ import iotdb_cluster
 from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.cluster.log.reserved_space import release_reserved_space
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.server import stop_signals
+from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, REFUSED
 from iotdb_cluster.server.findings import BACKLOG_RECOMMENDED
@@ -65,7 +65,7 @@ def run_in_home(arguments: NodeArguments, loaded: LoadedSettings, run: Callable[
         code = run()
         if code == REFUSED and arguments.idle_if_refused and not process:
             logger.warning("a restart cannot help; idling with all ports closed until stopped (--idle-if-refused)")
-            stop_signals.wait()
+            signals.wait()
         pid_path(home, process).unlink(missing_ok=True)
     return code
 

@@ -15,13 +15,14 @@ from functools import partial
 from pathlib import Path
 
 import iotdb_cluster
-from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Settings
+from iotdb_cluster.cluster.config import LoadedSettings, Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved, SettingsMismatch
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import Network, real_world
-from iotdb_cluster.server import stop_signals
+from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments, read_settings
+from iotdb_cluster.server.certificate_watch import CertificateWatch
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED, UNREACHABLE
 from iotdb_cluster.server.homes import REMOVED_FILE
 from iotdb_cluster.server.http.listener import start_influx, start_web
@@ -36,6 +37,7 @@ from iotdb_cluster.server.processes.inventory import ProcessInventory, StrandedD
 from iotdb_cluster.server.processes.layout import own_ports, process_settings, shared_ports
 from iotdb_cluster.server.processes.link import SupervisedNetwork, SupervisorLink
 from iotdb_cluster.server.processes.protocol import Reload, Serving
+from iotdb_cluster.server.reload_requests import ReloadRequests
 
 logger = logging.getLogger("iotdb_cluster.node")
 
@@ -59,13 +61,6 @@ class _Configuration:
     def read_again(self) -> LoadedSettings:
         """Read this node's settings from the property files again. Raises BadConfiguration or OSError."""
         return self._for_node(read_settings(self._arguments))
-
-    def reload(self) -> LoadedSettings:
-        """Read the files for LOAD CONFIGURATION, which applies to all processes that share them."""
-        loaded = self.read_again()
-        if self.link is not None:
-            self.link.send(Reload())
-        return loaded
 
     def machine_metrics(self) -> MachineMetrics | None:
         if self.link is None:
@@ -137,7 +132,7 @@ async def _serve(configuration: _Configuration) -> str:
         world = replace(world, network=SupervisedNetwork(world.network, link))
         facts["supervisor_pid"] = os.getppid()
     machine = partial(machine_stats, [port for _, port in addresses])
-    node = ClusterNode(world, settings, facts, configuration.reload, process_usage, machine)
+    node = ClusterNode(world, settings, facts, configuration.read_again, process_usage, machine)
     loop = asyncio.get_running_loop()
     stop_requested: asyncio.Future[str] = loop.create_future()
 
@@ -154,9 +149,16 @@ async def _serve(configuration: _Configuration) -> str:
     def request_stop(reason: str) -> None:
         in_loop(lambda: stop(reason))
 
-    stop_signals.watch(request_stop)
+    reloads = ReloadRequests(node)
+
+    def request_reload(reason: str) -> None:
+        in_loop(lambda: reloads.request(reason))
+
+    signals.watch(request_stop, request_reload, stops_with_terminal=link is None)
     if link is not None:
-        link.watch(request_stop, lambda: _follow_reload(configuration, node, in_loop))
+        link.watch(request_stop, lambda: request_reload("requested by the supervisor"))
+    node.start_task(reloads.run())
+    node.start_task(CertificateWatch(world, settings.credentials).run())
     ports, opened = HeldPorts(addresses if link is None else own_addresses), list[PortThread]()
     descriptors, postgres = DescriptorBudget(), contextlib.AsyncExitStack()
 
@@ -183,23 +185,6 @@ async def _serve(configuration: _Configuration) -> str:
         for port in opened:
             await port.node_loop.cancel_jobs()
         world.workers.close()
-
-
-def _follow_reload(
-    configuration: _Configuration, node: ClusterNode, in_loop: Callable[[Callable[[], None]], None]
-) -> None:
-    """Reload the property files because another process of this machine has. Runs on a thread."""
-    try:
-        settings = configuration.read_again().settings
-    except (BadConfiguration, OSError) as error:
-        logger.error("the configuration was not loaded: %s", error)
-        return
-
-    def apply() -> None:
-        if node.built:
-            logger.info("configuration loaded; %s", "; ".join(node.coordinator.reloader.apply(settings)))
-
-    in_loop(apply)
 
 
 def _open_ports(
@@ -251,6 +236,7 @@ def _on_serving(node: ClusterNode, settings: Settings, link: SupervisorLink | No
     else:
         logger.info("ready as node %d", node.context.id)
         state = node.context.meta.state
+        node.coordinator.reloader.reload_machine = lambda: link.send(Reload())
         link.send(Serving(state.replication, {member.address.name: member.id for member in state.nodes}))
     gc.freeze()
     node.log_exposure()

@@ -174,6 +174,9 @@ def test_supervisor_shares_ports_restarts_killed_process_and_exits_on_removal(ma
     with first.session() as session:
         assert session.execute_non_query_statement("LOAD CONFIGURATION") == 0
     first.wait_for("configuration loaded; changed: slow_query_threshold\n", 3)
+    first.configure(max_deduplicated_path_num=900)
+    os.kill(running_node(first.home), signal.SIGHUP)
+    first.wait_for("configuration loaded; changed: max_deduplicated_path_num\n", 3)
 
     killed = running_node(first.home, 2)
     os.kill(killed, signal.SIGKILL)

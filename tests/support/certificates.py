@@ -7,17 +7,20 @@ from pathlib import Path
 PAGE = Path(__file__).parents[2] / "docs" / "security.md"
 
 
-def make_authority(directory: Path) -> Path:
+def make_authority(directory: Path, days: int = 3650) -> Path:
     """Create a certificate authority and return the path of its certificate."""
     directory.mkdir(exist_ok=True)
-    _run(_commands()[0], directory)
+    _run(_commands()[0].replace("-days 3650", f"-days {days}"), directory)
     return directory / "ca.pem"
 
 
-def make_certificate(directory: Path, names: str = "DNS:localhost,IP:127.0.0.1") -> dict[str, Path]:
+def make_certificate(directory: Path, names: str = "DNS:localhost,IP:127.0.0.1", days: int = 365) -> dict[str, Path]:
     """Create a certificate signed by the authority in `directory`, and return the paths of it and its key."""
     for command in _commands()[1:]:
-        _run(re.sub(r"subjectAltName=\S+", f"subjectAltName={names}", command), directory)
+        _run(
+            re.sub(r"subjectAltName=\S+", f"subjectAltName={names}", command).replace("-days 365", f"-days {days}"),
+            directory,
+        )
     return {"certificate": directory / "node.pem", "key": directory / "node.key"}
 
 

@@ -35,7 +35,7 @@ from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandF
 from iotdb_cluster.server.homes import CHECKOUT, REMOVED_FILE, is_alive, permission_error, running_node
 from iotdb_cluster.server.memory import default_memtable_mb
 from iotdb_cluster.server.ports import PAUSE_S, WAIT_S, HeldPorts, port_taken
-from iotdb_cluster.server.stop_signals import STOP_SIGNALS
+from iotdb_cluster.server.signals import STOP_SIGNALS
 
 STATE_FILE = "cluster.json"
 FREE_BYTES_MIN = 512 * 1024 * 1024  # disk space per node: two log segments, the reserve and some data

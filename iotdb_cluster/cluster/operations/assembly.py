@@ -10,12 +10,13 @@ from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
 from iotdb_cluster.cluster.operations.admin_port import AdminPort
+from iotdb_cluster.cluster.operations.certificates import CertificateWarnings
 from iotdb_cluster.cluster.operations.checkup import Checkup
 from iotdb_cluster.cluster.operations.load import LoadReporter
 from iotdb_cluster.cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.cluster.operations.overview import Overview
 from iotdb_cluster.cluster.operations.security_warnings import SecurityWarnings
-from iotdb_cluster.cluster.operations.status import StatusCommands
+from iotdb_cluster.cluster.operations.status import PROBE_MS, StatusCommands
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import NodePeers
@@ -48,19 +49,27 @@ class Operations:
                 *coordinator.tables.rollup_jobs.warnings(),
             ]
 
+        certificates = CertificateWarnings(node)
+
+        async def status_warnings() -> list[str]:
+            return [*await warnings(), *await certificates.of_cluster(node.deadline(PROBE_MS))]
+
+        async def checkup_warnings() -> list[str]:
+            return [*await warnings(), *certificates.of_node()]
+
         commands = StatusCommands(
             node,
             serving,
             facts,
             maintenance.sender.progress,
             membership.reconfiguration.wait_reason,
-            warnings,
+            status_warnings,
             coordinator.audit,
         )
         self.metrics = MetricsCollector(node, maintenance, coordinator, peers, facts)
         load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
-            node, peers, str(facts.get("version", "")), machine, warnings, membership.commands["placement"]
+            node, peers, str(facts.get("version", "")), machine, checkup_warnings, membership.commands["placement"]
         )
         commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
         port.handler = commands.handle

@@ -62,6 +62,7 @@ class MetricsCollector:
         self._version = str(facts.get("version", ""))
         self._collectors: tuple[Callable[[], Iterable[Metric]], ...] = (
             self._node_metrics,
+            self._certificate_metrics,
             self._client_metrics,
             self._statement_metrics,
             self._raft_metrics,
@@ -110,6 +111,19 @@ class MetricsCollector:
         yield _scalar("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
         tasks = [((pool,), float(count)) for pool, count in node.world.workers.open_tasks().items()]
         yield Metric("worker_tasks", "Tasks running on or queued for worker threads", tasks, ("pool",))
+
+    def _certificate_metrics(self) -> Iterator[Metric]:
+        configured = self._node.settings.credentials.configured_tls
+        expiries = [
+            ((file.setting,), float(certificate.expires_s))
+            for tls in configured
+            for file, certificate in tls.first_expiries()
+        ]
+        text = "Unix time at which the first certificate that was loaded for this configuration key expires"
+        yield Metric("certificate_expiry_timestamp_seconds", text, expiries, ("setting",))
+        failing = [((tls.setting,), float(bool(tls.renewal_failure))) for tls in configured]
+        text = "1 if the files of this certificate have changed and cannot be loaded, else 0"
+        yield Metric("certificate_renewal_failing", text, failing, ("setting",))
 
     def _metadata_metrics(self) -> Iterator[Metric]:
         node, cleanup = self._node, self._maintenance.cleanup

@@ -129,12 +129,13 @@ class StatusCommands:
 
     async def _status(self, request: dict[str, Any]) -> dict[str, Any]:
         del request
-        states = await self._states([node.id for node in self._node.meta.state.nodes])
+        nodes = [node.id for node in self._node.meta.state.nodes]
+        states, warnings = await asyncio.gather(self._states(nodes), self._warnings())
         rows = []
         for node in self._node.meta.state.nodes:
             shown = "on" if node.state is NodeState.NORMAL else str(node.state)
             rows.append([self._address(node.id), shown if node.id in states else "off"])
-        return {"nodes": rows, "warnings": await self._warnings()}
+        return {"nodes": rows, "warnings": warnings}
 
     async def _host(self, request: dict[str, Any]) -> dict[str, Any]:
         state = self._node.meta.state

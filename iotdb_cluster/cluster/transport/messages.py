@@ -552,6 +552,11 @@ CLEAR_CACHE = PeerMethod("clear cache", NoneType, NoneType)
 TRACING = PeerMethod("tracing", TracingRequest, NoneType)
 SCHEMA_SNAPSHOT = PeerMethod("schema snapshot", NoneType, NoneType)
 CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new values by setting; the keys that changed
+# makes the node read its own files, and returns a summary
+RELOAD = PeerMethod("reload", NoneType, str, needs=lambda features: features.configuration_reloads)
+CERTIFICATE_WARNINGS = PeerMethod(
+    "certificate warnings", NoneType, list[str], needs=lambda features: features.certificate_warnings
+)
 META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 

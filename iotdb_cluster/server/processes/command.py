@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Setti
 from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.world import listening_socket
-from iotdb_cluster.server import stop_signals
+from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED
 from iotdb_cluster.server.homes import running_node
@@ -44,13 +44,20 @@ def _run(arguments: NodeArguments, machine: Settings) -> int:
 async def _supervise(arguments: NodeArguments, machine: Settings) -> int:
     loop = asyncio.get_running_loop()
     stop_requested: asyncio.Future[str] = loop.create_future()
+    supervisor: Supervisor | None = None
 
     def request_stop(reason: str) -> None:
         logger.info("stopping: %s", reason)
         with suppress(RuntimeError):  # the loop is closed: the supervisor has ended by itself
             loop.call_soon_threadsafe(stop_requested.set_result, reason)
 
-    stop_signals.watch(request_stop)
+    def request_reload(reason: str) -> None:
+        if supervisor is not None:  # otherwise the processes have yet to read the files
+            logger.info("reloading the configuration: %s", reason)
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(supervisor.reload)
+
+    signals.watch(request_stop, request_reload)
     await _wait_for_orphans(arguments.home, stop_requested)
     inventory = ProcessInventory(machine)
     count = _process_count(inventory)

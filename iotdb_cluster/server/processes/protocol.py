@@ -59,7 +59,7 @@ class Serving(msgspec.Struct, tag=True):
 
 
 class Reload(msgspec.Struct, tag=True):
-    """Reports that a process has executed LOAD CONFIGURATION. The supervisor relays it to the others."""
+    """Requests a reload of the configuration. The supervisor sends it on SIGHUP, and relays it between processes."""
 
 
 class Ping(msgspec.Struct, tag=True):

@@ -28,6 +28,7 @@ from iotdb_cluster.server.processes.protocol import (
     Listening,
     Message,
     Ping,
+    Reload,
     Serving,
     decode,
     encode,
@@ -95,6 +96,11 @@ class Supervisor:
             self._signal_all(signal.SIGTERM)
             asyncio.get_running_loop().call_later(STOP_S_MAX, self._kill_remaining)
             self._notify()
+
+    def reload(self) -> None:
+        """Make all processes reload the configuration."""
+        for control in self._controls.values():
+            control.write(encode(Reload()))
 
     def _kill_remaining(self) -> None:
         logger.warning("killing processes %s, which did not stop within %d s", sorted(self._children), STOP_S_MAX)

@@ -458,8 +458,11 @@ class Tracing(Statement, frozen=True):
 
 
 class LoadConfiguration(Statement, frozen=True):
+    """LOAD CONFIGURATION. `cluster_wide` copies this node's values to all nodes; `on_each_node` reads their files."""
+
     OPERATION: ClassVar = "LOAD_CONFIGURATION"
     cluster_wide: bool = False
+    on_each_node: bool = False
 
 
 # --- statements that are parsed but not supported ---------------------------------------------------------------------

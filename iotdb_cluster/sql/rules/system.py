@@ -165,7 +165,7 @@ class SystemRules:
         return True
 
     def load_configuration(self, is_local: bool = False) -> st.LoadConfiguration:
-        return st.LoadConfiguration(cluster_wide=not is_local)
+        return st.LoadConfiguration(on_each_node=not is_local)
 
     def load_files(self, *_: Token) -> st.LoadFiles:
         return st.LoadFiles()

@@ -1,6 +1,6 @@
 """Administrative statements: configuration, read-only mode, tracing, killing queries, snapshots of the schema.
 
-They apply to the whole cluster, whichever node receives them; LOAD CONFIGURATION without -GLOBAL is the exception.
+They apply to the whole cluster, whichever node receives them; only LOAD CONFIGURATION has a local form.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class Administration:
         await call_members(self._node, members, method, request, deadline)
 
     async def _load_configuration(self, statement: LoadConfiguration, deadline: Deadline) -> Completion:
-        return Completion(await self._reloader.load(statement.cluster_wide, deadline))
+        return Completion(await self._reloader.load(statement, deadline))
 
     async def _set_mode(self, statement: SetSystemMode, deadline: Deadline) -> None:
         await self._node.meta.propose(lambda request: commands.set_system_mode(request, statement.read_only), deadline)
