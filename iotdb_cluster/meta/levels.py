@@ -30,6 +30,7 @@ class Features(NamedTuple):
     certificate_warnings: bool  # `nodetool status` collects them from all nodes
     configuration_reloads: bool  # LOAD CONFIGURATION makes each node read its own files
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
+    view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
 
 
 FEATURE_LEVELS: Final = {
@@ -38,6 +39,7 @@ FEATURE_LEVELS: Final = {
     "certificate_warnings": 7,
     "configuration_reloads": 7,
     "line_sources": 6,
+    "view_repairs": 7,
 }
 
 

@@ -23,7 +23,8 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     layouts = [[(item.name, item.type, item.category) for item in columns] for columns in (old.columns, change.columns)]
     if layouts[0] != layouts[1] or old.rollup.windows != change.rollup.windows:
         raise semantic_error(
-            f"the new query of '{old.full_name}' must have the same columns and windows as the old one: "
+            f"the new query of '{old.full_name}' must have the same columns and windows as the old one"
+            f"{', and can only add fields' if change.may_add_fields else ''}: "
             "create a materialized view with another name"
         )
     expired = old.rollup.expired

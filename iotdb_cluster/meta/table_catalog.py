@@ -222,7 +222,8 @@ class TableCatalog:
     def _define_rollup(self, change: changes.DefineRollup) -> tuple[list[Table], Table | None]:
         old = self.get(change.database, change.table)
         if old is not None and change.replace and not change.if_not_exists:
-            return [old], self._store(rollups.replace_query(old, change, self.source_of))
+            extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.rollup else old
+            return [old], self._store(rollups.replace_query(extended, change, self.source_of))
         self._check_view_count(int(old is None))
         ttl_ms = self._ttl(change.database, change.ttl_ms, True)  # it is meant to outlive the database's raw data
         fields = change.database, change.table, change.columns, ttl_ms, change.comment
@@ -412,6 +413,21 @@ def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
     if len(new.columns) > TABLE_COLUMNS_MAX or len(new.tags) > TABLE_TAGS_MAX:
         raise semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
     return new
+
+
+def _with_query_fields(view: Table, results: Sequence[TableColumn]) -> Table:
+    """Return a materialized view with the further fields of a new query, and all columns in the order of its results.
+
+    A column keeps its id, and so its stored values.
+    """
+    added = [column for column in results if column.category is Category.FIELD and column.name not in view.by_name]
+    extended = _with_columns(view, added)
+    positions = {column.name: position for position, column in enumerate(results)}
+    columns = sorted(extended.columns, key=lambda column: positions.get(column.name, len(results)))
+    reordered = structs.replace(extended, columns=tuple(columns))
+    if reordered.tags != view.tags and all(tag.name in positions for tag in view.tags):  # they form the device's path
+        raise semantic_error(f"the new query of '{view.full_name}' must select the tags in the same order as before")
+    return reordered
 
 
 def _with_line_columns(table: Table, change: changes.DeclareLines) -> Table | None:

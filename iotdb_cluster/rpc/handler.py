@@ -257,6 +257,7 @@ class ClientHandler(Protocol):
 
         A statement that is not of `kind` is refused with code 400 ("Statement is not a query statement." or
         "Statement is a query statement."). `query_id` is the id by which the client refers to the query.
+        A `timeout_ms` of 0 selects the default for the statement.
         """
         ...
 

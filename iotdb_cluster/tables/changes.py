@@ -119,7 +119,10 @@ class DeclareLines(CatalogChange, frozen=True):
 
 
 class DefineRollup(CatalogChange, frozen=True):
-    """Create a materialized view, or `replace` the query of an existing one and keep its rows. Since level 6."""
+    """Create a materialized view, or `replace` the query of an existing one and keep its rows. Since level 6.
+
+    With `may_add_fields`, the new query can have more fields than the old one. Since level 7.
+    """
 
     table: str
     columns: tuple[TableColumn, ...]
@@ -128,6 +131,7 @@ class DefineRollup(CatalogChange, frozen=True):
     comment: str | None
     if_not_exists: bool
     replace: bool
+    may_add_fields: bool = False
 
 
 class RecordRefresh(CatalogChange, frozen=True):

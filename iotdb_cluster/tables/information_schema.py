@@ -75,14 +75,16 @@ def _comment(text: str | None) -> str:
     return "" if text is None else " COMMENT '" + text.replace("'", "''") + "'"
 
 
-def ttl_clause(ttl_ms: int | None) -> str:
-    return "WITH (ttl='INF')" if ttl_ms is None else f"WITH (ttl={ttl_ms})"
+def ttl_clause(ttl_ms: int | None, *other_properties: str) -> str:
+    ttl = "ttl='INF'" if ttl_ms is None else f"ttl={ttl_ms}"
+    return f"WITH ({', '.join([ttl, *other_properties])})"
 
 
 def definition(table: Table) -> str:
     """Return the statement that creates a table or view."""
     if table.rollup is not None:
-        head = f"{quoted_name(table.name)}{_comment(table.comment)} {ttl_clause(table.ttl_ms)}"
+        properties = ttl_clause(table.ttl_ms, f"time_zone='{table.rollup.zone}'")
+        head = f"{quoted_name(table.name)}{_comment(table.comment)} {properties}"
         return f"CREATE MATERIALIZED VIEW {head} AS {table.rollup.query}"
     columns = ",".join(
         f"{quoted_name(column.name)} {column.type.name} {column.category.name}"

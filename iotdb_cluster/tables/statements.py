@@ -66,6 +66,7 @@ class CreateMaterializedView(TableStatement, frozen=True):
     comment: str | None
     if_not_exists: bool
     replace: bool
+    zone: str | None = None  # None for that of the session
 
 
 class RefreshMaterializedView(TableStatement, frozen=True):

@@ -150,7 +150,7 @@ async def test_update_rpc_accepts_ddl_and_query_rpc_rejects_it(served: RunningSe
     call = served.handler.calls[0]
     assert call[:3] == ("execute", "CREATE", "update")
     assert call[3]["fetch_rows"] == limits.FETCH_ROWS_DEFAULT
-    assert call[3]["timeout_ms"] == limits.QUERY_TIMEOUT_MS
+    assert call[3]["timeout_ms"] == 0  # the default for the statement
 
 
 async def test_cancel_and_close_operation_release_result(served: RunningService) -> None:

@@ -85,10 +85,12 @@ async def _execute(
 ) -> Any:
     query_id = caller.next_query_id()
     rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
+    # The default depends on the statement: REFRESH MATERIALIZED VIEW may take much longer than a query.
+    requested_ms = timeout_ms if kind == "query" else max(req.timeout or 0, 0)
 
     async def run() -> Any:
         result = await caller.handler.execute(
-            login.session, text, kind, fetch_rows=rows, timeout_ms=timeout_ms, query_id=query_id
+            login.session, text, kind, fetch_rows=rows, timeout_ms=requested_ms, query_id=query_id
         )
         if result is None or isinstance(result, Completion):
             response = client().TSExecuteStatementResp(success_status(result), query_id)

@@ -28,6 +28,7 @@ Properties: TypeAlias = dict[str, str]
 Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
 
 _INTERVAL = "time_partition_interval"
+_ZONE = "time_zone"
 # All data groups hold parts of all databases, so the numbers of region groups have no effect.
 _DATABASE_PROPERTIES = ("ttl", _INTERVAL, "schema_region_group_num", "data_region_group_num")
 _NODE = re.compile(rf"\.(\w++|{QUOTED_NAME})")
@@ -90,6 +91,8 @@ class DefinitionRules:
     """Parser callbacks for statements that define databases, tables, views, columns and comments."""
 
     def property(self, name: Token, _: Token, *value: Token) -> tuple[str, str]:
+        if fold_name(name) == _ZONE:  # the names of zones are case-sensitive
+            return _ZONE, unquote("".join(value))
         return fold_name(name), "".join(value).lower()
 
     def properties(self, *pairs: tuple[str, str]) -> Properties:
@@ -187,7 +190,9 @@ class DefinitionRules:
         if not QUERY_START.match(query):
             raise syntax_error(f"expected SELECT after AS, not: {abbreviate(query.strip()) or 'the end'}")
         text = query.strip().rstrip(";").rstrip()
-        return CreateMaterializedView(table, text, _table_ttl(properties), comment, if_not_exists, replace)
+        _check_names(properties, ("ttl", _ZONE))
+        ttl_ms = _ttl(properties, changes.DEFAULT_TTL)
+        return CreateMaterializedView(table, text, ttl_ms, comment, if_not_exists, replace, properties.get(_ZONE))
 
     def refresh_rollup(self, table: GrantScope) -> RefreshMaterializedView:
         return RefreshMaterializedView(table)

@@ -27,6 +27,8 @@ from iotdb_cluster.tables.rows import stored_shape
 
 TABLET_BYTES = 2 * MIB
 TABLET_DEVICES_MAX = 5_000
+PATTERNS_PER_RANGE = 30  # a delete of another time range costs about as much as this many more patterns
+SPLIT_ROWS = (0, 8, 64)  # the candidates for the number of rows up to which a range is deleted window by window
 _ALL_SERIES = "*"
 
 
@@ -48,17 +50,29 @@ class _RowKeys:
         self.keys = groups * len(self.times) + ranks[to_int64(encoded.indices)]
 
     def gaps(self, removed: Int64Array, kept: Int64Array, low: int, high: int) -> list[list[int]]:
-        """Return the widest (device, first time, last time) ranges that have removed keys but no kept ones.
+        """Return (device, first time, last time) ranges that have all removed keys but none of the sorted `kept` ones.
 
-        `kept` is sorted. Wide ranges are more often equal, and devices with equal ranges share one delete.
+        Devices with equal ranges share one delete. The widest ranges are equal if the same windows vanish for many
+        devices, and single windows are equal if the removed rows are scattered. The cheapest mix is chosen.
         """
+        if not len(removed):
+            return []
         count = len(self.times)
         padded, positions, devices = np.concatenate([[-1], kept, [-1]]), kept.searchsorted(removed), removed // count
         before, after = padded[positions], padded[positions + 1]
         firsts = np.where(before // count == devices, self.times[before % count] + 1, low)
         lasts = np.where(after // count == devices, self.times[after % count] - 1, high)
-        gaps: list[list[int]] = np.unique(np.column_stack([devices, firsts, lasts]), axis=0).tolist()
+        widest = np.column_stack([devices, firsts, lasts])
+        single = np.column_stack([devices, self.times[removed % count], self.times[removed % count]])
+        _, numbers, sizes = np.unique(positions + devices, return_inverse=True, return_counts=True)
+        mixes = [np.unique(np.where(sizes[numbers, None] <= rows, single, widest), axis=0) for rows in SPLIT_ROWS]
+        gaps: list[list[int]] = min(mixes, key=_delete_cost).tolist()
         return gaps
+
+
+def _delete_cost(ranges: Int64Array) -> int:
+    """Estimate the cost of deleting (device, first time, last time) ranges, in patterns."""
+    return len(ranges) + PATTERNS_PER_RANGE * len(np.unique(ranges[:, 1:], axis=0))
 
 
 def _codes(column: Column, kind: ClientType) -> Int64Array:

@@ -3,6 +3,9 @@
 from collections.abc import Iterable
 from typing import Any
 
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -31,6 +34,11 @@ def stored(sql: SqlSession, view: str = "hourly") -> list[tuple[Any, ...]]:
 def refreshed(sql: SqlSession, view: str = "hourly") -> list[tuple[Any, ...]]:
     sql(f"REFRESH MATERIALIZED VIEW {view}")
     return stored(sql, view)
+
+
+def refuses(sql: SqlSession, statement: str, reason: str) -> None:
+    with pytest.raises(CallerError, match=reason):
+        sql(statement)
 
 
 def status(sql: SqlSession) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from tests.tables.rollups.support import (
     insert,
     metric,
     refreshed,
+    refuses,
     status,
     stored,
 )
@@ -46,11 +47,6 @@ REFUSED = {
     "SELECT 1 FROM missing": "does not exist",
     "root.plant.**": "expected SELECT",
 }
-
-
-def refuses(sql: SqlSession, statement: str, reason: str) -> None:
-    with pytest.raises(CallerError, match=reason):
-        sql(statement)
 
 
 def test_queries_that_cannot_be_maintained_are_refused_with_a_reason(sql: SqlSession) -> None:

@@ -213,6 +213,9 @@ class TableStatements:
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
         if before is not None:
             st.check_kind(before, statement.kind)
+            if before.rollup is not None and isinstance(change, changes.AddColumns):
+                advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
+                raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             warning = await self._rollup_guard.before_table_change(call, before, change) or warning
         deadline = self._deadline()
         await change_catalog(node, change, deadline)

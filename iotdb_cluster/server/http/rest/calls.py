@@ -83,9 +83,7 @@ async def update(clients: CallService, session: Session, sql: str) -> Completion
     handler, query_id = clients.handler, clients.next_query_id()
     with session.account.watch(lambda: handler.cancel(query_id)):
         try:
-            done = await handler.execute(
-                session, sql, "update", fetch_rows=1, timeout_ms=handler.query_timeout_ms(), query_id=query_id
-            )
+            done = await handler.execute(session, sql, "update", fetch_rows=1, timeout_ms=0, query_id=query_id)
         except CallerError as error:
             clients.rejected_writes.add_statement(sql, session, error)
             raise

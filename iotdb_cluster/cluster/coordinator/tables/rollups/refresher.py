@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import islice
 
 from iotdb_cluster.cluster.coordinator.read.scheduler import is_permanent
 from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding, bind_rollup
@@ -22,6 +23,7 @@ from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, int
 from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, TrackedSource
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
+from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows, keep_frozen_rows
@@ -31,6 +33,7 @@ FAILED_WINDOWS_MAX = 8  # per phase
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the windows that are computed together
 SLICE_SPAN_MS_MAX = 7 * 86_400_000
 SLICE_GROWTH = 8
+DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
 
 
 @dataclass(slots=True)
@@ -216,6 +219,7 @@ class ViewRefresher:
             if error := most_severe(item.error for item in failures if item.error.code is not Status.OUT_OF_TTL):
                 raise error
             self._counters["written"] += len(tablet)
-        for intent in range_steps(differences.deletes, self._node.partition_interval):
+        intents = range_steps(differences.deletes, self._node.partition_interval)
+        while batch := list(islice(intents, DELETES_RUNNING_MAX)):
             storage = services.catalog.table_storage(self.binding.view.storage_path)
-            await services.schema.delete_in(storage, intent, self._deadline())
+            await gather_all(services.schema.delete_in(storage, intent, self._deadline()) for intent in batch)

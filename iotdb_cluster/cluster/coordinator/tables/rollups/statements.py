@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from msgspec import structs
@@ -23,6 +24,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables import changes
@@ -34,6 +36,13 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.rollups.analysis import RollupPlan
 
 QUERY_CHARS_MAX = 64 * KIB
+
+
+def _checked_zone(name: str) -> str:
+    try:
+        return canonical_zone(name)
+    except ValueError as error:
+        raise semantic_error(f"time_zone must be a name such as 'Europe/Berlin', or an offset: {error}") from None
 
 
 class RollupStatements:
@@ -59,30 +68,47 @@ class RollupStatements:
             scope = GrantScope(database or session.database or statement.table.database, name)
             return access.table(scope, TablePrivilege.SELECT)
 
-        def analyze() -> RollupPlan:
+        def analyze() -> tuple[RollupPlan, str]:
             from iotdb_cluster.tables.rollups.analysis import plan_rollup
 
-            return plan_rollup(statement.query, context, lookup)
+            zone = session.zone if statement.zone is None else _checked_zone(statement.zone)
+            return plan_rollup(statement.query, replace(context, zone=zone_info(zone)), lookup), zone
 
         await self._services.queries.load()
-        plan = await node.world.workers.run(analyze, pool=Pool.LONG)
+        plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
-        rollup = Rollup(statement.query, session.zone, windows, owner, *source, stale_since_ms=context.now_ms)
+        rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms)
         old = node.meta.state.tables.get(*statement.table)
+        if old is not None and statement.replace and not statement.if_not_exists:
+            self._check_replacement(old, plan, rollup)
         if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
             cutoff = max(frozen_before(node, old), hidden_before(node, plan.source))
             rollup = structs.replace(rollup, expired_before=cutoff)
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
+        may_add_fields = node.meta.state.features.view_repairs
         (database, name), deadline = statement.table, self._deadline()
-        await change_catalog(node, changes.DefineRollup(database, name, plan.columns, rollup, *options), deadline)
+        change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields)
+        await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
         warning = short_ttl_warning(rollup, ttls_ms, node.settings.timestamp_precision)
         return Completion(warning) if warning else None
+
+    def _check_replacement(self, old: Table, plan: RollupPlan, rollup: Rollup) -> None:
+        """Explain the refusals of CREATE OR REPLACE whose cause is not in the text of the query."""
+        if old.rollup is None:
+            return
+        if old.rollup.windows != rollup.windows and old.rollup.zone != rollup.zone:
+            raise semantic_error(
+                f"the new query of '{old.full_name}' must have the same windows as the old one. The view uses the time "
+                f"zone {old.rollup.zone}, and this statement {rollup.zone}: add WITH (time_zone='{old.rollup.zone}')"
+            )
+        if len(plan.columns) > len(old.columns) and not self._node.meta.state.features.view_repairs:
+            raise semantic_error("a materialized view can gain columns once all nodes are upgraded")
 
     async def refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> None:
         """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
