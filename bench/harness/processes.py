@@ -91,6 +91,11 @@ def hold(offset: int) -> bool:
     return False
 
 
+def release(offset: int) -> None:
+    """Let outgoing connections use the ports that `hold` has reserved at this offset."""
+    _close(_held.pop(offset, []))
+
+
 def _busy_ports(offset: int, count: int) -> list[int]:
     """Return which of the first `count` ports of each kind are in use at this offset."""
     busy = []

@@ -159,7 +159,8 @@ async def _serve(configuration: _Configuration) -> str:
         link.watch(request_stop, lambda: request_reload("requested by the supervisor"))
     node.start_task(reloads.run())
     node.start_task(CertificateWatch(world, settings.credentials).run())
-    ports, opened = HeldPorts(addresses if link is None else own_addresses), list[PortThread]()
+    ports = _held_ports(addresses if link is None else own_addresses, settings)
+    opened: list[PortThread] = []
     descriptors, postgres = DescriptorBudget(), contextlib.AsyncExitStack()
 
     def on_serving() -> None:
@@ -185,6 +186,12 @@ async def _serve(configuration: _Configuration) -> str:
         for port in opened:
             await port.node_loop.cancel_jobs()
         world.workers.close()
+
+
+def _held_ports(addresses: list[tuple[str, int]], settings: Settings) -> HeldPorts:
+    """Prepare to reserve the node's ports, waiting only briefly for those that it can run without."""
+    _, meta, data, client = settings.address
+    return HeldPorts(addresses, {port for _, port in addresses} - {meta, meta + 1, data, data + 1, client})
 
 
 def _open_ports(

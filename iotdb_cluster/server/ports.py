@@ -13,8 +13,9 @@ import logging
 import socket
 import struct
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.runtime.world import resolve_listen_address
@@ -22,16 +23,29 @@ from iotdb_cluster.runtime.world import resolve_listen_address
 logger = logging.getLogger(__name__)
 
 WAIT_S = 60  # Linux keeps the port of a closed connection for this long
+OPEN_CONNECTION_WAIT_S = 5  # a connection that stays open for this long may never close
 PAUSE_S = 0.25
 _LISTEN_STATE = "0A"  # the LISTEN state in /proc/net/tcp
+_OPEN_STATES = ("01", "08")  # ESTABLISHED and CLOSE_WAIT, which last until the program closes the connection
+
+
+class _Connection(NamedTuple):
+    """A connection that uses a local port. One that is not open releases the port within `WAIT_S`."""
+
+    remote: str
+    is_open: bool
 
 
 class HeldPorts:
     """Reserves ports with bound sockets that do not listen, so that outgoing connections cannot take them."""
 
-    def __init__(self, addresses: Iterable[tuple[str, int]]) -> None:
-        """Prepare to reserve each (host, port). An empty host means all interfaces."""
+    def __init__(self, addresses: Iterable[tuple[str, int]], brief: Collection[int] = ()) -> None:
+        """Prepare to reserve each (host, port). An empty host means all interfaces.
+
+        For the ports in `brief`, a connection that stays open is waited for only `OPEN_CONNECTION_WAIT_S`.
+        """
         self._missing = list(addresses)
+        self._brief = brief
         self._sockets: list[socket.socket] = []
 
     def wait(self) -> Iterator[list[str]]:
@@ -39,8 +53,8 @@ class HeldPorts:
 
         The caller must sleep for PAUSE_S between attempts. A port on which a program listens is not waited for.
         """
-        end = time.monotonic() + WAIT_S
-        while (lines := self._hold()) and time.monotonic() < end:
+        began_s = time.monotonic()
+        while (lines := self._hold(time.monotonic() - began_s)) and time.monotonic() < began_s + WAIT_S:
             yield lines
 
     async def wait_until_free(self, stop: asyncio.Future[str]) -> None:
@@ -58,16 +72,17 @@ class HeldPorts:
         while self._sockets:
             self._sockets.pop().close()
 
-    def _hold(self) -> list[str]:
+    def _hold(self, waited_s: float) -> list[str]:
         lines, missing = [], []
         for host, port in self._missing:
             try:
                 self._sockets.append(_bind(host, port))
             except OSError as error:  # other errors are reported when the node tries to listen
-                other_end = connection_on(port) if error.errno == errno.EADDRINUSE else ""
-                if other_end:
-                    missing.append((host, port))
-                    lines.append(f"port {port} is held by a connection to {other_end}")
+                holder = _holder_of(port) if error.errno == errno.EADDRINUSE else None
+                if holder is None or (holder.is_open and port in self._brief and waited_s >= OPEN_CONNECTION_WAIT_S):
+                    continue
+                missing.append((host, port))
+                lines.append(f"port {port} is held by a connection to {holder.remote}")
         self._missing = missing
         return lines
 
@@ -95,7 +110,13 @@ def port_taken(port: int) -> bool:
 
 def connection_on(port: int) -> str:
     """Return the remote address of a connection that uses this local port, or "" if none does or it has a listener."""
-    peer = ""
+    holder = _holder_of(port)
+    return "" if holder is None else holder.remote
+
+
+def _holder_of(port: int) -> _Connection | None:
+    """Return a connection that uses this local port, preferably an open one. Return None if it has a listener."""
+    holder = None
     for name in ("/proc/net/tcp", "/proc/net/tcp6"):
         table = Path(name)
         for line in itertools.islice(table.read_text().splitlines(), 1, None) if table.exists() else ():
@@ -103,9 +124,10 @@ def connection_on(port: int) -> str:
             if int(local.rpartition(":")[2], 16) != port:
                 continue
             if state == _LISTEN_STATE:
-                return ""
-            peer = _parse_address(remote)
-    return peer
+                return None
+            if holder is None or not holder.is_open:
+                holder = _Connection(_parse_address(remote), state in _OPEN_STATES)
+    return holder
 
 
 def _parse_address(text: str) -> str:

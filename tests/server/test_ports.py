@@ -3,10 +3,13 @@
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, StartError
 from iotdb_cluster.server import ports
 from iotdb_cluster.server.ports import HeldPorts, connection_on, port_taken
 from tests.support import processes
@@ -67,3 +70,50 @@ def test_cluster_start_waits_for_port_used_by_outgoing_connection(
     cluster.loopback.start()
     assert f"port {cluster.ports[0]} is held by a connection to {destination}" in capsys.readouterr().err
     assert cluster.pid(1) is not None
+    assert cluster.ports[0] == 55_560 + cluster.loopback.offset
+
+
+@contextmanager
+def held_by_connections(*numbers: int) -> Iterator[None]:
+    with ExitStack() as stack:
+        for port in numbers:
+            near, far, _ = connected(port)
+            stack.enter_context(near)
+            stack.enter_context(far)  # closed first, which avoids TIME_WAIT
+        yield
+
+
+@pytest.mark.slow(seconds=6)
+def test_new_nodes_get_free_ports_and_keep_them(
+    new_cluster: Callable[..., Processes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ports, "OPEN_CONNECTION_WAIT_S", 0.3)
+    cluster = new_cluster(nodes=1)
+    offset = cluster.loopback.offset
+    processes.release(offset)
+    held = [40_011 + offset, 31_999 + offset, 55_560 + offset, 40_012 + offset, 55_561 + offset]
+    with held_by_connections(*held):
+        cluster.loopback.start()
+        cluster.loopback.add()
+        first, second = LoopbackCluster(cluster.directory).members
+        used = [port for member in (first, second) for port in (*member.needed_ports, member.nodetool_port)]
+        assert len(set(used) - set(held)) == 12
+        assert (first.meta_port, second.nodetool_port) == (9003 + offset, 32_000 + offset)
+        status = cluster.nodetool("status").stdout
+        assert first.seed in status
+        assert second.seed in status
+
+
+def test_restart_fails_quickly_if_an_open_connection_holds_a_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ports, "OPEN_CONNECTION_WAIT_S", 0.1)
+    cluster = LoopbackCluster(tmp_path)
+    cluster.configure(1, None, processes.free_offset())
+    (member,) = cluster.members
+    member.directory.mkdir()
+    began_s = time.monotonic()
+    expected = f"port {member.client_port} of node 1 is held by a connection to 127.0.0.1:"
+    with held_by_connections(member.client_port), pytest.raises(StartError, match=expected):
+        cluster.start()
+    assert time.monotonic() - began_s < ports.WAIT_S / 2

@@ -125,13 +125,13 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
     click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
     steps = [
-        name_of("sql") + (f" --port {first.client_port}" if cluster.offset else ""),
+        name_of("sql") + first.port_option,
         f"{name_of('nodetool')} -p {first.nodetool_port} status",
         name_of("stop") + data_option,
     ]
     if CHECKOUT is not None:
         example = f"{_display_path(sys.executable)} {_display_path(CHECKOUT / 'examples' / 'quickstart.py')}"
-        steps.insert(0, example + (f" --port {first.client_port}" if cluster.offset else ""))
+        steps.insert(0, example + first.port_option)
     click.echo("next:  " + "\n       ".join(steps))
 
 

@@ -84,7 +84,7 @@ def _run(cluster: LoopbackCluster, data: Path) -> None:
             f"lost the connection to the demo node: {error}; see {node.directory}/logs", UNREACHABLE
         ) from None
     click.echo(f"\nConsole:    http://127.0.0.1:{node.web_port}  (user root, password root)")
-    shell = name_of("sql") + (f" --port {node.client_port}" if cluster.offset else "")
+    shell = name_of("sql") + node.port_option
     click.echo(f"SQL shell:  {shell}")
     click.echo(f"Table SQL:  {shell} --database {demo_data.TABLE_DATABASE}")
     click.echo(f"Stop:       {stop}")
@@ -122,7 +122,8 @@ def choose_ports(cluster: LoopbackCluster, offsets: Sequence[int]) -> None:
     neighbour = LoopbackCluster(Path(DATA))
     reserved = {neighbour.offset} if neighbour.nodes and neighbour.directory != cluster.directory else set()
     for offset in [cluster.offset, *offsets] if cluster.nodes else offsets:
-        node = LoopbackNode(1, cluster.directory, offset)
+        is_current = cluster.nodes and offset == cluster.offset
+        node = cluster.members[0] if is_current else LoopbackNode(1, cluster.directory, offset)
         if offset in reserved or any(map(port_taken, [*node.needed_ports, node.nodetool_port, node.web_port])):
             continue
         if not cluster.nodes:

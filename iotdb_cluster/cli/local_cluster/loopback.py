@@ -1,8 +1,9 @@
 """Manages a cluster of node processes on this machine's loopback interface, for `iotdb start` and `iotdb demo`.
 
 `DIR/cluster.json` records the number of nodes (including removed ones), the number of initial members, the replication
-factor, the port offset and the timestamp precision. `DIR/node<i>/` holds the `conf/`, `logs/`, `node.pid` and `data/`
-of node i. A node that was removed from the cluster has the file `removed` there, and is not started again.
+factor, the port offset, substitute ports and the timestamp precision. `DIR/node<i>/` holds the `conf/`, `logs/`,
+`node.pid` and `data/` of node i. A node that was removed from the cluster has the file `removed` there, and is not
+started again.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any
 
@@ -25,6 +26,7 @@ import click
 
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
 from iotdb_cluster.cli.client.change_progress import format_work_left
+from iotdb_cluster.cli.local_cluster.port_choice import PORT_RANGES, free_substitute, ports_from, usual_port
 from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
@@ -34,7 +36,7 @@ from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.homes import CHECKOUT, REMOVED_FILE, is_alive, permission_error, running_node
 from iotdb_cluster.server.memory import default_memtable_mb
-from iotdb_cluster.server.ports import PAUSE_S, WAIT_S, HeldPorts, port_taken
+from iotdb_cluster.server.ports import PAUSE_S, WAIT_S, HeldPorts, connection_on, port_taken
 from iotdb_cluster.server.signals import STOP_SIGNALS
 
 STATE_FILE = "cluster.json"
@@ -53,11 +55,19 @@ class StartError(CommandFailed):
 
 @dataclass(frozen=True, slots=True)
 class LoopbackNode:
-    """One node of the local cluster: its number, directory and ports."""
+    """One node of the local cluster: its number, directory and ports.
+
+    `substitutes` has the ports that replace those derived from the offset, by configuration key.
+    """
 
     number: int
     directory: Path
     offset: int
+    substitutes: Mapping[str, int] = field(default_factory=dict, compare=False)
+
+    def port(self, key: str) -> int:
+        """Return the node's port for a configuration key."""
+        return self.substitutes.get(key) or usual_port(key, self.number, self.offset)
 
     @property
     def conf(self) -> Path:
@@ -66,23 +76,28 @@ class LoopbackNode:
 
     @property
     def meta_port(self) -> int:
-        return 9003 + 2 * (self.number - 1) + self.offset
+        return self.port("internal_meta_port")
 
     @property
     def data_port(self) -> int:
-        return 40010 + 2 * (self.number - 1) + self.offset
+        return self.port("internal_data_port")
 
     @property
     def client_port(self) -> int:
-        return 55560 + self.number - 1 + self.offset
+        return self.port("cluster_rpc_port")
 
     @property
     def nodetool_port(self) -> int:
-        return 31999 + self.number - 1 + self.offset
+        return self.port("nodetool_port")
 
     @property
     def web_port(self) -> int:
-        return 18080 + self.number - 1 + self.offset
+        return self.port("web_port")
+
+    @property
+    def port_option(self) -> str:
+        """The option that makes a client command connect to this node, or "" if the default port does."""
+        return "" if self.client_port == PORT_RANGES["cluster_rpc_port"].first else f" --port {self.client_port}"
 
     @property
     def postgres_port(self) -> str | None:
@@ -128,6 +143,7 @@ class LoopbackCluster:
         self.offset = 0
         self.precision = "ms"  # `timestamp_precision` for a new cluster
         self.enables_postgres = False  # whether to enable the PostgreSQL port of the nodes that are launched
+        self._substitutes: dict[int, dict[str, int]] = {}  # by node number; see `LoopbackNode`
         self._children: dict[int, subprocess.Popen[bytes]] = {}
         self._console_offsets: dict[int, int] = {}  # the size of each console log at launch
         try:
@@ -136,6 +152,10 @@ class LoopbackCluster:
             self.offset = int(state["port_offset"])
             self.initial_member_count = int(state.get("founders", self.nodes))
             self.precision = str(state.get("timestamp_precision", "ms"))
+            self._substitutes = {
+                int(number): {key: int(port) for key, port in dict(ports).items()}
+                for number, ports in dict(state.get("substitute_ports", {})).items()
+            }
         except (FileNotFoundError, NotADirectoryError):  # a new cluster
             return
         except PermissionError:
@@ -146,7 +166,10 @@ class LoopbackCluster:
     @property
     def members(self) -> list[LoopbackNode]:
         """All nodes of the cluster in order of their numbers, including removed ones."""
-        return [LoopbackNode(i, self.directory / f"node{i}", self.offset) for i in range(1, self.nodes + 1)]
+        return [
+            LoopbackNode(i, self.directory / f"node{i}", self.offset, self._substitutes.get(i, {}))
+            for i in range(1, self.nodes + 1)
+        ]
 
     @property
     def current_members(self) -> list[LoopbackNode]:
@@ -190,6 +213,7 @@ class LoopbackCluster:
     def move_ports(self, offset: int) -> None:
         """Change the port offset of a stopped cluster. The new addresses take effect at the next start."""
         self.offset = offset
+        self._substitutes.clear()
         for member in self.current_members:
             addresses = self._addresses(
                 member, [initial_member.seed for initial_member in self.members[: self.initial_member_count]]
@@ -203,34 +227,32 @@ class LoopbackCluster:
 
     @staticmethod
     def _addresses(member: LoopbackNode, seeds: Sequence[str]) -> dict[str, int | str]:
-        return {
-            "internal_meta_port": member.meta_port,
-            "internal_data_port": member.data_port,
-            "cluster_rpc_port": member.client_port,
-            "nodetool_port": member.nodetool_port,
-            "web_port": member.web_port,
-            "seed_nodes": ",".join(seeds),
-        }
+        return {**{key: member.port(key) for key in PORT_RANGES}, "seed_nodes": ",".join(seeds)}
 
     def start(self) -> list[LoopbackNode]:
         """Start the nodes that are not running, wait until all nodes serve, and return those that were started.
 
         On failure, stop those nodes again and raise `StartError`.
         """
-        stopped = [member for member in self.current_members if member.pid is None]
-        self._check_free_space(stopped)
-        self._check_ports(stopped)
+        self._check_free_space(self._stopped_members())
+        if not any(member.directory.exists() for member in self.members):  # later, other nodes know the addresses
+            self._choose_first_ports()
+        stopped = self._stopped_members()
         started: list[LoopbackNode] = []
-        try:
-            self._save_state()
-            for member in stopped:
-                started.append(member)
-                self.launch(member)
-            self.wait_until_serving()
-        except BaseException:
-            self.stop(started, quietly=True)
-            raise
+        with self._reserved_ports(stopped):
+            try:
+                self._save_state()
+                for member in stopped:
+                    started.append(member)
+                    self.launch(member)
+                self.wait_until_serving()
+            except BaseException:
+                self.stop(started, quietly=True)
+                raise
         return started
+
+    def _stopped_members(self) -> list[LoopbackNode]:
+        return [member for member in self.current_members if member.pid is None]
 
     def add(self, timeout_s: float = ADD_TIMEOUT_S) -> LoopbackNode:
         """Start a new node that joins the cluster, and return it once it serves clients and has received its data.
@@ -256,15 +278,18 @@ class LoopbackCluster:
         member = self.members[-1]
         try:
             self._check_free_space([member])
-            self._check_ports([member])
-            self._save_state()
-            self.launch(member, seeds)
-            self._wait_until_joined(member, running, timeout_s)
+            self._substitute_ports(member, PORT_RANGES, port_taken)
+            member = self.members[-1]
+            with self._reserved_ports([member]):
+                self._save_state()
+                self.launch(member, seeds)
+                self._wait_until_joined(member, running, timeout_s)
         except BaseException:
             self.stop([member], quietly=True)
             if not (member.directory / "data" / "system" / "joined").exists():
                 shutil.rmtree(member.directory, ignore_errors=True)
                 self.nodes -= 1
+                self._substitutes.pop(member.number, None)
                 self._save_state()
             raise
         return member
@@ -351,6 +376,7 @@ class LoopbackCluster:
             "replication": self.replication,
             "port_offset": self.offset,
             "timestamp_precision": self.precision,
+            **({"substitute_ports": self._substitutes} if self._substitutes else {}),
         }
         temporary = self.state_path.with_suffix(".new")
         temporary.write_text(json.dumps(state) + "\n")
@@ -368,27 +394,37 @@ class LoopbackCluster:
                 DATA_UNUSABLE,
             )
 
-    def _check_ports(self, stopped: list[LoopbackNode]) -> None:
-        ports = HeldPorts(("127.0.0.1", port) for member in stopped for port in member.needed_ports)
-        last_reported: list[str] = []
-        for lines in ports.wait():
-            if lines != last_reported:
-                click.echo(f"waiting up to {WAIT_S} s: {'; '.join(lines)}", err=True)
-                last_reported = lines
-            time.sleep(PAUSE_S)
-        ports.close()
-        in_use = [
-            f"{port} (node {member.number})" for member in stopped for port in member.needed_ports if port_taken(port)
-        ]
-        if in_use:
-            raise StartError(
-                f"ports in use on 127.0.0.1: {', '.join(in_use)}. Another cluster may be running: stop it "
-                f"({name_of('stop')} --data ITS_DIRECTORY), or use other ports (--port-offset 1000)"
-            )
-        for member in stopped:
-            for service, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
-                if port_taken(port):
-                    click.echo(f"warning: port {port} is in use: node {member.number} runs without {service}", err=True)
+    def _choose_first_ports(self) -> None:
+        """Avoid the ports that connections hold. A listener is probably another cluster, which is an error."""
+        for member in self.members:
+            self._substitute_ports(member, [key for key in PORT_RANGES if key != "cluster_rpc_port"], _is_connected)
+        _wait_for_ports([member.client_port for member in self.members]).close()  # clients expect the usual ports
+        for member in self.members:
+            self._substitute_ports(member, ["cluster_rpc_port"], _is_connected)
+
+    def _substitute_ports(self, member: LoopbackNode, keys: Iterable[str], is_held: Callable[[int], bool]) -> None:
+        """Give a new node free ports in place of those of `keys` that are held."""
+        for key in keys:
+            usual = member.port(key)
+            held = [port for port in ports_from(key, usual) if is_held(port)]
+            if held and (substitute := free_substitute(key, usual, self._assigned_ports())) is not None:
+                self._substitutes.setdefault(member.number, {})[key] = substitute
+                click.echo(f"port {held[0]} is in use: node {member.number} gets {key}={substitute}", err=True)
+
+    def _assigned_ports(self) -> set[int]:
+        """Return the ports of all present and future nodes."""
+        future = [LoopbackNode(number, self.directory, self.offset) for number in range(self.nodes + 1, NODES_MAX + 1)]
+        return {
+            port for node in (*self.members, *future) for key in PORT_RANGES for port in ports_from(key, node.port(key))
+        }
+
+    @contextlib.contextmanager
+    def _reserved_ports(self, stopped: list[LoopbackNode]) -> Iterator[None]:
+        """Keep outgoing connections off the ports of nodes that are starting. Raise `StartError` if one is in use."""
+        ports = [port for member in stopped for port in (*member.needed_ports, member.nodetool_port, member.web_port)]
+        with contextlib.closing(_wait_for_ports(ports)):
+            _check_ports(stopped)
+            yield
 
     def launch(self, member: LoopbackNode, join_seeds: Sequence[str] = ()) -> None:
         """Start a node's process without waiting. With `join_seeds`, the node joins through those addresses."""
@@ -515,6 +551,45 @@ def spawn(
         stderr=console,
         start_new_session=True,
     )
+
+
+def _is_connected(port: int) -> bool:
+    """Return whether a connection, and not a listener, keeps a node from using this port."""
+    return port_taken(port) and bool(connection_on(port))
+
+
+def _wait_for_ports(ports: Sequence[int]) -> HeldPorts:
+    """Reserve the ports that are free or that connections release soon. The caller must close the result."""
+    held = HeldPorts((("127.0.0.1", port) for port in ports), brief=ports)
+    last_reported: list[str] = []
+    for lines in held.wait():
+        if lines != last_reported:
+            click.echo(f"waiting up to {WAIT_S} s: {'; '.join(lines)}", err=True)
+            last_reported = lines
+        time.sleep(PAUSE_S)
+    return held
+
+
+def _check_ports(stopped: Sequence[LoopbackNode]) -> None:
+    """Raise `StartError` if a port that a node needs is in use, and warn about the optional ones."""
+    in_use = {port: member.number for member in stopped for port in member.needed_ports if port_taken(port)}
+    remotes = {port: connection_on(port) for port in in_use}
+    if not all(remotes.values()):
+        listed = ", ".join(f"{port} (node {number})" for port, number in in_use.items())
+        raise StartError(
+            f"ports in use on 127.0.0.1: {listed}. Another cluster may be running: stop it "
+            f"({name_of('stop')} --data ITS_DIRECTORY), or use other ports (--port-offset 1000)"
+        )
+    if in_use:
+        port, number = next(iter(in_use.items()))
+        raise StartError(
+            f"port {port} of node {number} is held by a connection to {remotes[port]}: close that connection "
+            f"(`ss -tnp sport = :{port}` shows its program), and start again"
+        )
+    for member in stopped:
+        for service, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
+            if port_taken(port):
+                click.echo(f"warning: port {port} is in use: node {member.number} runs without {service}", err=True)
 
 
 def _property_files(member: LoopbackNode) -> list[PropertyFile]:
