@@ -17,6 +17,7 @@ import os
 import posixpath
 import random
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal
@@ -99,6 +100,7 @@ class SimulatedDisk:
         self.on_cut: Callable[[], None] | None = None  # called after the cut at `cut_at`
         self.fault: Callable[[DiskOperation, str], int | None] | None = None  # returns an errno if a call should fail
         self._trace = trace
+        self._stops_at_sync = False
         self._root = _Directory()
         self._changes: list[_NameChange] = []
         self._writes = 0
@@ -262,6 +264,15 @@ class SimulatedDisk:
         """Simulate a process crash: open files become invalid, and written data stays readable but unsynced."""
         self._trace_event("process crash")
         self._invalidate_handles()
+
+    def run_until_sync(self, work: Callable[[], object]) -> None:
+        """Run `work` of a process that is about to crash. Its first sync and all later calls have no effect."""
+        self.cut_at = None
+        self._stops_at_sync = True
+        with suppress(PowerCut, Exception):  # the process does not live to see the outcome
+            work()
+        self._stops_at_sync = False
+        self.powered = True
 
     def mount(self) -> DiskMount:
         """Return a view of this disk whose calls raise `PowerCut` after the next power cut or process crash."""
@@ -456,6 +467,8 @@ class SimulatedDisk:
         partial_work: Callable[[], None] | None = None,
     ) -> None:
         """Count and run a mutating call. If a fault interrupts it, `partial_work` does a part of its work."""
+        if self._stops_at_sync and operation in ("sync", "sync_directory"):
+            self.powered = False
         if not self.powered:
             raise PowerCut
         self.calls += 1

@@ -1,9 +1,9 @@
 """The membership scenario: a random sequence of joins and leaves, with crashes at any point.
 
 The cluster starts with three nodes, and clients write, delete and read a few series throughout. Nodes join, leave, or
-die and are then removed. Meanwhile one host at a time may lose power and restart soon afterwards. Each change must
-finish in bounded time, and every history must be linearizable. At the end the slots must be balanced, and every group
-must have a full set of equal replicas.
+die and are then removed. Meanwhile one host at a time may lose power and restart soon afterwards, and one gray fault
+at a time may slow down a disk, CPUs or links. Each change must finish in bounded time, and every history must be
+linearizable. At the end the slots must be balanced, and every group must have a full set of equal replicas.
 
 In half of the seeds nodes share hosts, and in some of those hosts share zones. Then whole hosts also join, leave, die
 and lose power. The placement is checked after every change.
@@ -15,6 +15,7 @@ import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import repeat, takewhile
 from typing import Any, Final
 
@@ -30,6 +31,7 @@ from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import check_no_leaks
 from iotdb_cluster.simulation.fleet import FleetClients
+from iotdb_cluster.simulation.gray_faults import GrayFaults
 from iotdb_cluster.simulation.invariants import InvariantChecker
 from iotdb_cluster.simulation.linearizability import check_history
 from iotdb_cluster.simulation.nodes import (
@@ -45,6 +47,7 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     warm_up_parsers,
 )
+from iotdb_cluster.simulation.sent_messages import watch_sent_messages
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, repeat_command
 from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
 from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
@@ -59,6 +62,9 @@ FLEET_PAUSE_S: Final = 0.7
 FLEET_BURSTS_MAX: Final = 25
 TABLES_SHARE: Final = 0.4  # fraction of the seeds that have table clients
 TABLE_BURSTS_MAX: Final = 12
+GRAY_SHARE: Final = 0.6  # fraction of the seeds that have gray faults
+GRAY_S: Final = (0.5, 5.0)  # the duration of a gray fault, and of the pause before it
+GRAY_CRASH_SHARE: Final = 0.5  # fraction of the crashes during a gray fault that are aimed at its victim
 FORMED_MS = 60_000
 CHANGE_MS = 240_000  # time limit for one membership change, including crashes
 SETTLED_MS = 3_000
@@ -91,7 +97,8 @@ class GrowthScenario:
         )
         self.fleet = FleetClients(from_ms(self.partition_ms, self.precision))
         self._tasks: list[asyncio.Task[Any]] = []
-        self._stop_crashes = self._stop_clients = False
+        self._stop_faults = self._stop_clients = False
+        self._gray_victim = ""
         self._nodes_created = NODES
         self.topology = Topology()
         self._topology_random = random.Random(f"domains:{self.seed}")
@@ -144,8 +151,8 @@ class GrowthScenario:
     def serving(self) -> list[str]:
         return [name for name in self.members if name not in self.dead]
 
-    def _log(self, simulation: Simulation, text: str) -> None:
-        self.event_log.append(f"{simulation.now_ms:9.0f}  {text}")
+    def _log(self, simulation: Simulation, *words: object) -> None:
+        self.event_log.append(f"{simulation.now_ms:9.0f}  {' '.join(map(str, words))}")
 
     # --- the run ------------------------------------------------------------------------------------------------------
 
@@ -158,8 +165,11 @@ class GrowthScenario:
             small_steps(),
             Simulation(self.seed, debug=debug, skew_ms=200.0, drift=0.01) as simulation,
         ):
+            invariants = InvariantChecker(simulation, self.running)
+            simulation.check_turn = invariants.turn
             try:
-                self._run(simulation)
+                with watch_sent_messages(invariants.on_sent):
+                    self._run(simulation)
             except Exception as error:
                 raise SwarmFailure(self._failure_report(simulation, error)) from error
             clients = self.clients
@@ -173,8 +183,6 @@ class GrowthScenario:
             simulation.add_node(name, self._main(name, False))
         world = simulation.world("operator")
         simulation.run(until_serving(world, self.members), FORMED_MS)
-        invariants = InvariantChecker(simulation, self.running)
-        simulation.check_turn = invariants.turn
         tables = None
         if self.with_rollups or random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
             models, bursts_max = (ROLLUP_MODELS, ROLLUP_BURSTS) if self.with_rollups else ((), TABLE_BURSTS_MAX)
@@ -187,15 +195,14 @@ class GrowthScenario:
         pauses = takewhile(lambda _: not self._stop_clients, repeat(FLEET_PAUSE_S, FLEET_BURSTS_MAX))
         fleet = self.fleet.run(simulation.world("fleet"), "fleet", random.Random(self.seed), self.members, pauses)
         self._tasks.append(simulation.spawn(fleet))
-        nemesis = simulation.spawn(self._crash(simulation))
+        faults = [simulation.spawn(self._crash(simulation)), simulation.spawn(self._inject_gray_faults(simulation))]
         for _ in range(self.changes):
             simulation.run(self._change(simulation, world), CHANGE_MS)
             state = newest_state(self.running[name] for name in self.members)
             if state.change is None:  # all nodes that applied its end may just have restarted
                 check_placement(state, self.topology)
-        self._stop_crashes = True
-        simulation.run_until(nemesis.done, CHANGE_MS)
-        nemesis.result()
+        self._stop_faults = True
+        simulation.run_until(lambda: all(task.done() for task in faults), CHANGE_MS)
         self._stop_clients = True
         simulation.run_until(lambda: all(task.done() for task in self._tasks), CHANGE_MS)
         simulation.run(until_serving(world, self.serving), FORMED_MS)
@@ -230,12 +237,14 @@ class GrowthScenario:
     async def _crash(self, simulation: Simulation) -> None:
         """Repeatedly crash and restart one host at a time, except while a node is permanently dead."""
         rng = random.Random(f"crash:{self.seed}")
-        while not self._stop_crashes:
+        while not self._stop_faults:
             await asyncio.sleep(rng.uniform(0.3, 6.0))
             if rng.random() >= self.crash_rate or self.dead:
                 continue
             present = [name for name in simulation.nodes if name not in self.left]
-            victims = list(filter(simulation.is_running, self._on_host_of(rng.choice(present), present)))
+            is_aimed = self._gray_victim in present and rng.random() < GRAY_CRASH_SHARE
+            target = self._gray_victim if is_aimed else rng.choice(present)
+            victims = list(filter(simulation.is_running, self._on_host_of(target, present)))
             for victim in victims:
                 self._log(simulation, f"{victim} crashes")
                 self.crashes += 1
@@ -243,6 +252,21 @@ class GrowthScenario:
             await asyncio.sleep(rng.uniform(0.05, 3.0))
             for victim in victims:
                 simulation.restart(victim)
+
+    async def _inject_gray_faults(self, simulation: Simulation) -> None:
+        """Repeatedly inject one gray fault at a time, in the seeds that have any."""
+        rng = random.Random(f"gray:{self.seed}")
+        if rng.random() >= GRAY_SHARE:
+            return
+        injectors = list(GrayFaults(simulation, rng, partial(self._log, simulation)).injectors.values())
+        while not self._stop_faults:
+            await asyncio.sleep(rng.uniform(*GRAY_S))
+            running = list(filter(simulation.is_running, simulation.nodes))
+            victim = self._gray_victim = rng.choice(running)
+            undo = rng.choice(injectors)(victim, [name for name in simulation.nodes if name != victim])
+            await asyncio.sleep(rng.uniform(*GRAY_S))
+            undo()
+            self._gray_victim = ""
 
     # --- changes ------------------------------------------------------------------------------------------------------
 

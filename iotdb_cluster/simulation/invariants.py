@@ -1,15 +1,17 @@
 """Checks Raft's safety invariants from outside the nodes, throughout a run and across restarts.
 
-* Election safety: a term has at most one leader.
-* Log matching: an index and a term identify one entry and its predecessor.
+* Election safety: a term has at most one leader, which leads it in only one run of its node.
+* Leader completeness: a leader has every entry that was committed in an earlier term.
+* Log matching: an index and a term identify one entry and its predecessor, whether it is stored or only sent.
 * State machine safety: each index is applied once, in order, and is the same entry everywhere.
 * Replicas have equal content at equal applied indexes.
-* A restart preserves a node's term, its vote, and the committed entries on its disk.
+* A restart preserves the term, vote and committed entries on a node's disk, and all that its messages vouched for.
 """
 
 from __future__ import annotations
 
 import hashlib
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -19,8 +21,10 @@ import crc32c
 from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup, StateMachine
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import SystemFault, check
-from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, RaftSnapshot, Unavailable
+from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, Message, RaftSnapshot, Unavailable
 from iotdb_cluster.simulation.disk import PowerCut
+from iotdb_cluster.simulation.loop import NODE_RUN
+from iotdb_cluster.simulation.sent_messages import FROM_LEADER, VouchedState
 from iotdb_cluster.simulation.world import Simulation
 
 WATCH_TURNS: Final = 4  # loop turns between two searches for new replicas
@@ -52,6 +56,7 @@ class _WatchedMachine:
         self._checker = checker
         self._name = name
         self._group = group.id
+        self._raw = group.raw
         self.inner = inner
         self.applied = group.applied
         self._reset_comparison()
@@ -61,7 +66,7 @@ class _WatchedMachine:
             entries.first == self.applied + 1,
             "%s applies entry %d of group %d after %d", self._name, entries.first, self._group, self.applied,
         )  # fmt: skip
-        self._checker.check_applied(self._name, self._group, entries)
+        self._checker.check_applied(self._name, self._group, self._raw.term, entries)
         if _repairs_finished(self.inner) != self._repairs:  # a corrupt shard was repaired from another replica
             self._reset_comparison()
         outcomes: list[ApplyOutcome] = []
@@ -109,14 +114,17 @@ class _WatchedMachine:
 class InvariantChecker:
     """Checks Raft's safety invariants on all replicas during a simulation run.
 
-    A violation raises from `turn`, which is called before each loop turn, or from a wrapped state machine.
+    A violation raises from `turn`, which is called before each loop turn, from `on_sent`, which is called for each Raft
+    message, or from a wrapped state machine.
     """
 
     def __init__(self, simulation: Simulation, running: Mapping[str, ClusterNode]) -> None:
         self._simulation = simulation
         self._running = running
         self._turns = 0
-        self._leaders: dict[tuple[int, int], str] = {}
+        self._leaders: dict[tuple[int, int], tuple[str, RaftGroup]] = {}  # by group and term
+        self._committed: dict[int, dict[int, int]] = {}  # by group and term: an index that was committed by that term
+        self._vouched: defaultdict[tuple[str, int, int], VouchedState] = defaultdict(VouchedState)  # like `_durable`
         self._applied: dict[int, dict[int, _Fingerprint]] = {}  # by group and index
         self._newest: dict[int, int] = {}  # the highest index that any replica of a group has ever applied
         # by (group, index, term); with prior term
@@ -152,6 +160,7 @@ class InvariantChecker:
 
     def _check_recovered(self, name: str, group: RaftGroup) -> None:
         """Check that a recovered replica has kept its term, its vote and its committed entries."""
+        self._vouched[name, group.id, group.replica].check_recovered(name, group)
         recorded = self._durable.get((name, group.id, group.replica))
         if recorded is None:
             return
@@ -179,9 +188,7 @@ class InvariantChecker:
         if seen == now:
             return
         if raw.is_leader:
-            other = self._leaders.setdefault((group.id, raw.term), name)
-            if other != name:
-                raise AssertionError(f"{other} and {name} both led group {group.id} in term {raw.term}")
+            self._check_leader(name, group, raw.term)
         durable = self._durable.setdefault((name, group.id, group.replica), _DurableState(log.hard_state))
         durable.hard_state = max(durable.hard_state, log.hard_state, key=lambda state: state.term)
         if log.hard_state.term == durable.hard_state.term:
@@ -191,6 +198,26 @@ class InvariantChecker:
             raise AssertionError(f"group {group.id} on {name} went back from (term, commit) {seen[1:3]} to {now[1:3]}")
         self._seen[name, group.id] = now
         self._check_log_matching(name, group, last)
+
+    def _check_leader(self, name: str, group: RaftGroup, term: int) -> None:
+        """Check that no other replica, and no earlier run of this one, led in this term, and that it is complete."""
+        known = self._leaders.get((group.id, term))
+        if known is None:
+            self._leaders[group.id, term] = (name, group)
+            self._check_leader_completeness(name, group, term)
+        elif known[0] != name:
+            raise AssertionError(f"{known[0]} and {name} both led group {group.id} in term {term}")
+        elif known[1] is not group:
+            raise AssertionError(f"{name} led group {group.id} in term {term} both before and after a restart")
+
+    def _check_leader_completeness(self, name: str, group: RaftGroup, term: int) -> None:
+        """Check that a leader has the last entry committed in an earlier term. Log matching implies the others."""
+        committed = self._committed.get(group.id, {})
+        index = max((index for earlier, index in committed.items() if earlier < term), default=0)
+        if index < group.log.first_index():
+            return
+        if index > group.log.last_index() or group.log.term(index) != self._applied[group.id][index].term:
+            raise AssertionError(f"{name} leads group {group.id} in term {term} without the committed entry {index}")
 
     def _check_log_matching(self, name: str, group: RaftGroup, last: int) -> None:
         """Check the log matching property for the durable entries that are not applied yet."""
@@ -202,20 +229,35 @@ class InvariantChecker:
             before = group.log.term(first - 1)
         except (OSError, SystemFault, Compacted, Unavailable, PowerCut):
             return  # the node will hit this error itself, or has crashed and not restarted yet
-        for offset, fingerprint in enumerate(_fingerprints(entries)):
-            index = first + offset
-            recorded = self._appended.setdefault((group.id, index, fingerprint.term), (fingerprint, before))
+        self._check_entries(name, group.id, before, entries)
+
+    def _check_entries(self, name: str, group: int, before: int, entries: Entries) -> None:
+        """Check entries that follow one of the term `before` against all others with the same index and term."""
+        for index, fingerprint in enumerate(_fingerprints(entries), entries.first):
+            recorded = self._appended.setdefault((group, index, fingerprint.term), (fingerprint, before))
             if recorded != (fingerprint, before):
                 raise AssertionError(
-                    f"group {group.id}, entry {index} of term {fingerprint.term}: "
+                    f"group {group}, entry {index} of term {fingerprint.term}: "
                     f"{name} has {fingerprint} after term {before}, another had {recorded[0]} after term {recorded[1]}"
                 )
             before = fingerprint.term
 
+    # --- checks of sent messages --------------------------------------------------------------------------------------
+
+    def on_sent(self, group: RaftGroup, message: Message) -> None:
+        """Check a message that the current node sends, and record what it vouches for."""
+        run = NODE_RUN.get()
+        if run is None or self._simulation.nodes[run.name].run is not run:
+            return  # a crashed node's last callbacks do not reach the network
+        self._vouched[run.name, group.id, group.replica].record(group.replica, message)
+        if message.type in FROM_LEADER:
+            self._check_leader(run.name, group, message.term)
+            self._check_entries(run.name, group.id, message.log_term, message.entries)
+
     # --- called by the wrapped state machines -------------------------------------------------------------------------
 
-    def check_applied(self, name: str, group: int, entries: Entries) -> None:
-        """Check that every replica applies the same entry at each index."""
+    def check_applied(self, name: str, group: int, term: int, entries: Entries) -> None:
+        """Check that every replica applies the same entry at each index. This one is in `term`."""
         applied = self._applied.setdefault(group, {})
         for offset, fingerprint in enumerate(_fingerprints(entries)):
             index = entries.first + offset
@@ -224,6 +266,8 @@ class InvariantChecker:
                 raise AssertionError(
                     f"group {group}: {name} applies {fingerprint} as entry {index}, another applied {recorded}"
                 )
+        committed = self._committed.setdefault(group, {})
+        committed[term] = max(committed.get(term, 0), entries.last)
         self._newest[group] = max(self._newest.get(group, 0), entries.last)
 
     def first_comparable_index(self, group: int) -> int:

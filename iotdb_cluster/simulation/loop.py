@@ -20,16 +20,20 @@ class SimulationDeadlock(Exception):
 class NodeRun:
     """One run of a node, from a start to a crash. Its callbacks and tasks carry it in their context.
 
-    While it is paused, its callbacks are held back, as if the process were stopped.
+    While it is paused, its callbacks are held back, as if the process were stopped. On a slow CPU, they are held back
+    after each turn for `callback_s` per callback that ran in it.
     """
 
-    __slots__ = ("alive", "held", "name", "number", "paused", "tasks")
+    __slots__ = ("alive", "busy_until", "callback_s", "held", "last_turn", "name", "number", "paused", "tasks")
 
     def __init__(self, name: str, number: int) -> None:
         self.name = name
         self.number = number
         self.alive = True
         self.paused = False
+        self.callback_s = 0.0
+        self.busy_until = 0.0
+        self.last_turn = 0  # the last turn in which it ran on a slow CPU
         self.held: list[_Handle] = []
         self.tasks: dict[asyncio.Future[Any], None] = {}  # in order of creation
 
@@ -92,6 +96,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._selector = _Selector()
         self._now = 0.0
         self._turn: Callable[[], None] | None = None
+        self._turns = 0
         self._ready: deque[_Handle] = deque()
         self._timers: list[tuple[float, int, _Handle]] = []
         self._timer_numbers = count()
@@ -119,12 +124,14 @@ class VirtualLoop(asyncio.BaseEventLoop):
         due = self._now + RESOLUTION_S
         while timers and timers[0][0] < due:
             ready.append(heappop(timers)[2])
+        self._turns += 1
         for _ in range(len(ready)):
             handle = ready.popleft()
             if handle._cancelled:
                 continue
-            if handle.run is not None and handle.run.paused:
-                handle.run.held.append(handle)
+            run = handle.run
+            if run is not None and (run.paused or (run.callback_s and not self._try_use_cpu(run))):
+                run.held.append(handle)
                 continue
             try:
                 handle._context.run(handle._callback, *handle._args)
@@ -133,11 +140,45 @@ class VirtualLoop(asyncio.BaseEventLoop):
             except BaseException as error:
                 self.call_exception_handler({"message": f"{handle!r} failed", "exception": error, "handle": handle})
 
+    def _try_use_cpu(self, run: NodeRun) -> bool:
+        """Charge one callback to a slow CPU, or return False if it is still busy with those of an earlier turn."""
+        if run.held:
+            return False
+        if run.last_turn != self._turns:
+            if self._now + RESOLUTION_S < run.busy_until:
+                self.call_at(run.busy_until, self._release, run, context=contextvars.Context())
+                return False
+            run.last_turn = self._turns
+            run.busy_until = self._now
+        run.busy_until += run.callback_s
+        return True
+
+    def _release(self, run: NodeRun) -> None:
+        """Schedule a run's held callbacks before its newer ones, unless it is paused."""
+        if not run.paused:
+            self._ready.extendleft(reversed(run.held))
+            run.held.clear()
+
+    def set_callback_time(self, run: NodeRun, callback_s: float) -> None:
+        """Set the virtual time that each callback of a node run takes."""
+        run.callback_s = callback_s
+        self._release(run)
+
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]  # noqa: ARG002
         return self.run_later(func, *args, before=self._executor_delay(), after=0.0)
 
-    def run_later(self, work: Callable[..., Any], *args: Any, before: float, after: float) -> asyncio.Future[Any]:
-        """Run `work` in `before` seconds, even if cancelled, and complete the returned future `after` seconds later."""
+    def run_later(
+        self,
+        work: Callable[..., Any],
+        *args: Any,
+        before: float,
+        after: float,
+        schedule: Callable[[float, Callable[[], None]], object] | None = None,
+    ) -> asyncio.Future[Any]:
+        """Run `work` in `before` seconds, even if cancelled, and complete the returned future `after` seconds later.
+
+        `schedule` replaces `call_later` for the start of the work.
+        """
         future: asyncio.Future[Any] = self.create_future()
 
         def deliver(result: Any, error: BaseException | None) -> None:
@@ -157,7 +198,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 error = exception
             self.call_later(after, deliver, result, error)
 
-        self.call_later(before, run)
+        (schedule or self.call_later)(before, run)
         return future
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]

@@ -10,11 +10,15 @@ import asyncio
 import errno
 import random
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from itertools import permutations
 from typing import Final
 
+from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.corruption import flip_random_bit
+from iotdb_cluster.simulation.gray_faults import GrayFaults
 from iotdb_cluster.simulation.parameters import FAILING_DISK_OPERATIONS, STALE, FaultPlan
 from iotdb_cluster.simulation.topology import Topology
 from iotdb_cluster.simulation.transport import NetworkFaults
@@ -28,6 +32,10 @@ SLOW_SYNC_MS: Final = (80.0, 250.0)
 MAJORITY_MS: Final = (600.0, 1_500.0)  # how long a leader has just one follower, before both lose power
 LEADER_DOWN_MS: Final = (3_000.0, 5_000.0)  # how long the leader then stays down
 FIREWALL_MS: Final = (2_000.0, 8_000.0)
+STALL_MS: Final = (500.0, 5_000.0)  # how long syncs stall during an election
+OUTAGE_MS: Final = (1_100.0, 2_000.0)  # how long all links are cut to cause elections
+STALL_CRASH_SHARE: Final = 0.75  # fraction of those stalls that end in a crash
+QUICK_RESTART_MS: Final = (20.0, 200.0)
 LEADER_FAULTS: Final = ("transfer", "power cut of a majority")
 
 
@@ -65,6 +73,7 @@ class Nemesis:
         self._majority_until = 0.0  # when the last power cut of a majority is over
         self.crashes = 0
         self.event_log: list[str] = []
+        self._gray = GrayFaults(simulation, rng, self._log)
         self.injectors = self._build_injectors()
         simulation.expected = self._is_expected
 
@@ -143,6 +152,7 @@ class Nemesis:
     def _build_injectors(self) -> dict[str, Callable[[str, Sequence[str]], None]]:
         """Return the function `inject(victim, other nodes)` for each kind of fault, without the prefix "leader "."""
         return {
+            **{kind: partial(self._inject_gray, kind) for kind in self._gray.injectors},
             "crash": lambda victim, _: self._crash(victim),
             "crash at a disk call": lambda victim, _: self._crash_at_disk_call(victim),
             "all crash": lambda _, __: self._crash_all(self._names),
@@ -150,14 +160,12 @@ class Nemesis:
             "domain partition": lambda victim, _: self._cut_domain(victim),
             "pause": lambda victim, _: self._pause(victim),
             "stutter": lambda victim, _: self._start_stutter(victim),
-            "one way": self._cut_one_way,
             "partition": lambda victim, others: self._cut(_both_directions(victim, others)),
             "bridge": self._cut_one_link,
             "some ports": self._cut_some_ports,
             "all but heartbeats": self._cut_all_but_heartbeats,
             "drop": lambda victim, _: self._drop(victim),
             "slow network": lambda _, __: self._slow_network(),
-            "slow link": self._slow_link,
             "transfer": lambda victim, _: self._transfer(victim),
             "clock": lambda victim, _: self._jump_clock(victim),
             "disk error": lambda victim, _: self._fail_disk(victim),
@@ -166,7 +174,11 @@ class Nemesis:
             "flip": lambda victim, _: self._flip(victim),
             "stale leader": self._isolate_leader,
             "power cut of a majority": self._cut_majority_power,
+            "stall in an election": self._stall_in_election,
         }
+
+    def _inject_gray(self, kind: str, victim: str, others: Sequence[str]) -> None:
+        self._schedule_undo(self._gray.injectors[kind](victim, others))
 
     def _crash_all(self, names: Sequence[str]) -> None:
         for name in names:
@@ -193,10 +205,6 @@ class Nemesis:
         self._log(victim, f"clock jumps by {jump:.0f} ms")
         self._simulation.nodes[victim].clock.jump(jump)
 
-    def _cut_one_way(self, victim: str, others: Sequence[str]) -> None:
-        other = self._random.choice(others)
-        self._cut([self._random.choice(((victim, other), (other, victim)))])
-
     def _cut_one_link(self, victim: str, others: Sequence[str]) -> None:
         """Cut the link between the victim and one other node. The remaining nodes still reach both."""
         self._cut(_both_directions(victim, [self._random.choice(others)]))
@@ -214,12 +222,6 @@ class Nemesis:
     def _drop(self, victim: str) -> None:
         self._log("drop connections of", victim)
         self._simulation.network.drop_connections(victim)
-
-    def _slow_link(self, victim: str, others: Sequence[str]) -> None:
-        other, low = self._random.choice(others), self._random.choice((5.0, 50.0, 400.0))
-        self._log("slow link", victim, other, low)
-        self._simulation.network.slow_link(victim, other, (low, 2 * low))
-        self._schedule_undo(lambda: self._simulation.network.slow_link(victim, other, None))
 
     def _cut(self, pairs: Sequence[tuple[str, str]], ports: Sequence[int] = ()) -> None:
         undo = self._block(pairs, ports)
@@ -280,8 +282,11 @@ class Nemesis:
             return
         group = self._random.choice(led)
         target = self._random.choice(sorted(member for member in group.nodes if member != group.replica))
-        self._log(victim, "hands over group", group.id, "to replica", target)
-        self._simulation.run_as(victim, group.raw.transfer_leader, target)
+        self._hand_over(victim, group, target)
+
+    def _hand_over(self, leader: str, group: RaftGroup, target: int) -> None:
+        self._log(leader, "hands over group", group.id, "to replica", target)
+        self._simulation.run_as(leader, self._running[leader].context.driver.transfer_leader, group, target)
 
     def _flip(self, victim: str) -> None:
         """Flip a bit in the victim's files. At most one node per run is corrupted, so the others keep intact copies."""
@@ -362,7 +367,7 @@ class Nemesis:
 
         def strike() -> None:
             simulation.set_pace(slow, None)
-            for name, away_ms in ((slow, rng.uniform(20.0, 200.0)), (victim, rng.uniform(*LEADER_DOWN_MS))):
+            for name, away_ms in ((slow, rng.uniform(*QUICK_RESTART_MS)), (victim, rng.uniform(*LEADER_DOWN_MS))):
                 if simulation.is_running(name):
                     self._log(name, "loses power")
                     simulation.crash(name)
@@ -371,6 +376,43 @@ class Nemesis:
 
         self._scheduled.append((strikes_ms, strike))
         self._scheduled.append((self._majority_until, unblock))
+
+    def _stall_in_election(self, victim: str, others: Sequence[str]) -> None:
+        """Stall a node's syncs and cause elections. Usually the node crashes before the stall ends, and returns soon.
+
+        Whatever it has told its peers meanwhile must survive, although its latest writes may be lost.
+        """
+        rng, simulation = self._random, self._simulation
+        resume = self._gray.injectors["stalled syncs"](victim, others)
+        end_ms = simulation.now_ms + rng.uniform(*STALL_MS) + self._cause_elections(victim, others)
+
+        def end() -> None:
+            if simulation.is_running(victim) and rng.random() < STALL_CRASH_SHARE:
+                self._crash(victim)
+                self._restart_times[victim] = simulation.now_ms + rng.uniform(*QUICK_RESTART_MS)
+            resume()
+
+        self._scheduled.append((end_ms, end))
+
+    def _cause_elections(self, candidate: str, others: Sequence[str]) -> float:
+        """Cause elections that `candidate` may win, and return the milliseconds until they can begin."""
+        rng, simulation = self._random, self._simulation
+        leaders = [name for name in others if simulation.is_running(name) and self._leads(name)]
+        cause = rng.choice(("transfer", "crash", "outage")) if leaders else "outage"
+        if cause == "outage":
+            outage_ms = rng.uniform(*OUTAGE_MS)
+            unblock = self._block(list(permutations(self._names, 2)))
+            self._scheduled.append((simulation.now_ms + outage_ms, unblock))
+            return outage_ms
+        leader = rng.choice(leaders)
+        if cause == "crash":
+            self._crash(leader)
+            return 0.0
+        replicas = {group.id: group.replica for group in self._running[candidate].replicas()}
+        for group in self._running[leader].replicas():
+            if group.leads and group.id in replicas:
+                self._hand_over(leader, group, replicas[group.id])
+        return 0.0
 
     # --- ending the faults --------------------------------------------------------------------------------------------
 
@@ -388,6 +430,7 @@ class Nemesis:
         self._scheduled.clear()
         self._simulation.network.faults = NetworkFaults()
         self._simulation.network.heal()
+        self._gray.clear()
         for name in self._names:
             self._repair_disk(name)
             self._simulation.set_pace(name, None)

@@ -55,6 +55,8 @@ class SimulatedNetwork:
         self.random = rng
         self.trace = trace
         self.faults = NetworkFaults()
+        self.servers: set[str] = set()  # the nodes that are not clients
+        self.round_trip_ms = 0.0  # added between any two servers
         self._listeners: list[_Listener] = []
         self._blocked: dict[tuple[str, str], dict[frozenset[int], int]] = {}  # link -> ports (empty: all) -> count
         self._slow: dict[tuple[str, str], tuple[float, float]] = {}
@@ -132,7 +134,7 @@ class SimulatedNetwork:
             if transport.node == node:
                 transport.close_silently()
             elif transport.peer_node == node:
-                delay = self.random.uniform(0.0, late_ms) / 1000
+                delay = self.random.uniform(0.0, late_ms) / 1000 + self.link_delay_ms(node, transport.node)[1] / 1000
                 reset = ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
                 self.loop.call_later(delay, transport.break_now, reset, context=transport.context)
 
@@ -168,10 +170,17 @@ class SimulatedNetwork:
         self.trace("network", "listen", node, host, port)
         return listener
 
+    def link_delay_ms(self, source: str, target: str) -> tuple[float, float]:
+        """Return the range of the delay that one direction of a link adds to that of the whole network."""
+        low, high = self._slow.get((source, target), (0.0, 0.0))
+        if source != target and source in self.servers and target in self.servers:
+            return low + self.round_trip_ms / 2, high + self.round_trip_ms / 2
+        return low, high
+
     def delay_s(self, source: str = "", target: str = "") -> float:
         low, high = self.faults.delay_ms
         delay = low + (high - low) * self.random.random()
-        if self._slow and (extra_ms := self._slow.get((source, target))) is not None:
+        if (self._slow or self.round_trip_ms) and any(extra_ms := self.link_delay_ms(source, target)):
             delay += self.random.uniform(*extra_ms)
         return delay / 1000
 
@@ -179,7 +188,7 @@ class SimulatedNetwork:
         self, node: str, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], timeout_ms: float
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
         deadline = self.loop.time() + timeout_ms / 1000
-        await asyncio.sleep(self.delay_s())
+        await asyncio.sleep(self.delay_s(node, host))
         while True:
             listener = self._listener(node, host, port)
             if listener is None or not (
@@ -196,7 +205,7 @@ class SimulatedNetwork:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED), f"{host}:{port}")
         client_end = self._create_connection(node, host, port, factory, listener)
         try:
-            await asyncio.sleep(self.delay_s())
+            await asyncio.sleep(self.delay_s(listener.node, node))
         except asyncio.CancelledError:
             client_end.abort()  # as asyncio does: the caller never gets this connection
             raise

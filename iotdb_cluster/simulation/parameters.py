@@ -14,8 +14,10 @@ FAULT_KINDS: Final = (
     "crash", "leader crash", "crash at a disk call", "all crash", "pause", "leader pause", "stutter", "one way",
     "partition", "leader partition", "leader one way", "bridge", "some ports", "drop", "slow network", "slow link",
     "transfer", "clock", "disk error", "full disk", "slow disk", "flip", "stale leader",
-    "power cut of a majority", "leader all but heartbeats",
+    "power cut of a majority", "leader all but heartbeats", "slow syncs", "stalled syncs", "stall in an election",
+    "slow CPU", "slow CPUs", "slow links", "long round trips",
 )  # fmt: skip
+FAVORED_KINDS: Final = ("stale leader", "stall in an election")  # three times as frequent, as they need lucky timing
 DOMAIN_KINDS: Final = ("domain crash", "domain partition")  # in all runs whose nodes share hosts or zones
 LEFT_OUT: Final = ("down", "cut off", "deaf", "mute", "paused")
 STALE: Final = ("cut off", "deaf", "data ports", "paused", "stutter")  # ways to isolate a leader
@@ -41,8 +43,7 @@ class FaultPlan:
     @classmethod
     def draw(cls, rng: random.Random) -> FaultPlan:
         kinds = tuple(kind for kind in FAULT_KINDS if rng.random() < 0.4) or ("crash",)
-        if "stale leader" in kinds:
-            kinds += ("stale leader",) * 2
+        kinds += tuple(kind for kind in kinds if kind in FAVORED_KINDS) * 2
         network = NetworkFaults(
             delay_ms=(0.1, rng.choice((1.0, 2.0, 2.0, 20.0))),
             stall_rate=rng.choice((0.0, 0.002, 0.02)),

@@ -45,6 +45,7 @@ from iotdb_cluster.simulation.nodes import (
     warm_up_parsers,
 )
 from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, LEFT_OUT, ClusterShape, FaultPlan
+from iotdb_cluster.simulation.sent_messages import watch_sent_messages
 from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
 from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
@@ -230,8 +231,11 @@ class Swarm:
             small_steps(),
             Simulation(self.seed, debug=debug, skew_ms=self.shape.skew_ms, drift=drift) as simulation,
         ):
+            invariants = InvariantChecker(simulation, self.running)
+            simulation.check_turn = invariants.turn
             try:
-                self._run(simulation, faults)
+                with watch_sent_messages(invariants.on_sent):
+                    self._run(simulation, faults)
             except Exception as error:
                 raise SwarmFailure(self._failure_report(simulation, error)) from error
             clients = self.clients
@@ -248,8 +252,6 @@ class Swarm:
         world = simulation.world("client")
         simulation.run(until_serving(world, self.names), FORMED_MS)
         check_placement(newest_state(self.running.values()), self.topology)
-        invariants = InvariantChecker(simulation, self.running)
-        simulation.check_turn = invariants.turn
         nemesis = self.nemesis = Nemesis(
             simulation, rng, self.names, self.running, self.plan,
             lambda victim, lasting_ms: self._chase(simulation, victim, lasting_ms), PORTS, self.topology,

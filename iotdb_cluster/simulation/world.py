@@ -20,6 +20,7 @@ from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
 from iotdb_cluster.simulation.network import SimulatedNetwork
+from iotdb_cluster.simulation.syncs import SlowSyncs
 
 T = TypeVar("T")
 NodeMain = Callable[[World], Coroutine[Any, Any, Any]]
@@ -27,6 +28,7 @@ NodeMain = Callable[[World], Coroutine[Any, Any, Any]]
 WALL_START_MS: Final = 1_700_000_000_000
 CANCEL_TURNS: Final = 100  # a crashed node's tasks must end within this many loop turns
 WORK_MS: Final = (0.05, 3.0)  # range of the delay before a worker begins
+WORK_CALLBACKS: Final = 10  # on a slow CPU, a worker's job takes as long as this many callbacks
 TRACE_LINES_MAX: Final = 2_000
 INLINE_ABANDONED: Final = 0.2  # the share of inline work that exceeds its time limit
 CANCELS_MAX: Final = 3  # a task that is cancelled more often belongs to a crashed node
@@ -71,10 +73,17 @@ class SimulatedWorkers:
 
     has_threads = False
 
-    def __init__(self, loop: VirtualLoop, rng: random.Random, work_ms: tuple[float, float] = WORK_MS) -> None:
+    def __init__(
+        self,
+        loop: VirtualLoop,
+        rng: random.Random,
+        work_ms: tuple[float, float] = WORK_MS,
+        syncs: SlowSyncs | None = None,
+    ) -> None:
         """Set the delays: work starts after a time in the range `work_ms`, and is reported within its lower bound."""
         self._loop = loop
         self._random = rng
+        self._syncs = syncs
         self.work_ms = work_ms
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
@@ -84,7 +93,12 @@ class SimulatedWorkers:
         after = self._random.uniform(0.0, low) / 1000
         long_work = Work()
         call = partial(long_work.run, work) if pool is Pool.LONG else work
-        running: asyncio.Future[T] = self._loop.run_later(call, *args, before=before, after=after)
+        if pool is not Pool.LOG and (run := NODE_RUN.get()) is not None:
+            before += WORK_CALLBACKS * run.callback_s
+        schedule = None
+        if self._syncs is not None and self._syncs.delays(pool):
+            schedule = partial(self._syncs.schedule, partial(call, *args))
+        running: asyncio.Future[T] = self._loop.run_later(call, *args, before=before, after=after, schedule=schedule)
         try:
             return await shielded(running)
         except asyncio.CancelledError:
@@ -118,8 +132,10 @@ class _Node:
     main: NodeMain
     disk: SimulatedDisk
     clock: SimulatedClock
+    syncs: SlowSyncs
     workers: SimulatedWorkers | None = None
     pace: tuple[float, float] = WORK_MS
+    callback_ms: float = 0.0
     starts: int = 0
     run: NodeRun | None = None
     task: asyncio.Task[Any] | None = None
@@ -199,7 +215,9 @@ class Simulation:
             rng.uniform(-self._skew_ms, self._skew_ms),
             rng.uniform(0.0, 1e6),
         )
-        self.nodes[name] = _Node(name, main, disk, clock)
+        syncs = SlowSyncs(self.loop, disk, self._derive_random("syncs", name))
+        self.nodes[name] = _Node(name, main, disk, clock, syncs)
+        self.network.servers.add(name)
         disk.on_cut = lambda: self._on_crash(name)
         if start:
             self.restart(name)
@@ -213,8 +231,9 @@ class Simulation:
         node.disk.power_on()
         self.trace(name, "starts", node.starts)
         run = node.run = NodeRun(name, node.starts)
+        run.callback_s = node.callback_ms / 1000
         rng = self._derive_random("node", name, node.starts)
-        node.workers = SimulatedWorkers(self.loop, rng, node.pace)
+        node.workers = SimulatedWorkers(self.loop, rng, node.pace, node.syncs)
         world = World(node.clock, rng, node.disk.mount(), self.network.for_node(name), node.workers)
         context = copy_context()
         context.run(NODE_RUN.set, run)
@@ -230,6 +249,13 @@ class Simulation:
         node.pace = WORK_MS if work_ms is None else work_ms
         if node.workers is not None:
             node.workers.work_ms = node.pace
+
+    def set_callback_time(self, name: str, callback_ms: float) -> None:
+        """Slow down a node's CPU, also after restarts, so that each callback takes this long. The default is 0."""
+        node = self.nodes[name]
+        node.callback_ms = callback_ms
+        if node.run is not None:
+            self.loop.set_callback_time(node.run, callback_ms / 1000)
 
     def run_as(self, name: str, work: Callable[..., Any], *args: Any) -> None:
         """Call a function in a running node's context, so that a crash of the node cancels what it schedules."""
@@ -263,6 +289,7 @@ class Simulation:
         """Crash a node, ending its tasks and connections. With `power_cut`, unsynced data may be lost too."""
         node = self.nodes[name]
         check(node.run is not None, "node %s is not running", name)
+        node.syncs.write_unsynced()
         if power_cut:
             node.disk.power_cut()
         else:
@@ -276,7 +303,9 @@ class Simulation:
             return
         self.trace(name, "crashes")
         node.run = None
+        node.syncs.forget()
         self.network.kill(name)
+        self.loop.set_callback_time(run, 0.0)
         self.loop.resume(run)
         self._cancel(run, CANCEL_TURNS)
 
