@@ -119,6 +119,18 @@ groups:
           description: >-
             It uses the previous certificate until it restarts. `nodetool status` says what is wrong with the files.
 
+      - alert: IotdbNodeSick
+        expr: max by (job, member, cause, peer) (iotdb_sick) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.member }} is much slower than the others: {{ $labels.cause }}
+            {{ if $labels.peer }}to node {{ $labels.peer }}{{ end }}
+          description: >-
+            The other nodes lead its groups, but one more failure would slow down or stop requests. `nodetool status`
+            has the details; see docs/operations.md, "A node is slow".
+
       - alert: IotdbBackupOld
         expr: min without (instance) (iotdb_backup_age_seconds) > 26 * 3600 < +Inf
         for: 1h

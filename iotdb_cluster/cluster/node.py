@@ -299,7 +299,7 @@ class ClusterNode:
         log = DurableLog.open(
             world.files, settings.wal_path, world.random, options, workers=world.workers, on_fault=self._fault
         )
-        log.syncs.now_ms = world.clock.monotonic_ms
+        log.syncs.now_ms = log.latency.now_ms = world.clock.monotonic_ms
         self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
         return log
 

@@ -48,6 +48,7 @@ class RaftCore:
         "awaits_entries",
         "config",
         "configuration",
+        "delay_ticks",
         "election_elapsed",
         "election_timeout",
         "heartbeat_elapsed",
@@ -96,6 +97,7 @@ class RaftCore:
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.election_timeout = 0
+        self.delay_ticks = 0  # how long it takes to collect votes; `config.election_tick` includes twice that
         self.votes: dict[int, bool] = {}
         self.configuration = Configuration()
         self.progress: dict[int, Progress] = {}

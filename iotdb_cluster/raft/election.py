@@ -30,7 +30,7 @@ def ordered_timeout(core: RaftCore, busy: bool) -> int:
     """
     voters, ticks = core.configuration.voters, core.config.election_tick
     position = (bisect(voters, core.id) - bisect(voters, core.leader) - 1) % len(voters)
-    return 2 * ticks if busy else min(2 * ticks, ticks + 1 + STAGGER_TICKS * position)
+    return 2 * ticks if busy else min(2 * ticks, ticks + 1 + (STAGGER_TICKS + core.delay_ticks) * position)
 
 
 def _campaign(core: RaftCore, *, pre: bool, context: bytes = b"") -> None:

@@ -264,6 +264,24 @@ class RawNode:
         """Ticks until the next timer may fire, at least 1."""
         return self.core.ticks_left
 
+    @property
+    def delay_ticks(self) -> int:
+        """The time that this replica allows for a majority to respond, beyond the configured timeouts."""
+        return self.core.delay_ticks
+
+    def allow_for_delay(self, ticks: int) -> None:
+        """Stretch the configured election timeout for a group in which a round of votes takes this many ticks.
+
+        The timeout never falls below the configured one, on which the length of promises depends.
+        """
+        raft = self.core
+        before = raft.config.election_tick
+        raft.config.election_tick += 2 * (ticks - raft.delay_ticks)
+        raft.delay_ticks = ticks
+        raft.election_timeout = raft.election_timeout * raft.config.election_tick // before
+        # Scaled as well, so that a shorter timeout does not expire at once, and an expired lease is not renewed.
+        raft.election_elapsed = raft.election_elapsed * raft.config.election_tick // before
+
     def leader_is_alive(self, ticks: int = 0) -> None:
         """Reset a follower's election timer for a heartbeat that arrived `ticks` ticks after the core's last tick."""
         self.core.election_elapsed = 0

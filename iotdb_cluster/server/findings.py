@@ -36,7 +36,8 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
     """Derive all findings from the `checkup` and `groups` reports, with problems before advice."""
     nodes = checkup["nodes"]
     running = {row["id"]: row["node"] for row in nodes if "report" in row}
-    results = [finding for row in nodes for finding in _node_findings(row, running)]
+    results = [Finding(**finding) for finding in checkup.get("sickness", ())]
+    results += [finding for row in nodes for finding in _node_findings(row, running)]
     for members in _by_machine([row for row in nodes if "report" in row]):
         results += _machine_findings([row["node"] for row in members], [row["report"]["machine"] for row in members])
     results += group_findings(groups["groups"])

@@ -228,7 +228,8 @@ _CLUSTER: list[ConfigKey] = [
         "500",
         "election_timeout_ms",
         "positive",
-        "a follower without a leader starts an election after this time, or up to twice as long (randomised)",
+        "a follower without a leader starts an election after this time, or up to twice as long (randomised); "
+        "slow links and disks extend it",
     ),
     _c("enable_auto_create_schema", "true", "auto_create_schema", "bool", "inserts create missing series"),
     _c("consistency_level", "strong", "consistency", "consistency", "consistency of reads: strong, mid or weak"),

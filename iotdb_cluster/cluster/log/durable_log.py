@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from iotdb_cluster.cluster.log import recovery
 from iotdb_cluster.cluster.log.batch import BATCH_HEADER_BYTES, RecordLocation, batch_bytes, encode_batch, padded_length
+from iotdb_cluster.cluster.log.latency import SyncLatency
 from iotdb_cluster.cluster.log.reads import SegmentReader
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
@@ -139,6 +140,7 @@ class DurableLog:
         self._in_use: deque[Segment] = deque()  # oldest first; batches go to the last one
         self._free: list[Segment] = []
         self._shrink_requested = False
+        self._probe_requested = False
         self._deletion_failed = False  # deleting another segment could then leave a gap in the numbers
         self._log_id = 0
         self._sequence = 0  # of the last batch that was synced
@@ -155,6 +157,7 @@ class DurableLog:
         self.failed: BaseException | None = None
         self.lacks_spares = False  # the disk was too full for a spare segment, or a batch
         self.syncs = Stopwatch()  # time to write and sync each batch
+        self.latency = SyncLatency()  # the same as seen from the event loop, including the wait for a segment
         self.bytes_written = 0
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -334,6 +337,11 @@ class DurableLog:
         self.queue.append(_Submission(ordered, contents, done))
         self._wake_up()
 
+    def probe(self) -> None:
+        """Write an empty batch unless another one is due, so that `latency` gets a new sample."""
+        self._probe_requested = True
+        self._wake_up()
+
     def _track_tail(self, record: Record) -> int:
         """Update a replica's last submitted index for a record, and return the size of the record's content.
 
@@ -377,7 +385,7 @@ class DurableLog:
                     if self._shrink_requested and not self._closing:
                         await self._shrink()
                         continue
-                    if not self._closing and not await self._wait_for_work():
+                    if not (self._closing or self._probe_requested or await self._wait_for_work()):
                         continue
                     batch = _Batch([], [], 0)
                 await self._write_batch(batch)
@@ -482,10 +490,12 @@ class DurableLog:
 
     async def _write_batch(self, batch: _Batch) -> None:
         if batch.records or not batch.submissions:
-            await self._allocate(batch, padded_length(batch.size))
-            self._writing = True
-            length = await self._retry_while_full(Pool.LOG, self._write, batch)
-            self._writing = False
+            self._probe_requested = False
+            with self.latency:
+                await self._allocate(batch, padded_length(batch.size))
+                self._writing = True
+                length = await self._retry_while_full(Pool.LOG, self._write, batch)
+                self._writing = False
             self._on_durable(batch, length)
         for submission in batch.submissions:
             submission.done()

@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.replicas import (
     DiskSpace,
     ForcedRecovery,
     Gossip,
+    Health,
     Leadership,
     Links,
     MetaMachine,
@@ -22,6 +23,7 @@ from iotdb_cluster.cluster.replicas import (
     SnapshotReceiver,
     SnapshotSender,
     StepDown,
+    Vitals,
 )
 from iotdb_cluster.cluster.serving import CensusServing, ComparedInserts, PointServing, SchemaServing, WriteServing
 
@@ -42,11 +44,19 @@ class Maintenance:
         self.cleanup = MetadataCleanup(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
-        links = Links(node)
+        links = self.links = Links(node)
+        vitals = Vitals(node, links)
         bandwidth = self.bandwidth = Bandwidth(node)
         gossip = self.gossip = Gossip(
-            node, links, bandwidth, lambda: disk.free_bytes, checkpointer.low_water_for, checkpointer.apply_low_water
+            node,
+            links,
+            bandwidth,
+            lambda: disk.free_bytes,
+            checkpointer.low_water_for,
+            checkpointer.apply_low_water,
+            vitals.current,
         )
+        health = self.health = Health(node, links, gossip)
         self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint)
         receiver = SnapshotReceiver(node, bandwidth)
         node.exit_stack.push_async_callback(self.sender.close)
@@ -65,9 +75,9 @@ class Maintenance:
             return any(group_id in (move.source, move.target) for move in node.meta.state.moves)
 
         leadership = Leadership(
-            node.world, node.driver, node.id, admission.lacks_space, gossip.has_applied, is_leaving, is_moving
+            node.world, node.driver, node.id, health, admission.lacks_space, gossip.has_applied, is_leaving, is_moving
         )
         expiry = Expiry(node, gossip, checkpointer)
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]
-        self.loops += [self.cleanup.run, self.cleanup.resume]
+        self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume]

@@ -584,7 +584,7 @@ class Checkpointer:
 
     async def _catch_up(self, group_id: int) -> None:
         try:
-            await wait_until_current(self._node.driver, [group_id], self._node.deadline(CATCH_UP_MS_MAX))
+            await wait_until_current(self._node.driver, [group_id], self._node.patient_deadline(CATCH_UP_MS_MAX))
         except CallerError as error:  # a group without a quorum must not keep a node from flushing
             logger.info("group %d is flushed only up to this replica's applied index: %s", group_id, error.message)
 

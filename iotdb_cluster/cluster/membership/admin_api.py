@@ -241,7 +241,9 @@ class MembershipApi:
         """Report whether a node was removed, and list the members; after a meta barrier if `request.current` is set."""
         if request.current:
             self._require_bootstrapped()
-            await self._node.meta.barrier(deadline.within(PROBE_MS))  # the caller can do without a response
+            await self._node.meta.barrier(
+                deadline.within(self._node.calls.patience_ms(PROBE_MS))
+            )  # optional for the caller
         state = self._node.meta.state
         removed = state.bootstrapped and (state.is_removed_node(request.node) or state.is_excluded(request.node))
         nodes = [

@@ -86,7 +86,7 @@ class RemainingWork:
             self._sized_ms = node.world.clock.monotonic_ms()
         view = cluster_view(node.meta.state)
         if not all(group.settled for group in view.groups):
-            deadline = node.deadline(REQUEST_TIMEOUT_MS)
+            deadline = node.patient_deadline(REQUEST_TIMEOUT_MS)
             sent = await node.calls.collect_responses(node.registered, messages.SNAPSHOTS, None, deadline)
             self._snapshot_bytes.update({(row.group, row.to): row.done for rows in sent.values() for row in rows})
         moved = {progress.move: progress.bytes_done for progress in await self._moves()} if view.moves else {}

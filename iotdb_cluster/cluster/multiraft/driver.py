@@ -46,6 +46,7 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger(__name__)
 
 SNAPSHOT_TICKS_MAX = 50  # a snapshot without a response counts as lost after this many ticks
+LOG_QUEUE_MAX = 20_000  # above this many submissions, as when the disk hangs, messages that would add more are dropped
 
 
 class Outbox(Protocol):
@@ -169,7 +170,7 @@ class RaftDriver:
         ):
             logger.info("group %d: dropped the message of snapshot %d, its files are missing", group.id, snapshot.index)
             return
-        if group.closed:
+        if group.closed or (len(self._log.queue) > LOG_QUEUE_MAX and message.type not in UNORDERED):
             return
         self.timers.touch(group)
         self.timers.record_activity(group.nodes.get(message.source, 0))
@@ -333,6 +334,14 @@ class RaftDriver:
     def running_ms(self) -> float:
         """The time since the start, counted in ticks. It does not advance while the process is stalled."""
         return self.timers.ticks * self._tick_s * 1000
+
+    def allow_for_delay(self, group: RaftGroup, delay_ms: float) -> None:
+        """Adapt a group's timeouts to the time that a majority of its voters takes to respond."""
+        ticks = int(delay_ms / 1000 / self._tick_s)
+        if ticks != group.raw.delay_ticks:
+            self.timers.touch(group)
+            group.raw.allow_for_delay(ticks)
+            self.timers.schedule(group)
 
     def _schedule_tick(self) -> None:
         """Schedule the next tick. Ticks missed by a blocked loop are skipped, since messages were delayed too."""

@@ -64,6 +64,7 @@ class ReadRound:
     started_tick: int
     waiting: list[asyncio.Future[int]]
     lease: Lease | None = None
+    is_retried: bool = False  # its reads also wait for a later round
 
 
 @dataclass(slots=True)

@@ -29,7 +29,8 @@ from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import Message, ReadState
 from iotdb_cluster.runtime.world import Clock
 
-ROUND_TICKS_MAX = 3  # an unconfirmed round is retried after this many ticks, as messages may be lost
+ROUND_RETRY_TICKS = 3  # a round is retried once it is this many ticks overdue, as messages may be lost
+ROUND_RETRIES_KEPT = 10  # it is forgotten after this many retries
 PROMISE_TICKS_LOST = 2  # ticks that do not count towards a promise: the first and the last may be short
 
 
@@ -66,11 +67,18 @@ class ReadRounds:
         self.timers.resume_if_changed(group)
 
     def retry_expired(self, group: RaftGroup) -> None:
-        """Queue the reads of overdue rounds for a new round."""
+        """Queue the reads of overdue rounds for a new round. A late response still confirms the old one."""
+        retry_ticks = ROUND_RETRY_TICKS + group.raw.delay_ticks
         for context, read_round in list(group.read_rounds.items()):
-            if self.timers.ticks - read_round.started_tick >= ROUND_TICKS_MAX:
+            age_ticks = self.timers.ticks - read_round.started_tick
+            if age_ticks < retry_ticks:
+                continue
+            read_round.waiting = [waiter for waiter in read_round.waiting if not waiter.done()]
+            if not read_round.is_retried:
+                read_round.is_retried = True
+                group.reads_unsent.extend(read_round.waiting)
+            if not read_round.waiting or age_ticks >= ROUND_RETRIES_KEPT * retry_ticks:
                 del group.read_rounds[context]
-                group.reads_unsent.extend(waiter for waiter in read_round.waiting if not waiter.done())
 
     def on_confirmed(self, group: RaftGroup, state: ReadState) -> None:
         """Complete the reads of a confirmed round, and take the lease that it grants, if any."""
@@ -106,6 +114,6 @@ class ReadRounds:
         if self.has_lease(group):
             group.raw.respond_to_read(request)
             return True
-        if not group.read_rounds:
+        if all(read_round.is_retried for read_round in group.read_rounds.values()):
             self._begin(group, [])
         return False

@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
 from iotdb_cluster.raft import Message, MessageType, Role
 
 HEARTBEATS_MISSED_MAX = 2  # ticks without a coalesced heartbeat or response before its groups are resumed
+FIRST_RESPONSE_TICKS = 8  # the first response takes a round trip longer than that
 IDLE_TICKS = 1  # ticks without a change before a group is quiesced
 RECENTLY_ACTIVE_TICKS = 10  # a node counts as up for this long after its last message
 REJECTED_TICKS = 5  # a group that a peer rejected uses ordinary heartbeats for this long
@@ -204,7 +205,7 @@ class Timers:
         ):
             return False
         if not peer.sender.quiesced:
-            peer.response_tick = self.ticks + HEARTBEATS_MISSED_MAX  # time for the first response
+            peer.response_tick = self.ticks + FIRST_RESPONSE_TICKS + raw.delay_ticks
         peer.sender.quiesce(group.compact_heartbeat(heartbeat))
         group.quiesced_on[node] = heartbeat.to
         return True

@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.operations.load import LoadReporter
 from iotdb_cluster.cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.cluster.operations.overview import Overview
 from iotdb_cluster.cluster.operations.security_warnings import SecurityWarnings
+from iotdb_cluster.cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.cluster.operations.status import PROBE_MS, StatusCommands
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
@@ -50,9 +51,14 @@ class Operations:
             ]
 
         certificates = CertificateWarnings(node)
+        sickness = SicknessReport(node, maintenance.health)
 
         async def status_warnings() -> list[str]:
-            return [*await warnings(), *await certificates.of_cluster(node.deadline(PROBE_MS))]
+            return [
+                *sickness.warnings(),
+                *await warnings(),
+                *await certificates.of_cluster(node.patient_deadline(PROBE_MS)),
+            ]
 
         async def checkup_warnings() -> list[str]:
             return [*await warnings(), *certificates.of_node()]
@@ -69,7 +75,13 @@ class Operations:
         self.metrics = MetricsCollector(node, maintenance, coordinator, peers, facts)
         load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
-            node, peers, str(facts.get("version", "")), machine, checkup_warnings, membership.commands["placement"]
+            node,
+            peers,
+            str(facts.get("version", "")),
+            machine,
+            checkup_warnings,
+            membership.commands["placement"],
+            sickness,
         )
         commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
         port.handler = commands.handle

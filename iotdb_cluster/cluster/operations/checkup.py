@@ -12,6 +12,7 @@ from msgspec import to_builtins
 
 from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.operations.creation_gaps import creation_gaps
+from iotdb_cluster.cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError, SystemFault
@@ -34,7 +35,9 @@ class Checkup:
         machine: Callable[[], Mapping[str, float]],
         warnings: Callable[[], Awaitable[list[str]]],
         placement: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
+        sickness: SicknessReport,
     ) -> None:
+        self._sickness = sickness
         self._placement = placement
         self._node = node
         self._peers = peers
@@ -50,18 +53,24 @@ class Checkup:
         """Collect a row for each member. It has no `report` if the member is unreachable or lacks this command."""
         nodes = list(await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes)))
         placement = await self._placement(request)
-        return {"nodes": nodes, "creation_gaps": creation_gaps(self._node.meta.state), "placement": placement}
+        return {
+            "nodes": nodes,
+            "creation_gaps": creation_gaps(self._node.meta.state),
+            "placement": placement,
+            "sickness": [finding._asdict() for finding in self._sickness.findings()],
+        }
 
     async def _check_member(self, member: NodeRecord) -> dict[str, Any]:
         row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}
         row["level"] = member.level
         clock = self._node.world.clock
+        timeout_ms = self._node.calls.patience_ms(CALL_TIMEOUT_MS)
         try:
             began_ms = clock.monotonic_ms()
-            remote_ms = await self._node.send(member.id, messages.CLOCK, None, CALL_TIMEOUT_MS)
+            remote_ms = await self._node.send(member.id, messages.CLOCK, None, timeout_ms)
             half_ms = (clock.monotonic_ms() - began_ms) / 2
             row["clock_offset_ms"] = round(remote_ms + half_ms - clock.wall_ms())
-            row["report"] = to_builtins(await self._node.send(member.id, messages.CHECKUP, None, CALL_TIMEOUT_MS))
+            row["report"] = to_builtins(await self._node.send(member.id, messages.CHECKUP, None, timeout_ms))
         except CallerError as error:
             row["failure"] = error.message
         return row

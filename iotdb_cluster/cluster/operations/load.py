@@ -40,7 +40,7 @@ class LoadReporter:
         """Collect the load of all members. `figures` is empty for a node that is off or too old to report any."""
         del request
         members = list(self._node.meta.state.nodes)
-        deadline = self._node.deadline(PROBE_MS)
+        deadline = self._node.patient_deadline(PROBE_MS)
         responses = await self._node.calls.call_each([peer.id for peer in members], messages.LOAD, None, deadline)
         rows = []
         for member, response in zip(members, responses, strict=True):
@@ -72,7 +72,7 @@ class LoadReporter:
         del request
         nodes = [member.id for member in self._node.meta.state.nodes]
         responses = await self._node.calls.collect_responses(
-            nodes, messages.HOTTEST, None, self._node.deadline(PROBE_MS)
+            nodes, messages.HOTTEST, None, self._node.patient_deadline(PROBE_MS)
         )
         rates: Counter[str] = Counter()
         for response in responses.values():

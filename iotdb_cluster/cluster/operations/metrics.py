@@ -72,6 +72,7 @@ class MetricsCollector:
             self._rollup_metrics,
             self._cache_metrics,
             self._peer_metrics,
+            self._health_metrics,
         )
 
     def collect(self) -> list[Metric]:
@@ -334,6 +335,18 @@ class MetricsCollector:
         yield per_cache("evictions_total", "Entries removed to stay within the limit", lambda totals: totals.evictions)
         yield per_cache("entries", "Entries in the cache", lambda totals: totals.entries)
         yield per_cache("bytes", "Estimated size; 0 if the cache limits only its entries", lambda totals: totals.bytes)
+
+    def _health_metrics(self) -> Iterator[Metric]:
+        links = self._maintenance.links
+        round_trips = [
+            ((str(peer),), links.round_trip_ms(peer) / 1000) for peer in links.peers() if links.is_open(peer)
+        ]
+        text = "Sustained round-trip time to a reachable peer, including the lag of both event loops"
+        yield Metric("peer_round_trip_seconds", text, round_trips, ("peer",))
+        symptoms = self._maintenance.health.symptoms()
+        samples = [((str(row.node), str(row.cause), str(row.peer or "")), 1) for row in symptoms]
+        text = "1 for each member whose disk, CPU, network or link to a peer is much slower than the majority's"
+        yield Metric("sick", text, samples, ("member", "cause", "peer"))
 
     def _peer_metrics(self) -> Iterator[Metric]:
         members = [node.id for node in self._node.meta.state.nodes if node.id != self._node.id]

@@ -36,7 +36,9 @@ class Overview:
         Raises 602 unless the user may maintain the cluster.
         """
         check(READ_ONLY_COMMANDS.issuperset(commands), "the console is read-only, but it requested %s", commands)
-        await self._privileges.require(session, "SHOW_NODES", deadline=self._node.deadline(PRIVILEGE_TIMEOUT_MS))
+        await self._privileges.require(
+            session, "SHOW_NODES", deadline=self._node.patient_deadline(PRIVILEGE_TIMEOUT_MS)
+        )
         return dict(zip(commands, await asyncio.gather(*map(self._run_command, commands)), strict=True))
 
     async def _run_command(self, command: str) -> dict[str, Any]:

@@ -53,5 +53,5 @@ async def _devices(
     owner, epoch = node.meta.state.owner_of_slot(slot)
     items = [(database.id, database.path, slot, epoch)]
     request = ReadSchema.of(owner.id, "strong", items, read)
-    (response,) = await node.send_to_leader(owner.id, READ_SCHEMA, request, node.deadline(SCHEMA_TIMEOUT_MS))
+    (response,) = await node.send_to_leader(owner.id, READ_SCHEMA, request, node.patient_deadline(SCHEMA_TIMEOUT_MS))
     return read.decode(response.value), response.shards

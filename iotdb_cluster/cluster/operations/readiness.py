@@ -14,7 +14,7 @@ READY_MS_MAX = 2_000  # longer than an election, so that a failover does not fai
 
 async def unready_reason(node: NodeContext) -> str:
     """Return why reads and writes would fail now, or an empty string."""
-    deadline = node.deadline(READY_MS_MAX)
+    deadline = node.patient_deadline(READY_MS_MAX)
     try:
         await node.meta.barrier(deadline)
     except CallerError:

@@ -209,7 +209,9 @@ class StatusCommands:
 
     async def _states(self, nodes: Iterable[int]) -> dict[int, list[messages.ReplicaReport]]:
         """Return the state of each replica on the given nodes, by node. Nodes that do not respond are omitted."""
-        return await self._node.calls.collect_responses(nodes, messages.STATE, None, self._node.deadline(PROBE_MS))
+        return await self._node.calls.collect_responses(
+            nodes, messages.STATE, None, self._node.patient_deadline(PROBE_MS)
+        )
 
     async def _serve_state(self, _: None, __: Deadline) -> list[messages.ReplicaReport]:
         return [
@@ -244,7 +246,7 @@ class StatusCommands:
         del request
         nodes = [node.id for node in self._node.meta.state.nodes]
         responses = await self._node.calls.collect_responses(
-            nodes, messages.SNAPSHOTS, None, self._node.deadline(PROBE_MS)
+            nodes, messages.SNAPSHOTS, None, self._node.patient_deadline(PROBE_MS)
         )
         rows = [
             {**to_builtins(row), "from": self._address(node), "to": self._address(row.to)}

@@ -17,22 +17,28 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks
+from iotdb_cluster.cluster.replicas.health import Health
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
+from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS, Cause, Symptom
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
 from iotdb_cluster.cluster.replicas.step_down import StepDown
+from iotdb_cluster.cluster.replicas.vitals import Vitals
 
 __all__ = [
     "SETTLE_MS",
+    "SLOW_MARGIN_MS",
     "AdmissionControl",
     "Bandwidth",
+    "Cause",
     "DataMachine",
     "DiskSpace",
     "ForcedRecovery",
     "Gossip",
+    "Health",
     "Leadership",
     "Links",
     "LowWaterMarks",
@@ -44,6 +50,8 @@ __all__ = [
     "SnapshotReceiver",
     "SnapshotSender",
     "StepDown",
+    "Symptom",
+    "Vitals",
     "barrier_at_leader",
     "is_current",
     "leader_replica",

@@ -1,4 +1,4 @@
-"""Gossip: once a second each node sends the others its clock, free disk space, client load and low-water marks.
+"""Gossip: once a second each node sends the others its clock, free disk space, load, vitals and low-water marks.
 
 It goes over the meta connection, so that bulk traffic does not delay it.
 """
@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.messages import GOSSIP, ClientLoad, GossipUpdate
+from iotdb_cluster.cluster.transport.messages import GOSSIP, ClientLoad, GossipUpdate, NodeVitals
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.runtime.tasks import Tasks
@@ -40,6 +40,7 @@ class GossipReport:
     applied: frozenset[int]
     received_ms: float  # arrival time, on this node's monotonic clock
     load: ClientLoad | None = None
+    vitals: NodeVitals | None = None  # None from a release before 0.5.0
 
 
 class Gossip:
@@ -56,7 +57,9 @@ class Gossip:
         free_bytes: Callable[[], int],
         low_water_for: Callable[[int], LowWaterMarks],
         apply_low_water: Callable[[LowWaterMarks], None],
+        vitals: Callable[[], NodeVitals] = NodeVitals,
     ) -> None:
+        self._vitals = vitals
         self._node = node
         self._links = links
         self._bandwidth = bandwidth
@@ -93,6 +96,16 @@ class Gossip:
             return False
         return group in report.applied
 
+    def recent_vitals(self, members: Iterable[int], cut_ms: float) -> dict[int, NodeVitals]:
+        """Return the vitals of this node, and of the members whose reports have not been overdue for `cut_ms`."""
+        oldest_ms = self._node.world.clock.monotonic_ms() - GOSSIP_MS - cut_ms
+        vitals = {self._node.id: self._vitals()}
+        for node in members:
+            report = self._reports.get(node)
+            if report is not None and report.vitals is not None and report.received_ms >= oldest_ms:
+                vitals[node] = report.vitals
+        return vitals
+
     def median_clock_ms(self, members: Iterable[int]) -> int | None:
         """Return a Unix time in ms that the lower median of the members' wall clocks has reached.
 
@@ -116,10 +129,11 @@ class Gossip:
         try:
             while True:
                 load = self._bandwidth.adapt(self._recent_loads())
+                vitals = self._vitals()
                 for node in self._node.leaders.members(META_GROUP):
                     if node != self._node.id and node not in self._in_flight:
                         self._in_flight.add(node)
-                        self._tasks.start(self._send(node, load))
+                        self._tasks.start(self._send(node, load, vitals))
                 await asyncio.sleep(GOSSIP_MS / 1000)
         finally:
             await self._tasks.close()
@@ -131,11 +145,11 @@ class Gossip:
     def _current_groups(self) -> list[int]:
         return [group.id for group in self._node.driver.groups.values() if not group.behind]
 
-    async def _send(self, node: int, load: ClientLoad) -> None:
+    async def _send(self, node: int, load: ClientLoad, vitals: NodeVitals) -> None:
         wall_ms, marks = self._node.world.clock.wall_ms(), self._low_water_for(node)
-        update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._current_groups(), load)
+        update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._current_groups(), load, vitals)
         try:
-            await self._node.send(node, GOSSIP, update, GOSSIP_MS, Channel.META)
+            await self._node.send(node, GOSSIP, update, self._node.calls.patience_ms(GOSSIP_MS), Channel.META)
             self._links.record_outbound(node, Channel.META)
         except CallerError as error:
             logger.debug("cannot send gossip to node %d: %s", node, error)
@@ -145,7 +159,7 @@ class Gossip:
     async def _receive(self, update: GossipUpdate, _: Deadline) -> None:
         now = self._node.world.clock.monotonic_ms()
         self._reports[update.node] = GossipReport(
-            update.wall_ms, update.free_bytes, frozenset(update.applied), now, update.load
+            update.wall_ms, update.free_bytes, frozenset(update.applied), now, update.load, update.vitals
         )
         self._links.record_inbound(update.node, Channel.META)
         self._apply_low_water(update.water)

@@ -6,10 +6,13 @@ A leader gives up its role if it has been low on disk space for `LOW_DISK_MS`, o
 cluster. It chooses a member that stays, has space and has the longest log. Members that have applied their log are
 preferred, since writes and strong reads would wait for that.
 
-Otherwise a group's header should lead it, which balances the leaders. This is not urgent: the header must have been
-reachable for `STEADY_MS` and have applied nearly all entries, the group must have had its leader for `STEADY_MS`, and
-the last attempt must be `RETRY_MS` ago. Each round transfers at most one such group, so that a returning node takes
-over its groups one by one. A group keeps its leader during a slot move, which a new leader might have to repeat.
+A sick leader (see `health`) hands each of its groups, including the meta group, to a member that is much faster.
+
+Otherwise a group's header should lead it, which balances the leaders. This is not urgent: the header must be healthy
+and not on probation, it must have been reachable for `STEADY_MS` and have applied nearly all entries, the group must
+have had its leader for `STEADY_MS`, and the last attempt must be `RETRY_MS` ago. Each round transfers at most one such
+group, so that a returning node takes over its groups one by one. A group keeps its leader during a slot move, which a
+new leader might have to repeat.
 """
 
 from __future__ import annotations
@@ -18,8 +21,11 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Protocol
 
 from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
+from iotdb_cluster.cluster.replicas.probation import Probation
+from iotdb_cluster.cluster.replicas.sickness import SLOW_FACTOR
 from iotdb_cluster.raft import ProgressState
 from iotdb_cluster.runtime.world import World
 
@@ -32,6 +38,19 @@ LOW_DISK_MS = 3_000
 STEADY_MS = 10_000
 RETRY_MS = 60_000
 LAG_ENTRIES_MAX = 64  # entries that a header may lack; it must fetch them before it can lead
+# A node can be slow just because it leads. Unless its penalty is severe, it therefore passes over members that were
+# sick themselves within this time, so that leadership does not go round in circles.
+RELAPSE_MS = 60_000
+SEVERE_MS = 250
+
+
+class MemberHealth(Protocol):
+    """The health of the cluster's members; see `health.Health`."""
+
+    probation: Probation
+
+    def penalty_ms(self, node: int) -> float | None: ...
+    def is_suspect(self, node: int) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -56,6 +75,7 @@ class Leadership:
         world: World,
         driver: RaftDriver,
         node: int,
+        health: MemberHealth,
         lacks_space: Callable[[int], bool],
         has_applied: Callable[[int, int], bool],
         is_leaving: Callable[[int, int], bool] = lambda *_: False,
@@ -64,11 +84,13 @@ class Leadership:
         self._world = world
         self._driver = driver
         self._node = node
+        self._health = health
         self._lacks_space = lacks_space
         self._has_applied = has_applied
         self._is_leaving = is_leaving
         self._is_moving = is_moving
         self._tenures: dict[int, _Tenure] = {}
+        self._led_by_header: set[int] = set()  # the groups whose header was their last known leader
         self._reachable_since_ms: dict[int, float] = {}
         self._low_disk_since_ms: float | None = None  # since when this node has been low on disk space
 
@@ -80,6 +102,7 @@ class Leadership:
 
     def _run_once(self, now: float) -> None:
         self._track_reachability(now)
+        self._track_headers(now)
         if not self._lacks_space(self._node):
             self._low_disk_since_ms = None
         elif self._low_disk_since_ms is None:
@@ -93,10 +116,11 @@ class Leadership:
             tenure = self._tenures.get(group.id)
             if tenure is None or tenure.term != group.raw.term:
                 tenure = self._tenures[group.id] = _Tenure(group.raw.term, now, tenure.offered_ms if tenure else None)
-            if not group.id or group.raw.transferee:
+            if group.raw.transferee:
                 continue
-            target = self._best_successor(group) if disk_is_low or self._is_leaving(group.id, group.replica) else 0
-            if not target and not offered and not self._is_moving(group.id):
+            must_leave = bool(group.id) and (disk_is_low or self._is_leaving(group.id, group.replica))
+            target = self._best_successor(group, now, must_leave)
+            if not target and group.id and not offered and not self._is_moving(group.id):
                 target = self._ready_header(group, tenure, now)
                 if target:
                     offered, tenure.offered_ms = True, now
@@ -104,18 +128,33 @@ class Leadership:
                 logger.info("group %d: transferring leadership to node %d", group.id, group.nodes[target])
                 self._driver.transfer_leader(group, target)
 
-    def _best_successor(self, group: RaftGroup) -> int:
-        """Return the id of the replica best suited to take over as leader, or 0 if none can."""
-        candidates = [
-            (self._has_applied(group.nodes.get(member, self._node), group.id), progress.match, member)
-            for member, progress in sorted(group.raw.status().progress.items())
-            if member in group.raw.configuration.incoming
-            and progress.active
-            and not self._is_leaving(group.id, member)
-            and progress.match >= group.raw.commit
-            and not self._lacks_space(group.nodes.get(member, self._node))
-        ]
-        return max(candidates)[2] if candidates else 0
+    def _is_much_faster(self, node: int, now: float) -> bool:
+        """Return whether this node is sick, and another one would be a much better leader."""
+        health = self._health
+        own_ms, other_ms = health.penalty_ms(self._node), health.penalty_ms(node)
+        if not own_ms or other_ms is None or SLOW_FACTOR * other_ms > own_ms:
+            return False
+        return own_ms >= SEVERE_MS or not health.probation.is_running(node, now, RELAPSE_MS)
+
+    def _best_successor(self, group: RaftGroup, now: float, must_leave: bool) -> int:
+        """Return the id of the replica best suited to take over as leader, or 0 if none can or should."""
+        health, raw = self._health, group.raw
+        candidates = []
+        for member in raw.configuration.incoming:
+            node = group.nodes.get(member, self._node)
+            match = raw.member_match(member)
+            if (
+                node != self._node
+                and (must_leave or self._is_much_faster(node, now))
+                and self._driver.is_recently_active(node)
+                and match
+                and raw.commit - match <= LAG_ENTRIES_MAX
+                and not (group.id and (self._is_leaving(group.id, member) or self._lacks_space(node)))
+            ):
+                is_fit = not health.is_suspect(node), self._has_applied(node, group.id)
+                is_proven = not health.probation.is_running(node, now)
+                candidates.append((*is_fit, is_proven, match, member))
+        return max(candidates)[-1] if candidates else 0
 
     def _ready_header(self, group: RaftGroup, tenure: _Tenure, now: float) -> int:
         """Return the id of the header's replica if it should take over as leader now, otherwise 0."""
@@ -127,6 +166,8 @@ class Leadership:
             return 0
         reachable_since_ms = self._reachable_since_ms.get(header)
         if reachable_since_ms is None or now - reachable_since_ms < STEADY_MS or self._lacks_space(header):
+            return 0
+        if self._health.is_suspect(header) or self._health.probation.is_running(header, now):
             return 0
         if not self._has_applied(header, group.id):
             return 0
@@ -140,6 +181,16 @@ class Leadership:
     def header_of(group: RaftGroup) -> int:
         """Return the node id of a data group's header, which equals the group's id."""
         return group.id
+
+    def _track_headers(self, now: float) -> None:
+        """Put a header on probation when it loses its group, so that a node that keeps stalling stops getting it."""
+        before, self._led_by_header = self._led_by_header, set()
+        for group in self._driver.groups.values():
+            header, leader = self.header_of(group), group.leader_node
+            if group.id and (leader == header or (not leader and group.id in before)):
+                self._led_by_header.add(group.id)
+            elif group.id in before:
+                self._health.probation.begin(header, now, STEADY_MS)
 
     def _track_reachability(self, now: float) -> None:
         """Record since when each peer has been continuously reachable."""

@@ -97,7 +97,7 @@ class MetaAccess:
         `seen` is the `members_changed` of the state that routed the request. The new owner may not be decided yet, so
         the wait is short, and the caller retries either way.
         """
-        limit = deadline.within(MOVED_WAIT_MS)
+        limit = deadline.within(self._calls.patience_ms(MOVED_WAIT_MS))
         began_ms = limit.left_ms
         try:
             await self.barrier(limit)

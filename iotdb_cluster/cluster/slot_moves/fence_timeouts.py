@@ -58,8 +58,11 @@ class FenceTimeouts:
 
     def _check_fence(self, move: Move, timer: _FenceTimer, now: float) -> None:
         age_ms, silence_ms = now - timer.began_ms, now - timer.confirmed_ms
-        age_ms_max = FENCE_MS_INHERITED if timer.inherited else self._scale * FENCE_MS_FIRST
-        if not timer.expired and (age_ms > age_ms_max or silence_ms > self._scale * FENCE_SILENCE_MS_MAX):
+        age_ms_max = (
+            FENCE_MS_INHERITED if timer.inherited else self._scale * self._node.calls.patience_ms(FENCE_MS_FIRST)
+        )
+        silence_ms_max = self._node.calls.patience_ms(self._scale * FENCE_SILENCE_MS_MAX)
+        if not timer.expired and (age_ms > age_ms_max or silence_ms > silence_ms_max):
             timer.expired = True
             logger.warning("move %d: cancelling, its slots have been fenced for %.0f ms", move.id, age_ms)
             if not timer.inherited:
@@ -74,7 +77,7 @@ class FenceTimeouts:
     async def _confirm(self, move: Move, timer: _FenceTimer) -> None:
         """Extend a fence if a member of the target group reports that it is driving the move."""
         node = self._node
-        deadline = node.deadline(self._scale * FENCE_SILENCE_MS_MAX / 3)
+        deadline = node.patient_deadline(self._scale * FENCE_SILENCE_MS_MAX / 3)
         responses = await node.calls.collect_responses(
             node.leaders.members(move.target), messages.MOVES, None, deadline
         )

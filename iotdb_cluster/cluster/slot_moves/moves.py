@@ -374,7 +374,7 @@ class SlotMoves:
                 move.id, move.source, move.target, len(move.slots), "waits", waits_for=reason
             )
         responses = await self._node.calls.collect_responses(
-            self._node.registered, messages.MOVES, None, self._node.deadline(REQUEST_TIMEOUT_MS)
+            self._node.registered, messages.MOVES, None, self._node.patient_deadline(REQUEST_TIMEOUT_MS)
         )
         by_move.update(
             {progress.move: progress for rows in responses.values() for progress in rows if progress.move in by_move}

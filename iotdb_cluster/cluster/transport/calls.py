@@ -1,20 +1,21 @@
 """Calls between nodes, each with the deadline of the statement that it serves.
 
 A call to another node uses a peer connection, and a call to this node goes straight to the handler. Both carry the same
-bytes.
+bytes. If the link to a node is cut, a third node relays the call.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeAlias
 
 from iotdb_cluster.cluster.multiraft import Channel
+from iotdb_cluster.cluster.transport.messages import RELAY, RelayedCall
 from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
 from iotdb_cluster.cluster.transport.wait_report import SLOW_MS, Waits
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.meta import ALL_FEATURES, Features
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, NO_WORKERS, Offloader, run_by_cost
@@ -22,6 +23,8 @@ from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
 
+PATIENCE_ROUND_TRIPS = 5  # enough to open a connection with TLS and a secret, and to make a call
+_RELAYED_CHANNELS = (Channel.DATA, Channel.SNAPSHOT)  # the others carry the calls that test a link
 _NOT_UNDERSTOOD = (Status.UNSUPPORTED_OPERATION, Status.INTERNAL_SERVER_ERROR)  # codes for an unknown request
 Handler: TypeAlias = Callable[[memoryview, "Deadline"], Awaitable[Buffer]]
 
@@ -97,6 +100,13 @@ class Calls:
         self.handlers: dict[str, Handler] = {}
         self.features_of: Callable[[int], Features] = lambda _: ALL_FEATURES  # the features of a node's release
         self.runs_older_release: Callable[[int], bool] = lambda _: False
+        self.relays: Mapping[int, int] = {}  # by node that cannot be reached directly: the node that passes calls on
+        self.round_trip_ms = 0.0  # to the most distant peer
+        self.serve(RELAY, self._relay)
+
+    def patience_ms(self, timeout_ms: float) -> float:
+        """Return a short timeout, extended by the time that a few round trips currently take."""
+        return timeout_ms + PATIENCE_ROUND_TRIPS * self.round_trip_ms
 
     def serve(
         self,
@@ -149,7 +159,7 @@ class Calls:
             raise _upgrade_incomplete(node, Status.UNSUPPORTED_OPERATION, "it does not support this request")
         deadline.check(f"contacting node {node}")
         try:
-            response = await self._peers.call(node, channel, method.name, encode_body(request), deadline.left_ms)
+            response = await self._send(node, channel, method.name, encode_body(request), deadline.left_ms)
             return await self._decode_response(method, response)
         except CallerError as error:
             if type(error) is CallerError and error.code in _NOT_UNDERSTOOD and self.runs_older_release(node):
@@ -159,6 +169,23 @@ class Calls:
             if self.runs_older_release(node):
                 raise _upgrade_incomplete(node, Status.INTERNAL_SERVER_ERROR, str(error)) from None
             raise
+
+    def _send(self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float) -> Awaitable[memoryview]:
+        if node in self.relays and channel in _RELAYED_CHANNELS:
+            call = RelayedCall(node=node, channel=channel.value, method=method, buffers=[body])
+            return self._send_through(self.relays[node], call, timeout_ms)
+        return self._peers.call(node, channel, method, body, timeout_ms)
+
+    async def _send_through(self, relay: int, call: RelayedCall, timeout_ms: float) -> memoryview:
+        try:
+            return await self._peers.call(relay, Channel(call.channel), RELAY.name, encode_body(call), timeout_ms)
+        except CallerError as error:
+            if type(error) is CallerError and error.code == Status.TIME_OUT:  # the relay may have passed the call on
+                raise OutcomeUnknown(error.message) from None
+            raise
+
+    async def _relay(self, call: RelayedCall, deadline: Deadline) -> memoryview:
+        return await self._peers.call(call.node, Channel(call.channel), call.method, call.buffers[0], deadline.left_ms)
 
     def _decode_response(self, method: PeerMethod[RequestT, ResponseT], response: memoryview) -> Awaitable[ResponseT]:
         return run_by_cost(self._workers, len(response) / INLINE_MESSAGE_BYTES_MAX, method.decode_response, response)

@@ -395,6 +395,18 @@ class ClientLoad(PeerMessage, frozen=True):
     disturbs: bool = False
 
 
+class NodeVitals(PeerMessage, frozen=True, omit_defaults=True):
+    """The speed of a node: its log's sync latency, its event loop's lag, and its round-trip time to each peer.
+
+    Fast links are omitted. `cut` lists the peers that it cannot reach.
+    """
+
+    sync_ms: int = 0
+    lag_ms: int = 0
+    round_trips_ms: Mapping[int, int] = {}
+    cut: Sequence[int] = ()
+
+
 class GossipUpdate(PeerMessage, frozen=True, omit_defaults=True):
     """The status that a node periodically sends to its peers.
 
@@ -408,6 +420,7 @@ class GossipUpdate(PeerMessage, frozen=True, omit_defaults=True):
     water: Mapping[str, tuple[int, int]]
     applied: Sequence[int] = ()
     load: ClientLoad | None = None
+    vitals: NodeVitals | None = None
 
 
 class ReplicaReport(PeerMessage, frozen=True, rename={"corrupt": "damaged"}):
@@ -483,6 +496,14 @@ class CheckupReport(PeerMessage, frozen=True):
     line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
 
 
+class RelayedCall(WithBuffers, frozen=True, kw_only=True):
+    """A call that the receiver makes on behalf of a node that cannot reach `node`. Its one buffer is the request."""
+
+    node: int
+    channel: str
+    method: str
+
+
 class SignalBackend(PeerMessage, frozen=True):
     """A request to cancel the statement of a PostgreSQL session, or to end the session.
 
@@ -509,6 +530,8 @@ class KillQueryRequest(PeerMessage, frozen=True):
 
 GOSSIP = PeerMethod("marks", GossipUpdate, NoneType)
 PING = PeerMethod("ping", NodeRequest, NoneType)  # names the sender
+# Only sent to nodes that gossip their vitals. Cancelling it cancels the relayed call only if that is a read.
+RELAY = PeerMethod("relay", RelayedCall, memoryview, read=True)
 STATE = PeerMethod("state", NoneType, list[ReplicaReport])
 SNAPSHOTS = PeerMethod("snapshots", NoneType, list[SentSnapshot])
 ACTIVITY = PeerMethod("activity", NoneType, ActivityReport)

@@ -11,11 +11,25 @@ from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.outbox import Channel, PeerOutbox, read_batch
 from iotdb_cluster.cluster.replicas import leadership
 from iotdb_cluster.cluster.replicas.leadership import Leadership
+from iotdb_cluster.cluster.replicas.probation import Probation
 from iotdb_cluster.raft import Entries, Message, MessageType, ProgressState
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.support.raft_drivers import RaftCluster, run_virtual, world_of
 
 STEADY_S = leadership.STEADY_MS / 1000
+
+
+class Healthy:
+    """The health of a cluster without sick nodes."""
+
+    def __init__(self) -> None:
+        self.probation = Probation()
+
+    def penalty_ms(self, _: int) -> float:
+        return 0.0
+
+    def is_suspect(self, _: int) -> bool:
+        return False
 
 
 class Balancers:
@@ -38,6 +52,7 @@ class Balancers:
             world_of(node),
             self.cluster.drivers[node],
             node,
+            Healthy(),
             lambda _: False,
             lambda *replica: replica not in self.behind,
             is_moving=self.moving.__contains__,
@@ -125,7 +140,12 @@ def test_leader_with_a_full_disk_prefers_a_successor_without_apply_backlog() -> 
                 cluster.drivers[await cluster.leader()].transfer_leader(cluster.groups[await cluster.leader()], 101)
                 await asyncio.sleep(1)
             full = Leadership(
-                world_of(1), cluster.drivers[1], 1, lambda node: node == 1, lambda *replica, b=behind: replica not in b
+                world_of(1),
+                cluster.drivers[1],
+                1,
+                Healthy(),
+                lambda node: node == 1,
+                lambda *replica, b=behind: replica not in b,
             )
             task = asyncio.create_task(full.run())
             await asyncio.sleep(leadership.LOW_DISK_MS / 1000)

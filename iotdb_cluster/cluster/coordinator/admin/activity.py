@@ -53,7 +53,7 @@ class ClusterActivity:
     async def _collect(self, deadline: Deadline) -> list[messages.ActivityReport]:
         node = self._node
         responses = await node.calls.collect_responses(
-            node.registered, messages.ACTIVITY, None, deadline.within(COLLECT_TIMEOUT_MS)
+            node.registered, messages.ACTIVITY, None, deadline.within(node.calls.patience_ms(COLLECT_TIMEOUT_MS))
         )
         return list(responses.values())
 

@@ -187,7 +187,7 @@ class LocalQueries:
         }
         if not unconfirmed:
             return True
-        await wait_until_current(node.driver, unconfirmed, node.deadline(CONFIRM_MS_MAX))
+        await wait_until_current(node.driver, unconfirmed, node.patient_deadline(CONFIRM_MS_MAX))
         return cached.dependencies.are_valid_at(node)
 
     async def _attempt(
@@ -206,7 +206,9 @@ class LocalQueries:
         account = MemoryAccount(node.query_budget, node.settings)
         try:
             while not node.world.workers.inline(lambda: account.run(run.advance)):
-                await wait_until_current(node.driver, reads.transport.unconfirmed, node.deadline(CONFIRM_MS_MAX))
+                await wait_until_current(
+                    node.driver, reads.transport.unconfirmed, node.patient_deadline(CONFIRM_MS_MAX)
+                )
                 reads.transport.confirm()
                 if not reads.transport.is_unchanged:
                     return None

@@ -174,7 +174,7 @@ class StatementReads:
 async def _describe_cluster(node: NodeContext) -> ClusterInfo:
     state = node.meta.state
     alive = await node.calls.collect_responses(
-        node.registered, messages.ACTIVITY, None, node.deadline(LIVENESS_TIMEOUT_MS)
+        node.registered, messages.ACTIVITY, None, node.patient_deadline(LIVENESS_TIMEOUT_MS)
     )
     leader, slots = node.leaders.guess(0), Counter(state.table.owners)
     members = [

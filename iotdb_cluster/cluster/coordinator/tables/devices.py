@@ -161,7 +161,7 @@ class DeviceStatements:
         except CallerError as error:
             if not outcome_of(error).is_final:
                 try:
-                    await self._node.meta.barrier(self._deadline().within(DROP_CHECK_MS))
+                    await self._node.meta.barrier(self._deadline().within(self._node.calls.patience_ms(DROP_CHECK_MS)))
                 except CallerError:
                     raise error from None
             current_definition(self._node, table)

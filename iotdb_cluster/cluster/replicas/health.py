@@ -1,0 +1,125 @@
+"""Follows the health of the cluster, and adapts this node's timeouts and routes to it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.gossip import Gossip
+from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.replicas.probation import Probation
+from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose
+from iotdb_cluster.cluster.transport.messages import NodeVitals
+
+logger = logging.getLogger(__name__)
+
+ROUND_MS = 500
+SICK_ROUNDS = 6  # a node is sick once it has been slow in this many more rounds than not, until that is back to 0
+SICK_PROBATION_MS = 30_000
+ELECTION_DELAY_MS_MAX = 10_000  # disks that hang everywhere must not stretch the election timeout without limit
+
+
+class Health:
+    """The sick members of the cluster. All nodes derive the same view from gossip, within a second or two."""
+
+    def __init__(self, node: NodeContext, links: Links, gossip: Gossip) -> None:
+        self._node = node
+        self._links = links
+        self._gossip = gossip
+        self._vitals: Mapping[int, NodeVitals] = {}
+        self._scores: dict[int, int] = {}  # by node that was slow recently
+        self._penalties_ms: dict[int, float] = {}  # by sick node
+        self._symptoms: dict[int, list[Symptom]] = {}  # by sick node
+        self._starts: dict[int, int] = {}  # the start number of each member
+        self.diagnosis = Diagnosis()
+        self.probation = Probation()
+
+    def penalty_ms(self, node: int) -> float | None:
+        """Return about how much longer requests take if a node leads: 0 unless it is sick, None if it is unknown."""
+        return self._penalties_ms.get(node, 0.0) if node in self._vitals else None
+
+    def is_suspect(self, node: int) -> bool:
+        """Return whether a node is sick, or has been slow for too short a time to tell."""
+        return node in self._scores
+
+    def symptoms(self) -> list[Symptom]:
+        """Return what is slow about the sick nodes."""
+        rows = [symptom for symptoms in self._symptoms.values() for symptom in symptoms]
+        return sorted({(row.node, row.cause, row.peer): row for row in rows}.values())  # both ends list a link
+
+    async def run(self) -> None:
+        """Evaluate the gossiped vitals periodically, until cancelled."""
+        while True:
+            await asyncio.sleep(ROUND_MS / 1000)
+            self._run_once()
+
+    def _run_once(self) -> None:
+        node, links = self._node, self._links
+        peers = links.peers()
+        self._vitals = self._gossip.recent_vitals([node.id, *peers], links.cut_ms)
+        self.diagnosis = diagnose([node.id, *peers], self._vitals)
+        self._forget_restarted()
+        self._update_sick_nodes()
+        round_trips_ms = {peer: links.longest_round_trip_ms(peer) for peer in peers if links.is_open(peer)}
+        node.calls.round_trip_ms = max(round_trips_ms.values(), default=0.0)
+        node.calls.relays = self._choose_relays(round_trips_ms)
+        round_trips_ms[node.id] = 0.0
+        for group in node.driver.groups.values():
+            node.driver.allow_for_delay(group, min(self._election_ms(group, round_trips_ms), ELECTION_DELAY_MS_MAX))
+
+    def _forget_restarted(self) -> None:
+        """End the probation of nodes that have left or restarted, since a repair usually includes a restart."""
+        starts = {member.id: member.start for member in self._node.meta.state.nodes}
+        for member, start in self._starts.items():
+            if starts.get(member) != start:
+                self.probation.forget(member)
+        self._starts = starts
+
+    def _update_sick_nodes(self) -> None:
+        now_ms, penalties_ms = self._node.world.clock.monotonic_ms(), self.diagnosis.penalties_ms
+        for node in sorted({*self._scores, *penalties_ms}):
+            score = min(SICK_ROUNDS, self._scores.get(node, 0) + (1 if node in penalties_ms else -1))
+            self._scores[node] = score
+            if not score:
+                del self._scores[node]
+                self._symptoms.pop(node, None)
+                if self._penalties_ms.pop(node, None) is not None:
+                    logger.info("node %d is no longer slower than the others", node)
+            elif node in penalties_ms and (score == SICK_ROUNDS or node in self._penalties_ms):
+                self._record_sickness(node, penalties_ms[node])
+                self.probation.begin(node, now_ms, SICK_PROBATION_MS)
+
+    def _record_sickness(self, node: int, penalty_ms: float) -> None:
+        symptoms = [symptom for symptom in self.diagnosis.symptoms if node in (symptom.node, symptom.peer)]
+        if node not in self._penalties_ms:
+            causes = ", ".join(sorted({symptom.cause for symptom in symptoms})) or Cause.LINK
+            logger.warning("node %d is much slower than the others (%s): see `nodetool status`", node, causes)
+        self._penalties_ms[node] = penalty_ms
+        self._symptoms[node] = symptoms
+
+    def _choose_relays(self, round_trips_ms: Mapping[int, float]) -> dict[int, int]:
+        """Return, for each peer whose link is cut, the best peer that can pass calls on to it."""
+        relays = {}
+        for peer in self._links.peers():
+            if self._links.is_cut(peer):
+                candidates = [
+                    (self.is_suspect(other), round_trips_ms[other] + row.round_trips_ms.get(peer, 0), other)
+                    for other, row in self._vitals.items()
+                    if other in round_trips_ms and other != peer and peer not in row.cut
+                ]
+                if candidates:
+                    relays[peer] = min(candidates)[2]
+        return relays
+
+    def _election_ms(self, group: RaftGroup, round_trips_ms: Mapping[int, float]) -> float:
+        """Estimate the time to collect a majority of a group's votes: a round trip, and a sync at either end."""
+        voters = group.voter_nodes()
+        durations_ms = sorted(
+            round_trips_ms[voter] + 2 * (self._vitals[voter].sync_ms if voter in self._vitals else 0)
+            for voter in voters
+            if voter in round_trips_ms
+        )
+        return max(durations_ms[: len(voters) // 2 + 1], default=0.0) if len(voters) > 1 else 0.0
