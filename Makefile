@@ -17,7 +17,7 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-time-groups bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
+.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-gray soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-time-groups bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
@@ -71,6 +71,9 @@ soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checks 
 
 soak-mixed: env  ## three nodes of 1 GiB under collectors, queries and misbehaving clients for MINUTES=20: nothing valid fails, memory levels off
 	$(PY) -m bench.soak.mixed --minutes $(or $(MINUTES),20) --seed $(SEED)
+
+soak-gray: env   ## one of NODES="3 5" gets a slow disk, CPU or network: clients of the others must not notice; FAULTS="hung:0 cpu:400"; needs root
+	$(PY) -m bench.soak.gray $(if $(NODES),--nodes $(NODES)) $(if $(FAULTS),--faults $(FAULTS))
 
 soak-mqtt: env   ## DEVICES=10000 publish by MQTT to three nodes for MINUTES=10, and one is killed: checks latency, recovery and every row
 	$(PY) -m bench.soak.mqtt --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))
