@@ -61,16 +61,24 @@ class PortableMetadata:
 def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
     """Export the portable metadata as JSON items by section and name, independent of the cluster."""
     templates, template_paths = parts.templates.dump()
-    administrator, tables = parts.auth.administrator, parts.tables.dump()
+    administrator = parts.auth.administrator
     return {
         **_export_accounts(parts.auth),
-        "table database": {database[0]: database for database in tables["databases"]},
-        "table": {f"{table[0]}.{table[1]}": table for table in tables["tables"]},
+        **export_tables(parts.tables),
         "template": {name: [aligned, columns] for name, aligned, columns in templates},
         "template path": dict(template_paths),
         "database": {path: {"ttl_ms": ttl_ms} for path, ttl_ms in parts.database_ttls.items()},
         "TTL rule": dict(parts.ttl_rules),
         "continuous query": {query.name: _export_query(query, administrator) for query in parts.continuous.all()},
+    }
+
+
+def export_tables(catalog: TableCatalog) -> dict[str, dict[str, Any]]:
+    """Export the sections that define databases of the table model, tables and views."""
+    dumped = catalog.dump()
+    return {
+        "table database": {database[0]: database for database in dumped["databases"]},
+        "table": {f"{table[0]}.{table[1]}": table for table in dumped["tables"]},
     }
 
 

@@ -4,78 +4,204 @@ from __future__ import annotations
 
 import errno
 import logging
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+import random
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
 from itertools import count
+from typing import Any, TypeVar
 
 import boto3
+import botocore.session
+from botocore import exceptions
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError, IncompleteReadError, NoCredentialsError
+from botocore.parsers import ResponseParserError
 
-CONNECT_TIMEOUT_S, READ_TIMEOUT_S, ATTEMPTS_MAX = 10, 30, 5
-_HINT = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL in the environment of every node"
+from iotdb_cluster.runtime.cancellation import interruption_point
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+# After an outage, a heartbeat must get through within one timeout and one pause, before its lock counts as stale.
+CONNECT_TIMEOUT_S, READ_TIMEOUT_S = 10, 20
+PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 4.0
+CANCEL_POLL_S = 0.1
+ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")  # their objects must be retrieved before they can be read
+
+_ERRORS = (exceptions.BotoCoreError, exceptions.ClientError, ResponseParserError, ValueError)
+_NETWORK_ERRORS = (exceptions.ConnectionError, exceptions.HTTPClientError, exceptions.IncompleteReadError)
+_TLS_MISCONFIGURATIONS = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER")
+_THROTTLING_CODES = ("SlowDown", "Throttling", "ThrottlingException", "TooManyRequests", "RequestLimitExceeded", "429")
+_TRANSIENT_CODES = (*_THROTTLING_CODES, "InternalError", "RequestTimeout", "OperationAborted", "IncompleteBody")
+_CHECK_KEYS = "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment of every node"
+_CHECK_ENDPOINT = "check AWS_ENDPOINT_URL and AWS_DEFAULT_REGION in the environment of every node"
+_ADVICE = {
+    code: advice
+    for codes, advice in (
+        (("NoSuchBucket",), "create the bucket first"),
+        (("InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "401"), _CHECK_KEYS),
+        (("ExpiredToken", "TokenRefreshRequired"), "renew the temporary credentials of the nodes"),
+        (("AccessDenied", "AllAccessDisabled", "403"), f"check the bucket's permissions, and {_CHECK_KEYS}"),
+        (("RequestTimeTooSkewed",), "correct the clock of this node, or of the server"),
+        (
+            ("InvalidObjectState",),
+            "the object is in an archive storage class: retrieve all objects, and remove the lifecycle rule",
+        ),
+        (("PermanentRedirect", "AuthorizationHeaderMalformed", "InvalidRegion", "301"), _CHECK_ENDPOINT),
+        (
+            ("NotImplemented", "XAmzContentSHA256Mismatch", "MissingContentLength", "BadDigest"),
+            "if the server rejects checksum headers, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required on every node",
+        ),
+        (
+            ("QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "507"),
+            "the store is full: prune the repository, or add space",
+        ),
+        (_THROTTLING_CODES, "the server is limiting the rate of requests: try again when it is less busy"),
+    )
+    for code in codes
+}
 
 
 class S3Store:
-    """The objects below a prefix of a bucket, by folder and name. All methods block, and raise OSError."""
+    """The objects below a prefix of a bucket, by folder and name. All methods block, and raise OSError.
 
-    def __init__(self, bucket: str, prefix: str) -> None:
+    A request that fails for a transient reason is repeated for `retry_s`, or as often as AWS_MAX_ATTEMPTS allows.
+    `on_outage` receives the reason for each wait, and "" when such a request ends. It is called on any thread.
+    """
+
+    def __init__(self, bucket: str, prefix: str, retry_s: float, on_outage: Callable[[str], None]) -> None:
         for library in ("boto3", "botocore", "urllib3"):  # their debug messages contain signed headers and tokens
             logging.getLogger(library).setLevel(logging.ERROR)
-        self._bucket, self._prefix = bucket, prefix
-        config = Config(
-            connect_timeout=CONNECT_TIMEOUT_S,
-            read_timeout=READ_TIMEOUT_S,
-            retries={"mode": "standard", "total_max_attempts": ATTEMPTS_MAX},
-        )
-        with self._request("", ""):
-            self._client = boto3.Session().client("s3", config=config)
-
-    @contextmanager
-    def _request(self, folder: str, name: str) -> Iterator[str]:
-        """Yield an object's key, and convert errors to OSError. Their texts are dropped: they may quote credentials."""
-        key = "/".join(filter(None, (self._prefix, folder, name)))
-        url = f"s3://{self._bucket}/{key}"
+        self._bucket = bucket
+        self._prefix = prefix
+        self._retry_s = retry_s
+        self._on_outage = on_outage
+        # The library's own retries cannot be cancelled, and do not cover the body of a response.
+        retries = {"mode": "standard", "total_max_attempts": 1}
+        config = Config(connect_timeout=CONNECT_TIMEOUT_S, read_timeout=READ_TIMEOUT_S, retries=retries)
         try:
-            yield key
-        except ClientError as error:
-            code = error.response.get("Error", {}).get("Code", "an error")
-            if code in ("NoSuchKey", "404"):
-                raise FileNotFoundError(errno.ENOENT, "No such object", url) from None
-            hint = "create the bucket first" if code == "NoSuchBucket" else _HINT
-            raise OSError(f"{url}: the server responded with {code}: {hint}") from None
-        except NoCredentialsError:
-            raise OSError(f"{url}: the node has no S3 credentials: {_HINT}") from None
-        except (BotoCoreError, ValueError) as error:
-            raise OSError(f"{url}: the request failed with {type(error).__name__}: {_HINT}") from None
+            session = botocore.session.get_session()
+            self._attempts_max = int(session.get_config_variable("max_attempts") or 0)
+            self._client = boto3.Session(botocore_session=session).client("s3", config=config)
+        except _ERRORS as error:
+            raise _as_os_error(error, f"s3://{bucket}/{prefix}") from None
+
+    def _key(self, folder: str, name: str) -> str:
+        return "/".join(filter(None, (self._prefix, folder, name)))
+
+    def _request(self, key: str, send: Callable[[], T]) -> T:
+        """Send a request until it succeeds or fails for good."""
+        url = f"s3://{self._bucket}/{key}"
+        began_s = time.monotonic()
+        pause_s = PAUSE_S_MIN
+        attempts = count(1)
+        reason = ""
+        try:
+            while True:
+                try:
+                    return send()
+                except _ERRORS as error:
+                    is_last = next(attempts) == self._attempts_max or time.monotonic() - began_s >= self._retry_s
+                    if is_last or not _is_transient(error):
+                        raise _as_os_error(error, url) from None
+                    if not reason:
+                        logger.warning("%s: %s; retrying for up to %d s", url, _describe(error), self._retry_s)
+                    reason = _describe(error)
+                    self._on_outage(f"{reason}; retrying for up to {self._retry_s:g} s")
+                _sleep(pause_s * random.uniform(0.5, 1))
+                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+        finally:
+            if reason:
+                self._on_outage("")
 
     def get(self, folder: str, name: str) -> bytes:
-        with self._request(folder, name) as key:
-            attempts = count(1)
-            while True:
-                with closing(self._client.get_object(Bucket=self._bucket, Key=key)["Body"]) as body:
-                    try:
-                        return bytes(body.read())
-                    except (HTTPClientError, IncompleteReadError):  # the library retries only until the body begins
-                        if next(attempts) == ATTEMPTS_MAX:
-                            raise
+        key = self._key(folder, name)
+
+        def download() -> bytes:
+            with closing(self._client.get_object(Bucket=self._bucket, Key=key)["Body"]) as body:
+                return bytes(body.read())
+
+        return self._request(key, download)
 
     def put(self, folder: str, name: str, data: bytes) -> None:
-        with self._request(folder, name) as key:
-            self._client.put_object(Bucket=self._bucket, Key=key, Body=data)
+        key = self._key(folder, name)
+        self._request(key, partial(self._client.put_object, Bucket=self._bucket, Key=key, Body=data))
 
     def durable_size(self, folder: str, name: str) -> int | None:
-        try:
-            with self._request(folder, name) as key:
-                return int(self._client.head_object(Bucket=self._bucket, Key=key)["ContentLength"])
-        except FileNotFoundError:
-            return None
+        key = self._key(folder, name)
+        with suppress(FileNotFoundError):
+            response = self._request(key, partial(self._client.head_object, Bucket=self._bucket, Key=key))
+            return int(response["ContentLength"])
+        return None
 
     def names(self, folder: str) -> Iterator[str]:
-        with self._request(folder, "") as key:
-            for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=f"{key}/"):
-                yield from (item["Key"][len(key) + 1 :] for item in page.get("Contents", ()))
+        return (name for name, _, _ in self.listing(folder))
+
+    def listing(self, folder: str) -> Iterator[tuple[str, int, bool]]:
+        prefix = f"{self._key(folder, '')}/"
+        arguments: dict[str, Any] = {"Bucket": self._bucket, "Prefix": prefix}
+        while True:
+            page = self._request(prefix, partial(self._client.list_objects_v2, **arguments))
+            for item in page.get("Contents", ()):
+                yield item["Key"][len(prefix) :], item["Size"], item.get("StorageClass") in ARCHIVE_CLASSES
+            if not page.get("IsTruncated"):
+                return
+            arguments["ContinuationToken"] = page["NextContinuationToken"]
 
     def delete(self, folder: str, name: str) -> None:
-        with self._request(folder, name) as key:
-            self._client.delete_object(Bucket=self._bucket, Key=key)
+        key = self._key(folder, name)
+        with suppress(FileNotFoundError):  # AWS reports success for a missing key, but some other servers do not
+            self._request(key, partial(self._client.delete_object, Bucket=self._bucket, Key=key))
+
+
+def _sleep(seconds: float) -> None:
+    """Wait, unless the job is cancelled."""
+    until_s = time.monotonic() + seconds
+    while (left_s := until_s - time.monotonic()) > 0:
+        interruption_point()
+        time.sleep(min(left_s, CANCEL_POLL_S))
+
+
+def _code_and_status(error: Exception) -> tuple[str, int]:
+    """Return the error code and the HTTP status of a server's response, or "" and 0 if there was none."""
+    if not isinstance(error, exceptions.ClientError):
+        return "", 0
+    status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+    return error.response.get("Error", {}).get("Code") or str(status), status
+
+
+def _is_transient(error: Exception) -> bool:
+    if isinstance(error, exceptions.SSLError):
+        return not any(reason in str(error) for reason in _TLS_MISCONFIGURATIONS)
+    code, status = _code_and_status(error)
+    is_server_fault = status >= 500 and status not in (501, 507)  # not implemented, and full
+    is_retry_requested = status in (408, 429) or code in _TRANSIENT_CODES
+    return is_server_fault or is_retry_requested or isinstance(error, (*_NETWORK_ERRORS, ResponseParserError))
+
+
+def _describe(error: Exception) -> str:
+    """Name an error without its text, which may quote credentials."""
+    code, _ = _code_and_status(error)
+    return f"the server responded with {code}" if code else f"the request failed with {type(error).__name__}"
+
+
+def _as_os_error(error: Exception, url: str) -> OSError:
+    code, _ = _code_and_status(error)
+    if code in ("NoSuchKey", "404"):
+        return FileNotFoundError(errno.ENOENT, "No such object", url)
+    if isinstance(error, exceptions.FlexibleChecksumError):
+        return OSError(errno.EIO, "The content does not match the server's checksum", url)
+    if isinstance(error, exceptions.NoCredentialsError | exceptions.PartialCredentialsError):
+        return OSError(f"{url}: the node has no S3 credentials: {_CHECK_KEYS}")
+    if code in _ADVICE:
+        advice = _ADVICE[code]
+    elif isinstance(error, exceptions.SSLError):
+        advice = "check the scheme of AWS_ENDPOINT_URL, the server's certificate and AWS_CA_BUNDLE"
+    elif isinstance(error, _NETWORK_ERRORS):
+        advice = f"check that the server is running and reachable, and {_CHECK_ENDPOINT}"
+    elif _is_transient(error):
+        advice = "the server is failing: try again when it has recovered"
+    else:
+        advice = "look up this code in the server's manual" if code else "check the AWS settings of every node"
+    return OSError(f"{url}: {_describe(error)}: {advice}")

@@ -42,7 +42,7 @@ from iotdb_cluster.common.limits import (
     PASSWORD_THREADS,
     SHORT_THREADS,
 )
-from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork
+from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork, Work
 from iotdb_cluster.runtime.sockets import check_outgoing
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
@@ -459,6 +459,9 @@ class RealWorkers:
         self._first, self._long = Lane(LONG_THREADS_FIRST), Lane(LONG_THREADS_TURNS)
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
+        if pool is Pool.BACKUP:  # it may wait for minutes for a remote store
+            cancellable = Work()
+            return await self._pools[pool].run(partial(cancellable.run, work, *args), cancellable.abandon)
         if pool is not Pool.LONG:
             return await self._pools[pool].run(partial(work, *args))
         shared = SharedWork(self._first, self._long, LONG_TURN_MS)

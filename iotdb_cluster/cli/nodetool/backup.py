@@ -60,10 +60,11 @@ def backup(client: NodetoolClient, /, **options: Any) -> None:
 def _backup_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
     groups = "1 group" if result["groups"] == 1 else f"{result['groups']} groups"
     location = arguments.get("repository") or result["directory"]
-    lines = [f"backup of {groups}, {format_size(result['bytes'])}, in {location}"]
+    lines = [f"created a new repository in {location}"] if result.get("created") else []
+    lines.append(f"backup of {groups}, {format_size(result['bytes'])}, in {location}")
     if "snapshot" in result:
         lines.append(f"snapshot {result['snapshot']} added {format_size(result['added_bytes'])}")
-    return lines
+    return lines + _warning_lines(result)
 
 
 @click.command()
@@ -92,10 +93,14 @@ def verify(client: NodetoolClient, /, **options: Any) -> None:
 
 
 def _verify_report(result: dict[str, Any], _arguments: dict[str, Any]) -> list[str]:
+    missing = result.get("missing", ())  # older nodes do not report this
     lines = [
         *result["problems"],
-        *(f"snapshot {name} cannot be restored in full" for name in result["corrupt_snapshots"]),
+        *(f"missing: {item['text']} (snapshot {', '.join(item['snapshots'])})" for item in missing),
     ]
+    if more := result.get("missing_count", 0) - len(missing):
+        lines.append(f"missing: {more} more, which `restore --salvage` lists")
+    lines += [f"snapshot {name} is damaged, and needs `restore --salvage`" for name in result["corrupt_snapshots"]]
     outcome = "all intact" if result["ok"] else f"{result['problem_count']} missing or corrupt"
     size = format_size(result["bytes"])
     lines.append(f"verified {result['snapshots']} snapshots, {result['objects']} objects, {size}: {outcome}")
@@ -132,13 +137,14 @@ def _prune_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str
 @_option("--database", metavar="NAME", help="Restore only this database, into a cluster that may be in use.")
 @_option("--table", metavar="NAME", help="Restore only this table of the database.")
 @_option("--as", "new_database", metavar="NEW_DATABASE", help="Restore into this database instead.")
-@click.option("--without-ttl", is_flag=True, help="Leave out the TTLs of the database or table.")
+@click.option("--without-ttl", is_flag=True, help="Leave out the TTLs, so that no restored row expires.")
+@click.option("--salvage", is_flag=True, help="Restore the intact data of a damaged backup, and list what is missing.")
 @click.option("--abort", is_flag=True, help="Discard an incomplete restore of the database or table.")
 @click.pass_obj
 def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     """Restore a backup into this new cluster, or one database or table into any cluster"""
-    if not options["database"] and (abort or options["table"] or options["new_database"] or options["without_ttl"]):
-        raise click.UsageError("--table, --as, --without-ttl and --abort need --database")
+    if not options["database"] and (abort or options["table"] or options["new_database"]):
+        raise click.UsageError("--table, --as and --abort need --database")
     if abort:
         response = client("abort-restore", database=options["database"], table=options["table"] or "")
         client.show(response, [f"aborted the restore of {name}" for name in response.get("aborted", ())])
@@ -151,9 +157,11 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
 
 def _restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
     database = arguments.get("new_database") or arguments.get("database")
-    subject = ", ".join(result.get("restored", ())) or database or f"{result.get('storage_groups')} databases"
+    databases = result.get("databases", result.get("storage_groups"))  # older nodes report only the latter
+    subject = ", ".join(result.get("restored", ())) or database or f"{databases} databases"
+    rows = f"{result['rows']} table rows, " if result.get("rows") else ""
     lines = [
-        f"restored {subject}, {result.get('series')} series, "
+        f"restored {subject}, {result.get('series')} series, {rows}"
         f"{result.get('points')} points; content matches the backup: {'yes' if result.get('equal') else 'NO'}"
     ]
     if "users" in result:  # older nodes do not report these
@@ -170,7 +178,23 @@ def _restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[s
         lines.append("everything else written before the backup began is restored; send later writes again")
     if views := result.get("stopped_views"):
         lines.append(f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(views)}")
+    return lines + _warning_lines(result) + _absent_data_lines(result)
+
+
+def _absent_data_lines(result: dict[str, Any]) -> list[str]:
+    """Return the lines about data that a user may expect after a restore, and will not find."""
+    lines = [] if result.get("points") or result.get("rows") else ["warning: no data was restored"]
+    if expired := result.get("expired"):
+        lines += [f"expired: {item['name']}: {item['count']} of {item['total']} {item['unit']}" for item in expired]
+        lines.append("expired data is older than its TTL and cannot be queried: to keep it, restore with --without-ttl")
+    if missing := result.get("missing"):
+        lines += [f"missing: {item['text']}" for item in missing]
+        lines.append("the backup is damaged: everything that is not listed as missing was restored and verified")
     return lines
+
+
+def _warning_lines(result: dict[str, Any]) -> list[str]:
+    return [f"warning: {text}" for text in result.get("warnings", ())]
 
 
 @click.command()
@@ -210,10 +234,14 @@ def _follow_job(client: NodetoolClient, state: dict[str, Any], arguments: dict[s
         client.show(state, [])
         sys.exit(REFUSED)
     job_id = state["job"]
+    reported_outage = ""
     with progress_display(quiet=client.as_json) as display:
         while not state["ended"]:
             if state["total"]:  # a job has no total before its first phase
                 display.show(state)
+            if state.get("outage", "") not in ("", reported_outage):
+                reported_outage = state["outage"]
+                click.echo(f"waiting for the repository: {reported_outage}", err=True)
             time.sleep(POLL_S)
             state = client("job", job=job_id, timeout_s=POLL_TIMEOUT_S)
             if state["job"] != job_id:  # older nodes report only their latest job

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Protocol
 
 import msgspec
@@ -70,15 +72,29 @@ class ArchiveIndex(msgspec.Struct):
         return list(dict.fromkeys([*self.schemas.values(), *chunks]))
 
 
+@dataclass(slots=True)
+class ArchiveDamage:
+    """The parts of a backup that are known to be unreadable, each with the reason.
+
+    The index lacks the shards of lost `manifests`, and everything of the groups with lost `indexes`.
+    """
+
+    files: dict[ArchivedFile, str] = field(default_factory=dict)
+    manifests: dict[ShardId, str] = field(default_factory=dict)
+    indexes: list[str] = field(default_factory=list)
+    may_hide_schemas: bool = False  # whether a database that has no schema in the index may have had one
+
+
 class Archive(Protocol):
     """An open backup. `fingerprint` identifies it when a restore is resumed."""
 
     fingerprint: str
     meta: MetaState
     index: ArchiveIndex
+    damage: ArchiveDamage
 
     async def check(self, files: list[ArchivedFile], job: Job) -> None:
-        """Look for unusable files before a restore changes anything. Raises CorruptData."""
+        """Add unusable files to `damage`. It finds all of them if the backup was opened for a salvage."""
         ...
 
     def read(self, file: ArchivedFile) -> Iterator[bytes]:
@@ -90,14 +106,31 @@ def manifest_paths(paths: Iterable[str]) -> list[str]:
     return [path for path in paths if path.endswith(f"/{MANIFEST}")]
 
 
-def index_group(files: Mapping[str, ArchivedFile], manifests: Mapping[str, bytes]) -> ArchiveIndex:
-    """Index the copy of a data group, given its files and its manifests by path. Empty shards are left out."""
-    index = ArchiveIndex(
-        {int(match[1]): file for path, file in files.items() if (match := _SCHEMA_FILE.fullmatch(path))}
-    )
-    for path, manifest in sorted(manifests.items()):
-        shard = ArchivedShard(posixpath.dirname(path), manifest, {})
-        shard.files.update((info.path, files[info.path]) for info in shard.infos())
-        if shard.files:
-            index.shards.append(shard)
-    return index
+def index_shard(files: Mapping[str, ArchivedFile], manifest_path: str, manifest: bytes) -> ArchivedShard:
+    """Return the shard of a manifest, given the files of its group by path."""
+    shard = ArchivedShard(posixpath.dirname(manifest_path), manifest, {})
+    shard.files.update((info.path, files[info.path]) for info in shard.infos())
+    return shard
+
+
+def index_group(files: Mapping[str, ArchivedFile], shards: Iterable[ArchivedShard]) -> ArchiveIndex:
+    """Index the copy of a data group, given its files by path and its shards. Empty shards are left out."""
+    schemas = {int(match[1]): file for path, file in files.items() if (match := _SCHEMA_FILE.fullmatch(path))}
+    return ArchiveIndex(schemas, sorted((shard for shard in shards if shard.files), key=lambda shard: shard.directory))
+
+
+def with_checksum(body: bytes) -> bytes:
+    """Return data preceded by a line with its SHA-256."""
+    return hashlib.sha256(body).hexdigest().encode() + b"\n" + body
+
+
+def checked_body(data: bytes) -> bytes | None:
+    """Reverse `with_checksum`. Return None if the data is corrupt."""
+    body = data.partition(b"\n")[2]
+    return body if with_checksum(body) == data else None
+
+
+def unreadable_metadata(error: CorruptData, *, is_salvage: bool) -> CorruptData:
+    """Return the error for a backup whose list of databases and tables cannot be read."""
+    advice = "nothing can be restored from it, so use another one" if is_salvage else "try --salvage"
+    return CorruptData(f"the backup lacks the definitions of all databases and tables ({error}): {advice}")

@@ -7,20 +7,21 @@ files are copied.
 from __future__ import annotations
 
 import asyncio
+import posixpath
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.backup.archive import ArchivedFile
+from iotdb_cluster.cluster.backup.archive import ArchivedFile, ArchivedShard, manifest_paths
 from iotdb_cluster.cluster.backup.jobs import Job
 from iotdb_cluster.cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import pending_slot_decisions
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
-from iotdb_cluster.cluster.slot_moves import CopyServer, FileFetcher
+from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
     BACKUP_OPEN,
@@ -36,6 +37,7 @@ from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.storage import Store
 
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
@@ -44,6 +46,14 @@ POLL_MS = 100  # interval of the check whether a group has applied meta's decisi
 COPY_IDLE_MS_MAX = 600_000  # an unused copy is released after this; long, because the target's disk may be slow
 COPIES_MAX = 32  # copies that a node provides at the same time
 PIECE_BYTES = 8 * MIB  # files are copied in pieces of this size, each of which is one object of a repository
+
+
+class CorruptPinnedFile(ChecksumMismatch):
+    """A file of the pinned `copy` does not match its checksum."""
+
+    def __init__(self, copy: PinnedCopy, path: str) -> None:
+        super().__init__(0, path, f"node {copy.node}, group {copy.group}: {path} does not match its checksum")
+        self.copy = copy
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +75,9 @@ class PinnedCopy:
             )
 
     def check(self, file: ArchivedFile, crc: int) -> None:
-        """Raise CorruptData unless `crc` is the listed checksum of a file."""
+        """Raise CorruptPinnedFile unless `crc` is the listed checksum of a file."""
         if crc != file.crc32c:
-            raise CorruptData(f"node {self.node}, group {self.group}: {file.parts[0]} does not match its checksum")
+            raise CorruptPinnedFile(self, file.parts[0])
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +121,7 @@ class Capturer:
 
     @asynccontextmanager
     async def capture(self, job: Job) -> AsyncIterator[Capture]:
-        """Keep a capture of the cluster pinned for the duration of the block."""
+        """Keep a capture of the cluster pinned during the block. A corrupt file is reported to its node."""
         node, taken_ms = self._node, self._node.world.clock.wall_ms()
         state = await self._state_at_rest()
         dump, slots, groups = state.dump(), state.table.dump(), state.groups
@@ -123,7 +133,11 @@ class Capturer:
             if state.table.dump() != slots:
                 raise CallerError(Status.QUERY_PROCESS_ERROR, "slots were moved during the backup: start it again")
             meta.reconcile_backup(state)
-            yield Capture(taken_ms, meta, copies)
+            try:
+                yield Capture(taken_ms, meta, copies)
+            except CorruptPinnedFile as error:
+                await self._fetcher.end(error.copy.node, error.copy.listing.copy, error)
+                raise
 
     async def _state_at_rest(self) -> MetaState:
         """Return the current meta state. Raises while slots are moving: they would be in two copies or in none."""
@@ -174,9 +188,25 @@ class Capturer:
                 raise corrupt_replica_error(self._node.id, group.id, error) from None
             until_released.callback(copy.release)
             files, release = [(0, file) for file in copy.files], until_released.pop_all().close
-        shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
+        data = self._node.machines[group.id].data
+
+        def verify(_: int, path: str) -> None:
+            if len(group.nodes) > 1:  # the only replica cannot be repaired, and the mark would hide its intact files
+                _mark_if_corrupt(data.store, copy, path)
+
+        shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
         return BackedUpGroup(copy=shared.copy, files=shared.files, index=copy.index, term=copy.term)
 
     def _on_release(self) -> None:
         self._open_copies -= 1
+
+
+def _mark_if_corrupt(store: Store, copy: GroupCopy, path: str) -> None:
+    """Verify a file of a copy in the store, which marks its shards for repair if it is corrupt. Blocks."""
+    manifests = {file.path: file.data for file in copy.files}
+    for manifest_path in manifest_paths(manifests):
+        shard = ArchivedShard(posixpath.dirname(manifest_path), manifests[manifest_path], {})
+        for info in shard.infos():
+            if info.path == path:
+                store.verify_file(shard.id, info.name)

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from itertools import count
 from typing import Any, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.backup.archive import Archive
-from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capturer
+from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capturer, CorruptPinnedFile
 from iotdb_cluster.cluster.backup.full_copy import FullCopy, FullCopyWriter
 from iotdb_cluster.cluster.backup.jobs import Job, JobRunner
 from iotdb_cluster.cluster.backup.repository.layout import Repository
 from iotdb_cluster.cluster.backup.repository.locks import locked
 from iotdb_cluster.cluster.backup.repository.pruning import Pruning, Retention
 from iotdb_cluster.cluster.backup.repository.reader import SnapshotArchive, choose_snapshot, find_snapshot
-from iotdb_cluster.cluster.backup.repository.stores import parse_location, redact_location
+from iotdb_cluster.cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
 from iotdb_cluster.cluster.backup.repository.uploads import Uploader
 from iotdb_cluster.cluster.backup.repository.verification import RepositoryVerification
 from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
 from iotdb_cluster.cluster.backup.restore.checksums import StoredChecksums
-from iotdb_cluster.cluster.backup.restore.data import DataRestore
+from iotdb_cluster.cluster.backup.restore.data import DataRestore, RestoreOptions
 from iotdb_cluster.cluster.backup.restore.full import restore_cluster
 from iotdb_cluster.cluster.backup.restore.metadata import INCOMPLETE
 from iotdb_cluster.cluster.backup.restore.scratch import remove_scratch, scratch_directory
@@ -43,6 +43,10 @@ T = TypeVar("T")
 _Json: TypeAlias = dict[str, Any]
 _LISTED_FIELDS = ("id", "taken_ms", "cluster_id", "bytes", "added_bytes")
 BACKUP_ATTEMPTS_MAX, BACKUP_RETRY_PAUSE_S = 3, 2.0
+REPAIR_ATTEMPTS_MAX = 15  # of a backup, while a leader with a corrupt file hands over to another replica
+LISTING_RETRY_S = 5  # `backups` is not a job, so it can neither show an outage nor be cancelled
+DAMAGED_REPOSITORIES_MAX = 16
+_REPLICA_FAILURES = (Status.INTERNAL_SERVER_ERROR, Status.WRITE_PROCESS_REJECT)  # it is corrupt, or being repaired
 _NODE_FAILURES = (Status.NO_CONNECTION, Status.TIME_OUT, Status.PARTITION_NOT_READY)  # a restart releases pinned files
 
 
@@ -61,6 +65,7 @@ class BackupCommands:
         self._checksums = StoredChecksums(node)
         self._contents = ContentDigests(node)
         self._jobs = JobRunner(node)
+        self._damaged = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # repositories whose last verification failed
         node.exit_stack.push_async_callback(self._jobs.close)
         remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
         jobs = {"backup": self._backup, "restore": self._restore, "verify": self._verify, "prune": self._prune}
@@ -74,13 +79,18 @@ class BackupCommands:
         }
 
     def warnings(self) -> list[str]:
-        """Return a warning for each incomplete restore."""
+        """Return a warning for each incomplete restore, and each repository that this node has found damaged."""
         state = self._node.meta.state
-        return [INCOMPLETE] * state.restoring + [
+        restores = [
             f"the restore of {restore.subject.name} is running or was interrupted: to resume it, run it again; "
             "to free its space, run it with --abort"
             for restore in state.partial_restores.pending
         ]
+        repositories = [
+            f"the backup repository {location} is damaged: take a backup, and run `nodetool verify` again"
+            for location in self._damaged
+        ]
+        return [INCOMPLETE] * state.restoring + restores + repositories
 
     async def _start(self, name: str, work: Callable[[_Json, Job], Awaitable[_Json]], request: _Json) -> _Json:
         request = {key: value for key, value in request.items() if key != "command"}
@@ -103,9 +113,11 @@ class BackupCommands:
 
         return self._jobs.start(name, run, **request).dump(self._world.clock.monotonic_ms())
 
-    async def _open(self, request: _Json, *, create: bool = False) -> Repository:
+    async def _open(self, request: _Json, job: Job, *, create: bool = False, is_salvage: bool = False) -> Repository:
+        location = parse_location(request.get("repository", ""))
+        open_repository = partial(Repository, create=create, is_salvage=is_salvage)
         return await blocking(
-            self._world, Repository, self._world, parse_location(request.get("repository", "")), create
+            self._world, open_repository, self._world, location, RetryPolicy(on_outage=job.report_outage)
         )
 
     @property
@@ -115,73 +127,115 @@ class BackupCommands:
         return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
 
     async def _backup(self, request: _Json, job: Job) -> _Json:
-        node = self._node
-        if "repository" in request:
-            backup, groups = await self._add_snapshot(await self._open(request, create=True), job)
-        else:
-            writer = FullCopyWriter(node, request["directory"], job)
-            await blocking(self._world, writer.prepare)
+        if "repository" not in request:
+            full_copy = FullCopyWriter(self._node, request["directory"], job)
+            await blocking(self._world, full_copy.prepare)
+            backup, groups = await self._write_capture(full_copy, job)
+            await self._record(backup)
+            return {"directory": backup.location, "groups": groups, "bytes": backup.bytes}
+        repository = await self._open(request, job, create=True)
+        warnings = []
+        if repository.is_new and any(
+            old.location == repository.location for old in self._node.meta.state.backups.completed
+        ):
+            warnings.append(
+                f"this cluster has written backups to {repository.location} before, but they are not there: "
+                "check that the volume is mounted, and that this is the same node"
+            )
+            logger.warning("%s", warnings[-1])
+        async with locked(repository, self._holder, job) as lock:
+            writer = await SnapshotWriter.prepare(self._node, repository, lock, job)
             backup, groups = await self._write_capture(writer, job)
+        await self._record(backup)
+        if writer.archived_count:
+            warnings.append(
+                f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` and "
+                "`verify` fail until they are retrieved: remove the lifecycle rule that moves them"
+            )
+            logger.warning("%s", warnings[-1])
+        return {
+            "repository": backup.location,
+            "created": repository.is_new,
+            "snapshot": backup.snapshot,
+            "groups": groups,
+            "bytes": backup.bytes,
+            "added_bytes": backup.added_bytes,
+            "warnings": warnings,
+        }
+
+    async def _record(self, backup: CompletedBackup) -> None:
+        node = self._node
         record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
         try:
             await node.meta.propose(record, node.deadline(BARRIER_MS))
         except CallerError as error:
             logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
-        result = {"groups": groups, "bytes": backup.bytes}
-        if not backup.snapshot:
-            return {"directory": backup.location, **result}
-        return {"repository": backup.location, "snapshot": backup.snapshot, "added_bytes": backup.added_bytes, **result}
 
     async def _write_capture(self, writer: FullCopyWriter | SnapshotWriter, job: Job) -> tuple[CompletedBackup, int]:
-        """Capture the cluster and write it. Return the backup and its number of groups."""
-        async with self._capturer.capture(job) as capture:
-            return await writer.write(capture), len(capture.copies)
+        """Capture the cluster and write it. Return the backup and its number of groups.
 
-    async def _add_snapshot(self, repository: Repository, job: Job) -> tuple[CompletedBackup, int]:
-        """Write a snapshot. If another node fails, capture the cluster again and reuse the objects already stored."""
-        async with locked(repository, self._holder, job) as lock:
-            writer, attempts = await SnapshotWriter.prepare(self._node, repository, lock, job), count(1)
-            while True:
-                try:
-                    return await self._write_capture(writer, job)
-                except CallerError as error:
-                    if error.code not in _NODE_FAILURES or next(attempts) == BACKUP_ATTEMPTS_MAX:
-                        raise
-                    logger.warning("retrying the backup: %s", error.message)
-                await asyncio.sleep(BACKUP_RETRY_PAUSE_S)
+        If another node fails, or a replica is corrupt and there are others, capture the cluster again.
+        """
+        node_failures = replica_failures = 0
+        while True:
+            try:
+                async with self._capturer.capture(job) as capture:
+                    return await writer.write(capture), len(capture.copies)
+            except (CallerError, CorruptPinnedFile) as error:
+                if isinstance(error, CorruptPinnedFile) or error.code in _REPLICA_FAILURES:
+                    replica_failures += 1
+                    may_retry = self._node.meta.state.replication > 1 and replica_failures < REPAIR_ATTEMPTS_MAX
+                else:
+                    node_failures += 1
+                    may_retry = error.code in _NODE_FAILURES and node_failures < BACKUP_ATTEMPTS_MAX
+                if not may_retry:
+                    raise
+                logger.warning("retrying the backup: %s", error)
+            await asyncio.sleep(BACKUP_RETRY_PAUSE_S)
 
     async def _restore(self, request: _Json, job: Job) -> _Json:
         node, world, selection = self._node, self._world, _selection(request)
         await node.meta.barrier(node.deadline(BARRIER_MS))
+        options = RestoreOptions(bool(request.get("salvage")), bool(request.get("without_ttl")))
         archive: Archive
+        source: _Json = {}
         async with AsyncExitStack() as held:
             await self._remove_scratch()
             held.push_async_callback(self._remove_scratch)
             if "repository" in request:
-                repository = await self._open(request)
+                repository = await self._open(request, job, is_salvage=options.is_salvage)
                 await held.enter_async_context(locked(repository, self._holder, job, read_only=True))
-                archive = await self._open_snapshot(repository, request.get("snapshot", ""), selection)
-                source = {"snapshot": archive.fingerprint}
+                archive, warnings = await self._open_snapshot(repository, request.get("snapshot", ""), selection)
+                source = {"snapshot": archive.fingerprint, "warnings": warnings}
             else:
-                archive, source = await blocking(world, FullCopy, world, request["directory"]), {}
-            data = DataRestore(node, self._checksums, archive, job)
+                archive = await blocking(world, FullCopy, world, request["directory"], options.is_salvage)
+            data = DataRestore(node, self._checksums, archive, options, job)
             if selection.database:
                 return await SelectiveRestore(node, data, selection).run() | source
             return await restore_cluster(node, data) | source
 
-    async def _open_snapshot(self, repository: Repository, snapshot_id: str, selection: RestoreSelection) -> Archive:
+    async def _open_snapshot(
+        self, repository: Repository, snapshot_id: str, selection: RestoreSelection
+    ) -> tuple[Archive, list[str]]:
+        """Open the snapshot to restore. Also return warnings about its choice."""
         state = self._node.meta.state
         incomplete = [restore.subject.snapshot for restore in selection.incomplete(state)]
         if state.restore_attempt is not None:
             incomplete.append(state.restore_attempt.backup)
         cluster_id = cluster_id_of(state) if selection.database else ""
-        snapshot = await blocking(self._world, choose_snapshot, repository, snapshot_id, incomplete, cluster_id)
+        snapshot, warnings = await blocking(
+            self._world, choose_snapshot, repository, snapshot_id, incomplete, cluster_id
+        )
         archive = await blocking(self._world, SnapshotArchive, repository, snapshot)
         if selection.database and not selection.is_in(archive.meta):
             other = await blocking(self._world, find_snapshot, repository, cluster_id, selection.is_in)
             advice = f"use --snapshot {other.id}, the newest that has it" if other else "no other snapshot has it"
             raise selection.not_found(archive.meta, advice)
-        return archive
+        may_be_mistaken = not (snapshot_id or selection.database or _has_databases(archive.meta))
+        if may_be_mistaken and (other := await blocking(self._world, find_snapshot, repository, "", _has_databases)):
+            text = f"the newest snapshot has no databases: use --snapshot {other.id}, the newest that has some"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+        return archive, warnings
 
     async def _remove_scratch(self) -> None:
         await blocking(self._world, remove_scratch, self._world.files, scratch_directory(self._node))
@@ -190,18 +244,24 @@ class BackupCommands:
         return await abort_restores(self._node, _selection(request))
 
     async def _verify(self, request: _Json, job: Job) -> _Json:
-        repository = await self._open(request)
+        repository = await self._open(request, job)
         async with locked(repository, self._holder, job, read_only=True):
-            return await RepositoryVerification(repository, job).run(request.get("snapshot", ""))
+            report = await RepositoryVerification(repository, job).run(request.get("snapshot", ""))
+        if not report["ok"] and repository.location not in self._damaged:
+            self._damaged.append(repository.location)
+        elif report["ok"] and not request.get("snapshot") and repository.location in self._damaged:
+            self._damaged.remove(repository.location)
+        return report
 
     async def _prune(self, request: _Json, job: Job) -> _Json:
         retention = Retention(*(request.get(name, 0) for name in Retention._fields))
         named, dry_run = request.get("snapshots", ()), bool(request.get("dry_run"))
         in_use = _snapshots_in_use(self._node.meta.state)
-        return await Pruning(await self._open(request), retention, named, in_use, dry_run, job).run(self._holder)
+        return await Pruning(await self._open(request, job), retention, named, in_use, dry_run, job).run(self._holder)
 
     async def _list(self, request: _Json) -> _Json:
-        repository = await _reporting_faults(self._open(request))
+        location, retries = parse_location(request.get("repository", "")), RetryPolicy(LISTING_RETRY_S)
+        repository = await _reporting_faults(blocking(self._world, Repository, self._world, location, retries))
         snapshots, corrupt = await _reporting_faults(blocking(self._world, repository.snapshots))
         listed = [{name: getattr(snapshot, name) for name in _LISTED_FIELDS} for snapshot in snapshots]
         return {"snapshots": listed, "corrupt_snapshots": corrupt}
@@ -213,6 +273,10 @@ class BackupCommands:
         return {"storage_groups": await self._contents.digests()}
 
 
+def _has_databases(state: MetaState) -> bool:
+    return bool(state.databases() or state.tables.databases())
+
+
 def _snapshots_in_use(state: MetaState) -> list[str]:
     """Return the snapshots that the cluster's incomplete restores need in order to resume."""
     full = [] if state.restore_attempt is None else [state.restore_attempt.backup]
@@ -221,9 +285,9 @@ def _snapshots_in_use(state: MetaState) -> list[str]:
 
 def _selection(request: _Json) -> RestoreSelection:
     database, table, new_database = (request.get(name, "") for name in ("database", "table", "new_database"))
-    selection = RestoreSelection(database, table, new_database, bool(request.get("without_ttl")))
+    selection = RestoreSelection(database, table, new_database)
     if any(selection) and not database:
-        raise CallerError(Status.ILLEGAL_PARAMETER, "--table, --as and --without-ttl need --database")
+        raise CallerError(Status.ILLEGAL_PARAMETER, "--table and --as need --database")
     return selection
 
 

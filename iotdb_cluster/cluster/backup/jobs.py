@@ -30,6 +30,7 @@ class Job:
     done: int = 0
     total: int = 0
     unit: str = "bytes"
+    outage: str = ""  # why the job is waiting for its repository
     ended: bool = False
     failure: str = ""
     result: dict[str, Any] | None = None
@@ -37,6 +38,10 @@ class Job:
     def begin_phase(self, phase: str, total: int, unit: str) -> None:
         """Begin a new phase of the job that has `total` units of work."""
         self.phase, self.done, self.total, self.unit = phase, 0, total, unit
+
+    def report_outage(self, reason: str) -> None:
+        """Record why the job is waiting for its repository, or "" if it no longer is. May be called on any thread."""
+        self.outage = reason
 
     def dump(self, now_ms: float) -> dict[str, Any]:
         """Return the job's progress and result as a JSON-compatible dict."""
@@ -49,6 +54,7 @@ class Job:
             "done": self.done,
             "total": self.total,
             "unit": self.unit,
+            "outage": self.outage,
             "ended": self.ended,
             "failure": self.failure,
             "result": self.result,

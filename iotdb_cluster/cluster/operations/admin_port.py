@@ -48,6 +48,7 @@ class _Request(TypedDict, total=False):
     path: str
     replication: _Number
     repository: str
+    salvage: bool
     snapshot: str
     snapshots: list[str]
     start: _Number

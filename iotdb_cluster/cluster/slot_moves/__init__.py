@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.slot_moves.assembly import SlotMoveServices
 from iotdb_cluster.cluster.slot_moves.file_copy import (
+    ChecksumMismatch,
     CopyServer,
     FileFetcher,
 )
 
 __all__ = [
+    "ChecksumMismatch",
     "CopyServer",
     "FileFetcher",
     "SlotMoveServices",

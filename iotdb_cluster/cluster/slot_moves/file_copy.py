@@ -8,6 +8,7 @@ module implements the steps that they have in common: fetching pieces, ending a 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -103,7 +104,7 @@ class CopyServer:
         """Offer pinned files, given as (shard index, file), to another node. Return the listing to send to it.
 
         The files are released when that node ends the copy, or has fetched nothing for `idle_ms_max`. If it reports a
-        file that did not match the listing, `verify(shard_index, name)` runs on a worker.
+        file that did not match the listing, or a file cannot be read, `verify(shard_index, name)` runs on a worker.
         """
         copy_id, self._next_id = self._next_id, self._next_id + 1
         by_name = {(shard_index, file.path): file for shard_index, file in files}
@@ -156,8 +157,14 @@ class CopyServer:
         length = min(request.length, SNAPSHOT_PIECE_BYTES)
         if not request.urgent:
             await self._bandwidth.sending.wait(length, self._bandwidth.bytes_per_s)
-        self._find(request.copy)  # the copy may have been released in the meantime
-        return await self._world.workers.run(self._read, file, request.offset, length)
+        verify = self._find(request.copy).verify  # the copy may have been released in the meantime
+        try:
+            return await self._world.workers.run(self._read, file, request.offset, length)
+        except OSError as error:
+            if verify is None or error.errno not in (errno.EIO, errno.ENOENT):
+                raise
+            await self._world.workers.run(verify, request.directory_index, request.file)
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{file.source} cannot be read: {error}") from None
 
     def _read(self, file: CopiedFile, offset: int, length: int) -> bytes:
         return pack(None, [file.read(self._world.files, offset, length)])

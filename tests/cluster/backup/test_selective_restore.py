@@ -39,7 +39,7 @@ def test_an_interrupted_restore_stays_hidden_resumes_and_never_replaces_a_table(
             plant.sql("INSERT INTO m VALUES (0, 's0', 7)")
         assert "already exists" in wait_for_job(plant)["failure"]
         result = plant.job("restore", database="plant", table="m", new_database="rescued")
-        assert result["resumed_points"] == result["points"] == 2 * len(plant.model)
+        assert result["resumed_points"] == result["points"] == result["rows"] == len(plant.model)
         assert (plant.rows(), plant.rows("rescued.m")) == ({(0, "s0"): 7}, plant.model)
         assert not plant.state().partial_restores.pending
 

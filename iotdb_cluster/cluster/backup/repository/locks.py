@@ -24,6 +24,7 @@ logger = logging.getLogger(__name__)
 
 LOCKS, HEARTBEATS = "locks", "heartbeats"
 HEARTBEAT_S, STALE_S, WAIT_S_MAX = 4, 30, 3_600
+RELEASE_S_MAX = 10  # a job that has ended does not wait for the end of an outage
 _LOCK_NAME = re.compile(r"[a-z]+-[0-9a-f]+-[0-9a-f]+")  # the job's name, the holder, and a random number
 
 
@@ -60,9 +61,10 @@ async def locked(repository: Repository, holder: int, job: Job, *, read_only: bo
     finally:
         await cancel_and_wait(heartbeat)
         try:
-            await blocking(world, _remove, repository, lock)
+            async with asyncio.timeout(RELEASE_S_MAX):
+                await blocking(world, _remove, repository, lock)
         except OSError as error:
-            logger.warning("cannot release the lock on %s; it will expire: %s", repository.location, error)
+            logger.warning("cannot release the lock on %s; it will expire: %r", repository.location, error)
 
 
 async def _send_heartbeats(repository: Repository, lock: str) -> None:
@@ -79,6 +81,8 @@ async def _wait_for_conflicts(repository: Repository, lock: str, job: Job) -> No
     for second in range(WAIT_S_MAX):
         if not (conflicts := await blocking(repository.world, _conflicts, repository, lock)):
             return
+        # This waits while the store refuses writes. That time must not count, because no heartbeat can get through.
+        await blocking(repository.world, repository.store.put, HEARTBEATS, lock, b"waiting %d" % second)
         for other, heartbeat in conflicts.items():
             previous, since = observed.setdefault(other, (heartbeat, second))
             if heartbeat and heartbeat != previous:

@@ -13,7 +13,9 @@ from iotdb_cluster.cluster.backup.repository.layout import (
     OBJECT_NAME,
     PENDING,
     SNAPSHOTS,
+    SPARES,
     BackupSnapshot,
+    ObjectListing,
     ObjectSet,
     Repository,
 )
@@ -82,13 +84,13 @@ class Pruning:
         else:
             async with locked(repository, holder, self._job) as lock:
                 kept, removed = await self._plan()
-                generation = await blocking(world, self._remove_snapshots, removed, lock)
+                generation = await blocking(world, self._remove_snapshots, kept, removed, lock)
         # No later backup refers to these objects, so deleting them needs no lock and may take any time.
-        unused = await blocking(world, self._unused_objects, generation)
+        unused = await blocking(world, self._unused_objects, OBJECTS, generation)
         self._job.begin_phase("measuring" if self._dry_run else "deleting", len(unused), "objects")
         await for_each(unused, self._delete)
         if not self._dry_run:
-            await blocking(world, self._remove_markers, unused)
+            await blocking(world, self._remove_markers_and_spares, unused, generation)
         return {"kept": kept, "removed": removed, "objects": len(unused), "freed_bytes": self._freed_bytes}
 
     async def _plan(self) -> tuple[list[str], list[str]]:
@@ -105,29 +107,30 @@ class Pruning:
         kept = [snapshot for snapshot in snapshots if snapshot.id not in removed]
         self._job.begin_phase("reading snapshots", len(kept), "snapshots")
         unreadable = [name for name in corrupt if name not in removed]
-        usable = await blocking(world, repository.usable_objects)
+        listing = await blocking(world, ObjectListing, repository)
         newest = {snapshot.cluster_id: snapshot for snapshot in kept}
         for snapshot in kept:
-            required = usable if snapshot is newest[snapshot.cluster_id] else None  # it replaces the removed ones
+            required = listing if snapshot is newest[snapshot.cluster_id] else None  # it replaces the removed ones
             if not await blocking(world, self._keep, snapshot, required):
                 unreadable.append(snapshot.id)
             self._job.done += 1
         if unreadable:
             raise CorruptData(
-                f"nothing was pruned, because corrupt snapshots would remain: remove them with "
+                "nothing was pruned, because corrupt snapshots would remain: `verify` shows what they lack, and a "
+                "new backup may repair them; otherwise remove them with "
                 f"`prune --snapshot {' --snapshot '.join(unreadable)}`"
             )
         return [snapshot.id for snapshot in kept], removed
 
-    def _keep(self, snapshot: BackupSnapshot, usable: ObjectSet | None = None) -> bool:
-        """Record a snapshot's objects as needed. Return False if they are unknown, or not all `usable`."""
+    def _keep(self, snapshot: BackupSnapshot, listing: ObjectListing | None = None) -> bool:
+        """Record a snapshot's objects as needed. Return False if they are unknown, or unusable by the `listing`."""
         try:
-            objects = ObjectSet(self._repository.objects_of(snapshot))
+            files = list(self._repository.files_of(snapshot))
         except CorruptData as error:
             logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
             return False
-        self._needed.merge(objects)
-        return usable is None or objects.is_subset(usable)
+        self._needed.update(name for file in files for name in file.parts)
+        return listing is None or all(map(listing.is_usable, files))
 
     def _keep_pending(self) -> None:
         repository = self._repository
@@ -137,8 +140,12 @@ class Pruning:
             elif not self._dry_run:
                 repository.store.delete(PENDING, snapshot.id)
 
-    def _remove_snapshots(self, snapshot_ids: list[str], lock: str) -> int:
+    def _remove_snapshots(self, kept: list[str], snapshot_ids: list[str], lock: str) -> int:
         """Remove snapshots and return the new generation. The last check proves that no backup ran meanwhile. (R)"""
+        for name in sorted(set(self._repository.store.names(SPARES)).difference(kept)):
+            if not OBJECT_NAME.fullmatch(name):
+                check_lock(self._repository, lock)
+                self._repository.store.delete(SPARES, name)
         for snapshot_id in snapshot_ids:
             check_lock(self._repository, lock)
             self._repository.store.delete(SNAPSHOTS, snapshot_id)
@@ -146,8 +153,8 @@ class Pruning:
         check_lock(self._repository, lock)
         return generation
 
-    def _unused_objects(self, generation: int) -> list[str]:
-        matches = filter(None, map(OBJECT_NAME.fullmatch, self._repository.store.names(OBJECTS)))
+    def _unused_objects(self, folder: str, generation: int) -> list[str]:
+        matches = filter(None, map(OBJECT_NAME.fullmatch, self._repository.store.names(folder)))
         return [match[0] for match in matches if int(match[1]) < generation and match[0] not in self._needed]
 
     async def _delete(self, name: str) -> None:
@@ -158,6 +165,8 @@ class Pruning:
         self._freed_bytes += size or 0
         self._job.done += 1
 
-    def _remove_markers(self, deleted: list[str]) -> None:
+    def _remove_markers_and_spares(self, deleted: list[str], generation: int) -> None:
+        for name in self._unused_objects(SPARES, generation):
+            self._repository.store.delete(SPARES, name)
         for name in sorted(set(self._repository.store.names(CORRUPT)).intersection(deleted)):
             self._repository.store.delete(CORRUPT, name)

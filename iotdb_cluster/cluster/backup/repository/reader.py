@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 
-from iotdb_cluster.cluster.backup.archive import ArchivedFile
+from iotdb_cluster.cluster.backup.archive import ArchiveDamage, ArchivedFile, ArchiveIndex, unreadable_metadata
 from iotdb_cluster.cluster.backup.jobs import Job
-from iotdb_cluster.cluster.backup.repository.layout import BackupSnapshot, ObjectSet, Repository
-from iotdb_cluster.cluster.backup.repository.stores import OBJECTS
-from iotdb_cluster.cluster.backup.workers import blocking
+from iotdb_cluster.cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
+from iotdb_cluster.cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.meta import MetaState
+from iotdb_cluster.runtime.cancellation import interruptible
 
 logger = logging.getLogger(__name__)
+
+CLUSTERS_SHOWN_MAX = 10
 
 
 def choose_snapshot(
     repository: Repository, snapshot_id: str, incomplete: Collection[str], cluster_id: str
-) -> BackupSnapshot:
-    """Return the named snapshot, else one whose restore is `incomplete`, else the newest. Blocks.
+) -> tuple[BackupSnapshot, list[str]]:
+    """Return the named snapshot, else one whose restore is `incomplete`, else the newest, with warnings. Blocks.
 
-    The snapshots of the cluster `cluster_id`, if there are any, take precedence over those of other clusters.
+    The snapshots of the cluster `cluster_id`, if there are any, take precedence. Otherwise the newest is chosen only
+    if all are of one cluster: a replacement cluster may have been backed up before it is restored.
     """
     snapshots, corrupt = repository.snapshots()
     matching = [snapshot for snapshot in reversed(snapshots) if snapshot_id in ("", snapshot.id)]
@@ -29,12 +32,24 @@ def choose_snapshot(
     for name in corrupt:
         may_be_newest = chosen is None or name.partition("-")[0] >= chosen.id.partition("-")[0]
         if name == snapshot_id or (not snapshot_id and may_be_newest):
-            raise CorruptData(f"snapshot {name} is corrupt: choose another with --snapshot")
-    if chosen is not None:
-        return chosen
-    if snapshot_id:
+            advice = "" if repository.is_salvage else ", or try --salvage"
+            raise CorruptData(f"snapshot {name} is missing or corrupt: choose another with --snapshot{advice}")
+    if chosen is None and snapshot_id:
         raise repository.unknown_snapshot(snapshot_id)
-    raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots")
+    if chosen is None:
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots")
+    if chosen.id in incomplete or all(old.cluster_id == chosen.cluster_id for old in matching):
+        return chosen, []
+    shared = f"{repository.location} has snapshots of several clusters"
+    if chosen.cluster_id == cluster_id:
+        return chosen, [f"{shared}, and this is the newest of the contacted one; --snapshot selects another"]
+    text = f"{shared}: choose one with --snapshot. The newest of each are {_newest_of_each_cluster(snapshots)}"
+    raise CallerError(Status.ILLEGAL_PARAMETER, text)
+
+
+def _newest_of_each_cluster(snapshots: Sequence[BackupSnapshot]) -> str:
+    newest = sorted({old.cluster_id: old for old in snapshots}.values(), key=lambda old: -old.sequence)
+    return ", ".join(f"{old.id} (cluster {old.cluster_id}, {old.bytes:,} bytes)" for old in newest[:CLUSTERS_SHOWN_MAX])
 
 
 def find_snapshot(
@@ -57,18 +72,44 @@ class SnapshotArchive:
     def __init__(self, repository: Repository, snapshot: BackupSnapshot) -> None:
         self._repository = repository
         self.fingerprint = snapshot.id
-        self.meta = MetaState.load(repository.get_compressed(snapshot.meta))
-        self.index = repository.index(snapshot.indexes)
+        self.index = ArchiveIndex()
+        self.damage = ArchiveDamage()
+        try:
+            self.meta = MetaState.load(repository.get_compressed(snapshot.meta))
+        except CorruptData as error:
+            raise unreadable_metadata(error, is_salvage=repository.is_salvage) from None
+        for file in snapshot.indexes:
+            try:
+                self.index.extend(repository.index([file]))
+            except CorruptData as error:
+                self.damage.indexes.append(str(error))
+                self.damage.may_hide_schemas = True
 
     async def check(self, files: list[ArchivedFile], job: Job) -> None:
-        job.begin_phase("listing the repository", len(files), "files")
-        await blocking(self._repository.world, self._check_presence, files)
+        world = self._repository.world
+        if not self._repository.is_salvage:
+            job.begin_phase("listing the repository", len(files), "files")
+            await blocking(world, self._check_sizes, files)
+            return
 
-    def _check_presence(self, files: list[ArchivedFile]) -> None:
-        existing = ObjectSet(self._repository.store.names(OBJECTS))
-        for name in (name for file in files for name in file.parts):
-            if name not in existing:
-                raise CorruptData(f"object {name} of snapshot {self.fingerprint} is missing: run `nodetool verify`")
+        async def read_through(file: ArchivedFile) -> None:
+            try:
+                await blocking(world, sum, map(len, interruptible(self.read(file))))
+            except CorruptData as error:
+                self.damage.files[file] = str(error)
+            job.done += file.size
+
+        job.begin_phase("verifying the backup", sum(file.size for file in files), "bytes")
+        await for_each(files, read_through)
+
+    def _check_sizes(self, files: list[ArchivedFile]) -> None:
+        listing = ObjectListing(self._repository)
+        self.damage.files.update((file, problem) for file in files if (problem := listing.problem(file)))
 
     def read(self, file: ArchivedFile) -> Iterator[bytes]:
-        return map(self._repository.get_object, file.parts)
+        for name in file.parts:
+            try:
+                yield self._repository.get_object(name)
+            except CorruptData:
+                self._repository.mark_corrupt_if_writable([name])
+                raise

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Collection, Hashable
 
 from iotdb_cluster.cluster.backup.archive import ArchivedFile, ArchivedShard
-from iotdb_cluster.cluster.backup.repository.layout import BackupSnapshot, Repository
+from iotdb_cluster.cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage import FileInfo
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
@@ -30,6 +30,7 @@ class BaseSnapshot:
         self.next_sequence = snapshots[-1].sequence + 1 if snapshots else 1
         self.last_loss = last_loss
         self.root_objects: list[str] = []
+        self.archived_count = 0  # objects of the repository in a storage class that cannot be read at once
         self._shards: dict[Hashable, ArchivedShard] = {}
         self._files: dict[Hashable, ArchivedFile] = {}
         self._similar: dict[tuple[int, int], ArchivedFile] = {}
@@ -38,7 +39,9 @@ class BaseSnapshot:
             self._load(repository, base, base.id in ancestors and base.last_loss == last_loss)
 
     def _load(self, repository: Repository, base: BackupSnapshot, is_same_history: bool) -> None:
-        self.root_objects, usable = base.root_objects, repository.usable_objects()
+        listing = ObjectListing(repository)
+        self.root_objects = base.root_objects
+        self.archived_count = listing.archived_count
         for index_file in base.indexes:
             try:
                 index = repository.index([index_file])
@@ -48,7 +51,7 @@ class BaseSnapshot:
                 continue
             self._similar.update(((file.size, file.crc32c), file) for file in index.files())
             for shard in index.shards if is_same_history else ():
-                if all(name in usable for file in shard.files.values() for name in file.parts):
+                if all(map(listing.is_usable, shard.files.values())):
                     self._shards[_shard_version(shard)] = shard
                     self._files.update((_file_version(shard, info), shard.files[info.path]) for info in shard.infos())
 

@@ -9,6 +9,7 @@ from crc32c import crc32c
 from iotdb_cluster.cluster.backup.capture import read_piece
 from iotdb_cluster.cluster.backup.repository.layout import Repository
 from iotdb_cluster.cluster.backup.repository.locks import check_lock
+from iotdb_cluster.cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.backup.workers import TRANSFERS_MAX, blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -44,7 +45,7 @@ class Uploader:
             if (repository := self._repositories.get(request.lock)) is None:
                 world = self._node.world
                 try:
-                    repository = await blocking(world, Repository, world, request.location)
+                    repository = await blocking(world, Repository, world, request.location, RetryPolicy())
                     await blocking(world, check_lock, repository, request.lock)
                 except CallerError as error:
                     text = f"node {self._node.id}: {error.message} (all nodes must use the same S3 endpoint)"

@@ -8,10 +8,10 @@ import msgspec
 from crc32c import crc32c
 from msgspec import structs
 
-from iotdb_cluster.cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, manifest_paths
+from iotdb_cluster.cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, index_shard, manifest_paths
 from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, read_piece
 from iotdb_cluster.cluster.backup.jobs import Job
-from iotdb_cluster.cluster.backup.repository.layout import PENDING, SNAPSHOTS, BackupSnapshot, Repository
+from iotdb_cluster.cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository
 from iotdb_cluster.cluster.backup.repository.locks import check_lock
 from iotdb_cluster.cluster.backup.repository.reuse import BaseSnapshot
 from iotdb_cluster.cluster.backup.repository.stores import is_shared
@@ -40,9 +40,9 @@ class _GroupUpload:
     def __init__(self, capture: Capture, copy: PinnedCopy, manifests: dict[str, bytes], base: BaseSnapshot) -> None:
         self.copy = copy
         self.stored: dict[ArchivedFile, ArchivedFile] = {}  # by pinned file
-        pinned = index_group(copy.files(), manifests).only(
-            database.id for database in capture.meta.databases(hidden=True)
-        )
+        files = copy.files()
+        shards = [index_shard(files, path, manifest) for path, manifest in manifests.items()]
+        pinned = index_group(files, shards).only(database.id for database in capture.meta.databases(hidden=True))
         self._unchanged, self._changed = [], ArchiveIndex(pinned.schemas)
         for shard in pinned.shards:
             if same_shard := base.same_shard(shard):
@@ -84,6 +84,10 @@ class SnapshotWriter:
         ancestors = {backup.snapshot for backup in state.backups.completed}
         base = await blocking(node.world, BaseSnapshot, repository, cluster_id_of(state), ancestors, _last_loss(state))
         return cls(node, repository, lock, base, job)
+
+    @property
+    def archived_count(self) -> int:
+        return self._base.archived_count
 
     async def write(self, capture: Capture) -> CompletedBackup:
         world, repository, base = self._node.world, self._repository, self._base
@@ -157,5 +161,6 @@ class SnapshotWriter:
         try:
             check_lock(self._repository, self._lock)
             self._repository.put_snapshot(SNAPSHOTS, snapshot)
+            self._repository.put_snapshot(SPARES, snapshot)
         finally:
             self._repository.store.delete(PENDING, snapshot.id)

@@ -20,7 +20,7 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> dict[str, Any
     archive, databases = data.archive, data.archive.meta.databases(hidden=True)
     node.meta.state.check_restorable(archive.fingerprint)  # before a large backup is read
     await data.prepare(databases)
-    metadata = MetadataRestore(node, archive.meta)
+    metadata = MetadataRestore(node, archive.meta, data.incomplete_paths, without_ttl=data.options.without_ttl)
     await metadata.begin(archive.fingerprint)
     for database in databases:
         await metadata.create_database(database.path)
@@ -31,4 +31,4 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> dict[str, Any
     if differences:
         raise content_differs(differences[:DIFFERENCES_SHOWN_MAX])
     await metadata.finish()
-    return await data.summary() | metadata.counts()
+    return await data.summary() | metadata.summary()

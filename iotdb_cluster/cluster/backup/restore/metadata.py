@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from typing import Any
 
+import msgspec
+from msgspec import structs
+
+from iotdb_cluster.cluster.backup.restore.salvage import stop_if_source_is_incomplete
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
+from iotdb_cluster.meta.table_catalog import TableCatalog
 
 COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
@@ -29,11 +34,25 @@ _COUNTED = {
 
 
 class MetadataRestore:
-    """One attempt to restore the meta state of a backup."""
+    """One attempt to restore the meta state of a backup. `incomplete_paths` are the databases that lack data."""
 
-    def __init__(self, node: NodeContext, backup: MetaState) -> None:
+    def __init__(
+        self, node: NodeContext, backup: MetaState, incomplete_paths: Collection[str], *, without_ttl: bool
+    ) -> None:
         self._meta = node.meta
+        self._backup = backup
         self._items = backup.export()
+        databases = backup.tables.databases()
+        tables = [stop_if_source_is_incomplete(backup, table, incomplete_paths) for table in backup.tables.all_tables()]
+        self._stopped_views = [
+            table.full_name for table in tables if table != backup.tables.get(table.database, table.name)
+        ]
+        if without_ttl:
+            databases = [structs.replace(database, ttl_ms=None) for database in databases]
+            tables = [structs.replace(table, ttl_ms=None) for table in tables]
+            self._items["TTL rule"] = {}
+            self._items["database"] = {path: item | {"ttl_ms": None} for path, item in self._items["database"].items()}
+        self._items |= portable.export_tables(TableCatalog.load(*msgspec.to_builtins([databases, tables])))
         self._deadline = partial(node.deadline, COMMAND_MS)
         self._attempt = 0
 
@@ -67,7 +86,8 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
-        foreign = [path for path, _ in target.ttl_rules if path not in self._items["TTL rule"]]
+        known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
+        foreign = [path for path, _ in target.ttl_rules if path not in known]
         if foreign:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR,
@@ -95,9 +115,13 @@ class MetadataRestore:
         await self._meta.propose(partial(commands.finish_restore, attempt=self._attempt), self._deadline())
         await self._meta.settle(self._deadline())
 
-    def counts(self) -> dict[str, int]:
-        """Return the number of restored items by kind, for the summary."""
-        return {key: len(self._items[section]) for key, section in _COUNTED.items()}
+    def summary(self) -> dict[str, Any]:
+        """Return the number of restored items by kind, and the materialized views that a salvage has stopped."""
+        return {
+            **{key: len(self._items[section]) for key, section in _COUNTED.items()},
+            "databases": len(self._backup.databases()) + len(self._items["table database"]),
+            "stopped_views": self._stopped_views,
+        }
 
 
 def _batches(items: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
 from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
-from iotdb_cluster.common.columns import BoolArray, factorize, offsets_of, pick
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, factorize, offsets_of, pick
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.blocks import encoded_bytes
-from iotdb_cluster.data.splitting import nulls_in
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import ShardReader
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, piece_checksum
@@ -20,6 +20,7 @@ from iotdb_cluster.storage.read.device_scan import merge_pieces
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.tables.layout import ROW_MARKER
 
 INSERT_BYTES = 3 * MIB  # below the size of a log entry, so that the writer need not sort and split an insert
 INSERT_DEVICES_MAX = 10_000  # the writer resolves the devices of a tablet without yielding the event loop
@@ -27,23 +28,51 @@ SMALL_PIECE_BYTES = MIB // 8
 TypedSeries: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
 
 
+@dataclass(slots=True)
+class RestoredCounts:
+    """The amount of restored data. `expired` counts the rows of a table, or else the points, past their TTL."""
+
+    points: int = 0
+    rows: int = 0
+    expired: int = 0
+
+    def add(self, other: RestoredCounts) -> None:
+        self.points += other.points
+        self.rows += other.rows
+        self.expired += other.expired
+
+
 class RowReader:
     """Reads points for the database at `path`, and adds up their number and checksum. Runs on a worker.
 
     Series that have points but are not in `schema` were created or deleted during the backup, and go to `left_out`.
+    `fields` are the measurements of a table's fields, or None for the tree. `valid_from` returns the oldest unexpired
+    timestamp of a device in the backup; it is None if no TTL applies.
     """
 
-    def __init__(self, schema: SchemaTree, path: str, left_out: set[TypedSeries]) -> None:
+    def __init__(
+        self,
+        schema: SchemaTree,
+        path: str,
+        left_out: set[TypedSeries],
+        fields: Collection[str] | None,
+        valid_from: Callable[[str], int] | None,
+    ) -> None:
         self._schema = schema
         self._path = path
         self._left_out = left_out
-        self.points = self.checksum = 0
+        self._fields = fields
+        self._valid_from = valid_from
+        self.counts = RestoredCounts()
+        self.checksum = 0
 
-    def inserts(self, readers: Sequence[ShardReader]) -> Iterator[list[Tablet]]:
-        """Yield the tablets of each insert, for shards with disjoint time ranges."""
+    def inserts(self, readers: Sequence[ShardReader], gaps: Sequence[tuple[int, int]]) -> Iterator[list[Tablet]]:
+        """Yield the tablets of each insert, for shards with disjoint time ranges.
+
+        Rows in the inclusive time ranges `gaps` are skipped: a lost file may have overwritten or completed them.
+        """
         batch, batch_bytes = list[Tablet](), 0
-        for tablet in self._tablets(Inventory(readers)):
-            self.points += len(tablet) * len(tablet.columns) - nulls_in(tablet)
+        for tablet in self._tablets(Inventory(readers), gaps):
             size = encoded_bytes(tablet)
             if batch and batch_bytes + size > INSERT_BYTES:
                 yield batch
@@ -53,14 +82,29 @@ class RowReader:
         if batch:
             yield batch
 
-    def _tablets(self, inventory: Inventory) -> Iterator[Tablet]:
+    def _tablets(self, inventory: Inventory, gaps: Sequence[tuple[int, int]]) -> Iterator[Tablet]:
         prefix = len(self._schema.database)
         devices = [self._path + name[prefix:] for name in inventory.names]
+        cutoffs = None if self._valid_from is None else np.fromiter(map(self._valid_from, inventory.names), np.int64)
         for group in inventory.groups():
-            for piece in _combine(inventory.scan(group)):
+            for piece in _combine(_outside(inventory.scan(group), gaps)):
                 for keys, part in self._declared_parts(inventory.names, group.keys, piece):
                     self.checksum = (self.checksum + piece_checksum(devices, keys, part)) % CHECKSUM_MODULUS
+                    self._count(keys, part, cutoffs)
                     yield from _split(devices, keys, part)
+
+    def _count(self, keys: Sequence[SeriesKey], piece: ScanPiece, cutoffs: Int64Array | None) -> None:
+        is_expired = None if cutoffs is None else piece.times < cutoffs[piece.positions].repeat(piece.counts)
+        for (name, _), column in zip(keys, piece.columns, strict=True):
+            valid = None if column is None else column.valid
+            count = len(piece.times) if valid is None else int(np.count_nonzero(valid))
+            is_row_marker = self._fields is not None and name == ROW_MARKER
+            if is_row_marker:
+                self.counts.rows += count
+            elif self._fields is None or name in self._fields:
+                self.counts.points += count
+            if is_expired is not None and (is_row_marker or self._fields is None):
+                self.counts.expired += int(np.count_nonzero(is_expired if valid is None else is_expired & valid))
 
     def _declared_parts(
         self, devices: Sequence[str], keys: Sequence[SeriesKey], piece: ScanPiece
@@ -89,6 +133,15 @@ class RowReader:
                     yield [keys[index] for index in indexes], part
 
 
+def _outside(pieces: Iterator[ScanPiece], gaps: Sequence[tuple[int, int]]) -> Iterator[ScanPiece]:
+    """Yield the rows that lie in none of the inclusive time ranges."""
+    for piece in pieces:
+        if not gaps:
+            yield piece
+        elif (kept := np.logical_and.reduce([(piece.times < low) | (piece.times > high) for low, high in gaps])).any():
+            yield _keep_rows(piece, piece.columns, kept)
+
+
 def _combine(pieces: Iterator[ScanPiece]) -> Iterator[ScanPiece]:
     """Concatenate the small pieces of a scan, which has one for each device with row groups."""
     small, size = list[ScanPiece](), 0
@@ -110,13 +163,16 @@ def _select(piece: ScanPiece, devices: BoolArray, indexes: Sequence[int]) -> Sca
     kept = devices.repeat(piece.counts)
     if all(column.valid is not None for column in columns):
         kept &= np.logical_or.reduce([column.mask() for column in columns])
+    return _keep_rows(piece, columns, kept)
+
+
+def _keep_rows(piece: ScanPiece, columns: Sequence[Column | None], kept: BoolArray) -> ScanPiece:
     if kept.all():
         return ScanPiece(piece.positions, piece.counts, piece.times, [*columns], 0)
     rows = np.flatnonzero(kept)
     counts = np.diff(rows.searchsorted(offsets_of(piece.counts)))
-    return ScanPiece(
-        piece.positions[counts > 0], counts[counts > 0], piece.times[rows], [column[rows] for column in columns], 0
-    )
+    columns = [None if column is None else column[rows] for column in columns]
+    return ScanPiece(piece.positions[counts > 0], counts[counts > 0], piece.times[rows], columns, 0)
 
 
 def _split(devices: Sequence[str], keys: Sequence[SeriesKey], piece: ScanPiece) -> Iterator[Tablet]:

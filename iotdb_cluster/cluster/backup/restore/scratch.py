@@ -9,7 +9,7 @@ from contextlib import ExitStack, asynccontextmanager, closing
 from iotdb_cluster.cluster.backup.archive import Archive, ArchivedFile, ArchivedShard
 from iotdb_cluster.cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem
@@ -47,15 +47,22 @@ def readable_together(shards: Iterable[ArchivedShard]) -> list[list[ArchivedShar
 async def open_shards(
     node: NodeContext, archive: Archive, shards: Sequence[ArchivedShard]
 ) -> AsyncIterator[list[ShardReader]]:
-    """Yield readers of a batch from `readable_together`, and delete its files afterwards."""
+    """Yield readers of a batch from `readable_together`, and delete its files afterwards.
+
+    An unreadable file is added to the archive's `damage` before CorruptData is raised.
+    """
     world, first = node.world, shards[0].id
     directory = f"{scratch_directory(node)}/{first.database_id}.{first.shard_key}"
     files = {info.path: shard.files[info.path] for shard in shards for info in shard.infos()}
 
     async def download(path: str) -> None:
         pieces, offset = archive.read(files[path]), 0
-        while size := await blocking(world, _write_next, world.files, f"{directory}/{path}", offset, pieces):
-            offset += size
+        try:
+            while size := await blocking(world, _write_next, world.files, f"{directory}/{path}", offset, pieces):
+                offset += size
+        except CorruptData as error:
+            archive.damage.files[files[path]] = str(error)
+            raise
 
     try:
         await blocking(world, _prepare, node, directory, shards, sum(file.size for file in files.values()))

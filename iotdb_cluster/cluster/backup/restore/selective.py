@@ -10,6 +10,7 @@ from msgspec import structs
 from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.cluster.backup.restore.data import DataRestore
 from iotdb_cluster.cluster.backup.restore.metadata import COMMAND_MS
+from iotdb_cluster.cluster.backup.restore.salvage import stop_if_source_is_incomplete
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
@@ -22,12 +23,11 @@ NAMES_SHOWN_MAX = 20
 
 
 class RestoreSelection(NamedTuple):
-    """The options `--database`, `--table`, `--as` and `--without-ttl`."""
+    """The options `--database`, `--table` and `--as`."""
 
     database: str
     table: str
     new_database: str
-    without_ttl: bool
 
     def incomplete(self, state: MetaState) -> list[PartialRestore]:
         """Return the cluster's incomplete restores of this database or table."""
@@ -120,14 +120,15 @@ class SelectiveRestore:
         if name and not tables:
             raise self._selection.not_found(self._backup)
         database = source if target == source.name else Database(target, source.ttl_ms)
-        if self._selection.without_ttl:
+        if self._data.options.without_ttl:
             database = structs.replace(database, ttl_ms=None)
             tables = [structs.replace(table, ttl_ms=None) for table in tables]
         self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
         for table, storage in zip(tables, storages, strict=True):
-            staged = await _propose(self._node, commands.stage_table, self._attempt, self._with_valid_owner(table))
+            definition = stop_if_source_is_incomplete(self._backup, table, self._data.incomplete_paths)
+            staged = await _propose(self._node, commands.stage_table, self._attempt, self._with_valid_owner(definition))
             if storage is not None:
                 await self._data.restore(storage, staged["path"], self._check_attempt)
         await _propose(self._node, commands.publish_tables, self._attempt, database)
@@ -166,7 +167,7 @@ class SelectiveRestore:
             return {path + old.removeprefix(source.path): by_path[old] for old in inside}
 
         ttl_ms, rules = None, {}
-        if not self._selection.without_ttl:
+        if not self._data.options.without_ttl:
             rules, ttl_ms = relocate(dict(backup.ttl_rules)), backup.effective_ttl(source.ttl_ms)
             if ttl_ms is None and path not in rules:  # it may have inherited one
                 ttl_ms = backup.ttl_rules.of(source.path, source.path, None)

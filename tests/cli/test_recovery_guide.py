@@ -1,0 +1,36 @@
+"""Runs the commands of docs/recovery.md in order, with separate ports and data."""
+
+import re
+from contextlib import closing
+
+import pytest
+
+from tests.support.guides import GuideShell
+from tests.support.processes import free_offset
+
+pytestmark = pytest.mark.slow(seconds=15)
+
+
+@pytest.fixture(scope="module")
+def outputs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """The output of the page's commands, by section."""
+    with closing(GuideShell(tmp_path_factory.mktemp("recovery"), free_offset())) as shell:
+        return shell.run_page("recovery.md")
+
+
+def test_the_first_backup_says_that_it_created_the_repository(outputs: dict[str, str]) -> None:
+    assert "created a new repository in" in outputs["# Recovery"]
+    assert "created" not in outputs["A damaged backup"]
+
+
+def test_a_damaged_backup_is_salvaged_and_repaired(outputs: dict[str, str]) -> None:
+    output = outputs["A damaged backup"]
+    missing = re.findall(r"^missing: (grid.meters: rows from 2025-01-\S+Z to 2025-01-\S+Z)", output, re.MULTILINE)
+    assert len(missing) == 2
+    assert missing[0] == missing[1]
+    assert re.search(r"restored rescued.meters, 1 series, [12] table rows, .* matches the backup: NO", output)
+    assert output.endswith("all intact\n")
+
+
+def test_a_lost_cluster_is_restored(outputs: dict[str, str]) -> None:
+    assert re.search(r"restored \d databases, .* matches the backup: yes", outputs["A lost cluster"])
