@@ -12,6 +12,7 @@ import http.client
 import itertools
 import json
 import random
+import re
 import statistics
 import sys
 import tempfile
@@ -99,7 +100,7 @@ def led_groups(lab: Lab, node: int) -> set[int]:
         lines = NodeClient(lab, node).request("/metrics").splitlines()
     except FAILURES:
         return set()
-    return {int(line.split('"')[1]) for line in lines if line.startswith("iotdb_raft_leader{") and line.endswith(" 1")}
+    return {int(line.split('"')[1]) for line in lines if re.fullmatch(r"iotdb_raft_leader{.*} 1(\.0)?", line)}
 
 
 def wait_for_meta_leader(lab: Lab) -> int:
