@@ -45,7 +45,7 @@ class Maintenance:
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         links = self.links = Links(node)
-        vitals = Vitals(node, links)
+        vitals = Vitals(node, links, checkpointer.disk_work.stalled_ms)
         bandwidth = self.bandwidth = Bandwidth(node)
         gossip = self.gossip = Gossip(
             node,

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from iotdb_cluster.cluster.log import CompactRecord
+from iotdb_cluster.cluster.maintenance.disk_work import DiskWork
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext, wait_until_current
 from iotdb_cluster.cluster.serving import PointServing
@@ -90,6 +91,7 @@ class Checkpointer:
         self._log_bytes_written = 0  # the log's counter at `_log_grew_ms`
         self._log_grew_ms = node.world.clock.monotonic_ms()
         self._flushing = 0  # number of running flush jobs
+        self.disk_work = DiskWork(node.world)
         self.flushes = Durations()
         self.flushed_bytes = 0  # total memory freed by flushes
         self._released_bytes = 0  # `flushed_bytes` when memory was last returned to the system
@@ -141,7 +143,7 @@ class Checkpointer:
             if group_id not in self._node.machines:
                 return
             try:
-                await self._node.world.workers.run(self._node.machines[group_id].data.store.collect_garbage)
+                await self.disk_work.run(self._node.machines[group_id].data.store.collect_garbage)
             except SystemFault as error:
                 if not disk_is_full(error):
                     raise
@@ -286,7 +288,7 @@ class Checkpointer:
             self._meta.checkpoint_requested = False
             snapshot = self._meta.snapshot()
             try:
-                await self._node.world.workers.run(self._meta.write_checkpoint, snapshot)
+                await self.disk_work.run(self._meta.write_checkpoint, snapshot)
             except OSError as error:
                 if not disk_is_full(error):
                     raise
@@ -344,15 +346,15 @@ class Checkpointer:
         checkpoint = data.freeze()
         await self._flush(checkpoint.jobs)  # comes first, so that cancellation leaves no sealed memtable without a job
         if data.store.corrupt and not machine.is_only_voter:
-            await self._node.world.workers.run(data.store.persist_corruption)
+            await self.disk_work.run(data.store.persist_corruption)
         elif data.store.corrupt:  # newer writes to the corrupt shards are only in the log, which must keep them
             return
         if is_repairing:  # the same holds for a shard of which a copy was being fetched when this checkpoint began
             return
-        await self._node.world.workers.run(data.publisher(checkpoint))
+        await self.disk_work.run(data.publisher(checkpoint))
         if machine.data is data:  # otherwise a received snapshot has replaced the replica
             machine.checkpointed = (checkpoint.index, members) if members_known else None
-        await self._node.world.workers.run(data.store.collect_garbage)
+        await self.disk_work.run(data.store.collect_garbage)
 
     async def _flush(self, jobs: list[AnyFlushJob]) -> None:
         """Run flush jobs. Small ones run concurrently, because they mostly wait for the disk to sync.
@@ -375,7 +377,7 @@ class Checkpointer:
         began_ms, size = self._node.world.clock.monotonic_ms(), job.bytes
         self._flushing += 1
         try:
-            await self._node.world.workers.run(job.run)
+            await self.disk_work.run(job.run)
         finally:
             self._flushing -= 1
             job.finish()

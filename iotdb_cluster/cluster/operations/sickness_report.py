@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.replicas import SLOW_MARGIN_MS, Cause, Health, NodeCo
 PROBLEM_MS = 100  # a shorter delay is reported as advice
 ROUND_TRIP_MS_MAX = 400  # the default settings are tested up to this
 _REMEDIES = {
-    Cause.DISK: "check the disk of its wal_dir, and what else uses it",
+    Cause.DISK: "check the disks of its log and data directories, and what else uses them",
     Cause.CPU: "check its machine for CPU limits, swapping and other busy programs",
     Cause.NETWORK: "check its network interface and route for delay and packet loss",
     Cause.LINK: "check the route and the firewall between the two, in both directions",

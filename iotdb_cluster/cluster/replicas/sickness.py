@@ -114,10 +114,11 @@ def _link_symptoms(
 def _disk_symptoms(vitals: Mapping[int, NodeVitals], majority: int) -> list[Symptom]:
     if len(vitals) < majority:
         return []
-    usual_ms = sorted(row.sync_ms for row in vitals.values())[majority - 1]
+    durations_ms = {node: max(row.sync_ms, row.data_stall_ms) for node, row in vitals.items()}
+    usual_ms = sorted(durations_ms.values())[majority - 1]
     # A late event loop is also late to notice that a sync has ended.
     return [
-        Symptom(node, Cause.DISK, row.sync_ms, usual_ms)
-        for node, row in vitals.items()
-        if is_slow(row.sync_ms, max(usual_ms, row.lag_ms))
+        Symptom(node, Cause.DISK, duration_ms, usual_ms)
+        for node, duration_ms in durations_ms.items()
+        if is_slow(duration_ms, max(usual_ms, vitals[node].lag_ms))
     ]

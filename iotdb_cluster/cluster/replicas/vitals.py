@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import Links, RecentDelays
@@ -16,9 +17,10 @@ PROBE_MS_MAX = 30_000  # ... and twice as long after each test that was slow too
 
 
 class Vitals:
-    """The measurements of this node."""
+    """The measurements of this node. `data_stall_ms()` returns for how long its flushes have been stalled."""
 
-    def __init__(self, node: NodeContext, links: Links) -> None:
+    def __init__(self, node: NodeContext, links: Links, data_stall_ms: Callable[[], float]) -> None:
+        self._data_stall_ms = data_stall_ms
         self._node = node
         self._links = links
         self._lags = RecentDelays()
@@ -34,6 +36,7 @@ class Vitals:
             round(self._lags.high_ms),
             {peer: round(ms) for peer, ms in round_trips_ms.items() if ms >= REPORTED_MS_MIN},
             sorted(cut),
+            round(self._data_stall_ms()),
         )
 
     async def run(self) -> None:

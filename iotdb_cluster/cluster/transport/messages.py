@@ -398,13 +398,14 @@ class ClientLoad(PeerMessage, frozen=True):
 class NodeVitals(PeerMessage, frozen=True, omit_defaults=True):
     """The speed of a node: its log's sync latency, its event loop's lag, and its round-trip time to each peer.
 
-    Fast links are omitted. `cut` lists the peers that it cannot reach.
+    Fast links are omitted. `cut` lists the peers that it cannot reach. `data_stall_ms` is 0 unless its flushes hang.
     """
 
     sync_ms: int = 0
     lag_ms: int = 0
     round_trips_ms: Mapping[int, int] = {}
     cut: Sequence[int] = ()
+    data_stall_ms: int = 0
 
 
 class GossipUpdate(PeerMessage, frozen=True, omit_defaults=True):

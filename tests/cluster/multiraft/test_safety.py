@@ -196,6 +196,25 @@ def test_no_vote_is_requested_before_the_candidates_state_is_on_disk(transfer: b
     run_virtual(main)
 
 
+def test_a_hung_disk_does_not_let_the_log_queue_grow_without_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.cluster.multiraft.driver.LOG_QUEUE_MAX", 20)
+
+    async def main() -> None:
+        cluster, leader = await start_cluster(13)
+        follower = next(node for node in cluster.groups if node != leader)
+        log = cluster.logs[follower]
+        log._workers.work_ms = (20_000, 20_000)  # type: ignore[union-attr]
+        await asyncio.gather(*cluster.drivers[leader].propose(cluster.groups[leader], [b"stuck"]))
+        await asyncio.sleep(15)
+        assert 20 <= len(log.queue) <= 22
+        log._workers.work_ms = (1, 1)  # type: ignore[union-attr]
+        await cluster.settle()
+        assert cluster.machines[follower].applied == [b"stuck"]
+        await cluster.close()
+
+    run_virtual(main)
+
+
 def test_a_vote_outlives_the_process() -> None:
     """A replica's vote survives a restart, even if the commit index stored with the vote is behind."""
 

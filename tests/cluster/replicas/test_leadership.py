@@ -131,6 +131,30 @@ def test_leadership_is_not_transferred_during_an_apply_backlog_or_a_slot_move(se
     run_virtual(main)
 
 
+def test_header_that_keeps_losing_its_group_waits_longer_each_time() -> None:
+    async def main() -> None:
+        cluster = RaftCluster(1)
+        balancers = Balancers(cluster)
+        await cluster.start()
+        for node in (1, 2, 3):
+            balancers.watch(node)
+        loop, waits_s = asyncio.get_running_loop(), []
+        for _ in range(4):
+            began = loop.time()
+            while balancers.leaders() != {7: 1}:  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
+            waits_s.append(loop.time() - began)
+            await asyncio.sleep(2)
+            cluster.isolate(1)
+            await asyncio.sleep(3)
+            cluster.heal()
+        assert waits_s[1] < 1.5 * STEADY_S < waits_s[2] < 3 * STEADY_S < waits_s[3]
+        await balancers.end()
+        await cluster.close()
+
+    run_virtual(main, debug=False)
+
+
 def test_leader_with_a_full_disk_prefers_a_successor_without_apply_backlog() -> None:
     async def main() -> None:
         for behind in ({(2, 7)}, {(3, 7)}, {(2, 7), (3, 7)}):

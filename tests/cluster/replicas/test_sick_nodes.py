@@ -61,7 +61,7 @@ class Observed(Trial):
         self.run(use_all(), duration_ms + 2 * TIMEOUT_MS)
         return latencies_ms
 
-    def delay(self, round_trip_ms: float, is_affected: Callable[[int, int], bool] = lambda *_: True) -> None:
+    def delay(self, round_trip_ms: float, is_affected: Callable[[int, int], bool]) -> None:
         for source, target in permutations(self.numbers, 2):
             if is_affected(source, target):
                 self.simulation.network.slow_link(node_name(source), node_name(target), (round_trip_ms / 2,) * 2)
@@ -148,6 +148,16 @@ def test_both_ends_of_a_broken_link_serve_clients(nodes: int, replication: int) 
         trial.verify()
 
 
+def test_leadership_leaves_a_node_whose_data_disk_hangs_although_its_log_works() -> None:
+    with Observed(4, memtable_flush_bytes=1) as trial:
+        syncs = trial.simulation.nodes["node1"].syncs
+        syncs.directories = "data"
+        syncs.stall()
+        trial.latencies_ms([2], 25_000)
+        assert not trial.nodes[1].leading()
+        assert trial.sick_labels(2) == [("1", "disk", "")]
+
+
 def test_leadership_returns_later_after_each_relapse() -> None:
     with Observed(1) as trial:
         absences_ms = []
@@ -170,7 +180,7 @@ def test_a_cluster_that_is_slow_everywhere_works_and_keeps_its_leaders(
 ) -> None:
     with Observed(2, nodes) as trial:
         terms = trial.terms()
-        trial.delay(round_trip_ms)
+        trial.simulation.network.round_trip_ms = round_trip_ms
         for number in trial.numbers if sync_ms else ():
             trial.simulation.set_pace(node_name(number), (0.7 * sync_ms, 1.3 * sync_ms))
         trial.latencies_ms(trial.numbers, 15_000)
@@ -187,9 +197,7 @@ def test_a_cluster_that_is_slow_everywhere_works_and_keeps_its_leaders(
 
 def test_nodes_start_join_and_move_slots_over_a_slow_network() -> None:
     with Observed(3) as trial:
-        trial.numbers.append(4)
-        trial.delay(400)
-        trial.numbers.remove(4)
+        trial.simulation.network.round_trip_ms = 400
         trial.restart_all()
         trial.add(4)
         trial.numbers.append(4)
