@@ -151,6 +151,7 @@ class SlotUsage(NamedTuple):
     shards: int
     bytes: int
     series: int
+    unflushed_shards: int = 0
 
 
 _NO_USAGE = SlotUsage(0, 0, 0)
@@ -448,7 +449,8 @@ class DataGroup:
             if self._state.shards.get(key) is shard:  # not dropped in the meantime
                 total = usage.get(shard.slot, _NO_USAGE)
                 size = total.bytes + self.store.shard_bytes(ShardId(*key))
-                usage[shard.slot] = total._replace(shards=total.shards + 1, bytes=size)
+                unflushed = total.unflushed_shards + bool(self.store.shard_memory(ShardId(*key)))
+                usage[shard.slot] = total._replace(shards=total.shards + 1, bytes=size, unflushed_shards=unflushed)
             if count % SHARDS_PER_TURN == 0:
                 yield
         for database in self._state.databases.values():

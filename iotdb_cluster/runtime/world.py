@@ -41,6 +41,7 @@ from iotdb_cluster.common.limits import (
     MIB,
     PASSWORD_THREADS,
     SHORT_THREADS,
+    SYNC_THREADS,
 )
 from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork, Work
 from iotdb_cluster.runtime.sockets import check_outgoing
@@ -139,6 +140,7 @@ class Pool(Enum):
     FRAGMENT = "fragment"  # the parts of table queries that data groups run in DuckDB
     LOG = "log"  # the durable log's writes, one after another
     BACKUP = "backup"  # I/O of backups and restores, whose storage may stall
+    SYNC = "sync"  # syncs of files that were received from other nodes
     PASSWORD = "password"  # password hashing, which is deliberately slow
 
 
@@ -453,6 +455,7 @@ class RealWorkers:
             Pool.LONG: LONG_THREADS_MAX,
             Pool.UPKEEP: MAINTENANCE_THREADS,
             Pool.BACKUP: BACKUP_THREADS,
+            Pool.SYNC: SYNC_THREADS,
             Pool.PASSWORD: PASSWORD_THREADS,
         }
         self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}

@@ -18,9 +18,9 @@ from iotdb_cluster.simulation.loop import VirtualLoop
 
 # The pools that sync, by the directories that are slow. The log may have a device of its own.
 SYNCING_POOLS: Final = {
-    "all": (Pool.LOG, Pool.UPKEEP, Pool.BACKUP),
+    "all": (Pool.LOG, Pool.UPKEEP, Pool.SYNC, Pool.BACKUP),
     "log": (Pool.LOG,),
-    "data": (Pool.UPKEEP, Pool.BACKUP),
+    "data": (Pool.UPKEEP, Pool.SYNC, Pool.BACKUP),
 }
 STARTED_SHARE: Final = 0.75  # fraction of the waiting jobs that have reached their sync when the node crashes
 

@@ -271,7 +271,7 @@ class Store:
     ) -> None:
         """Take over a shard that a slot move has staged, as of the log entry at (epoch, index).
 
-        `MoveStage.finish` has made the directory `staged` durable, with `epoch` in its manifest. This method only
+        `MoveStage` has made the directory `staged` durable, with `epoch` in its manifest. This method only
         renames it, which becomes durable with the shard's next flush; a crash leaves it under one of the two names. If
         `staged` is None or unreadable, the shard is marked as corrupt. A shard that is already here is kept.
         """

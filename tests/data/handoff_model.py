@@ -439,6 +439,8 @@ class History:
                     target.write(f"{directory}/{info.name}", source.read(info.path))
             shards.append(StagedShard(pinned.name, pinned.manifest, epoch))
             pinned.release()
+        for write_manifest in stage.prepare_finish(shards):
+            write_manifest()
         return stage.finish(shards)
 
     def decide(self, move: Move, to: int) -> None:

@@ -134,6 +134,8 @@ def copy_shards(source: Member, source_disk: SimulatedDisk, group: DataGroup, ta
                 assert stage.has_file(pinned.name, info)
         shards.append(StagedShard(pinned.name, pinned.manifest, epoch))
         pinned.release()
+    for write_manifest in stage.prepare_finish(shards):
+        write_manifest()
     checksum = stage.finish(shards)
     assert checksum == checksum_of(shards)
     return checksum

@@ -162,7 +162,10 @@ def test_manifest_and_stage(tmp_path: Path) -> None:
     stage = MoveStage(FILES, f"{tmp_path}/4")
     stage.begin([[0, 1, 2]])
     Path(stage.make_shard_directory("1.0.1"), name).write_bytes(b"chunk")
-    stage.finish([StagedShard("1.0.1", manifest, 9)])
+    shards = [StagedShard("1.0.1", manifest, 9)]
+    (write_manifest,) = stage.prepare_finish(shards)
+    write_manifest()
+    stage.finish(shards)
     check("stage", written(tmp_path))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import chain
 from typing import NamedTuple
 
 from iotdb_cluster.server.ports import port_taken
@@ -40,7 +41,7 @@ def ports_from(key: str, port: int) -> range:
 def free_substitute(key: str, usual: int, reserved: Collection[int]) -> int | None:
     """Return a value for a configuration key whose ports are free and not `reserved`, or None if there is none."""
     start = usual % len(SUBSTITUTE_PORTS)  # clusters with different offsets get different substitutes
-    for candidate in (*SUBSTITUTE_PORTS[start:], *SUBSTITUTE_PORTS[:start]):
+    for candidate in chain(SUBSTITUTE_PORTS[start:], SUBSTITUTE_PORTS[:start]):
         if not any(port in reserved or port_taken(port) for port in ports_from(key, candidate)):
             return candidate
     return None

@@ -16,12 +16,12 @@ from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
-from iotdb_cluster.cluster.transport.messages import DECOMMISSION, SLOTS_HELD, GroupRequest, RemovalNotice
+from iotdb_cluster.cluster.transport.messages import DECOMMISSION, MOVE_LOADS, SLOTS_HELD, GroupRequest, RemovalNotice
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX
+from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX, MOVE_UNFLUSHED_SHARDS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import EntryHeader, encode
-from iotdb_cluster.data.group import SlotUsage
+from iotdb_cluster.data.group import DataGroup, SlotUsage
 from iotdb_cluster.data.moves import Dissolve
 from iotdb_cluster.meta import cluster_view, commands
 from iotdb_cluster.partition.plan import (
@@ -51,14 +51,22 @@ STEP_TIMEOUT_MS = 5_000
 DECOMMISSION_MS = 2_000
 
 
-def next_slot_batch(slots: Sequence[int], usage: Mapping[int, tuple[int, int]]) -> tuple[int, ...]:
-    """Return the slots to move next: many empty ones, and a few others by their (shards, bytes) in `usage`."""
-    empty = [slot for slot in slots if slot not in usage]
+async def _collect_usage(data: DataGroup) -> dict[int, SlotUsage]:
+    slots: dict[int, SlotUsage] = {}
+    for _step in data.collect_usage(slots):
+        await next_turn()
+    return slots
+
+
+def next_slot_batch(slots: Sequence[int], loads: Mapping[int, tuple[int, int, int]]) -> tuple[int, ...]:
+    """Return the slots to move next: many empty ones, and others by their (shards, unflushed shards, bytes)."""
+    empty = [slot for slot in slots if slot not in loads]
     batch: list[int] = []
-    shards = size = 0
-    for slot in filter(usage.__contains__, slots):
-        shards, size = shards + usage[slot][0], size + usage[slot][1]
-        if batch and (shards > MOVE_SHARDS_MAX or size > MOVE_BYTES_MAX):
+    totals = [0, 0, 0]
+    limits = (MOVE_SHARDS_MAX, MOVE_UNFLUSHED_SHARDS_MAX, MOVE_BYTES_MAX)
+    for slot in filter(loads.__contains__, slots):
+        totals = [total + amount for total, amount in zip(totals, loads[slot], strict=True)]
+        if batch and any(total > limit for total, limit in zip(totals, limits, strict=True)):
             break
         batch.append(slot)
     return tuple(sorted(empty[:MOVE_EMPTY_SLOTS_MAX] + batch))
@@ -99,6 +107,7 @@ class MembershipController:
         self._failures: dict[str, str] = {}  # by step: why the last attempt failed
         self._planned: tuple[ClusterView, list[Step]] | None = None
         node.calls.serve(SLOTS_HELD, self._serve_slot_usage)
+        node.calls.serve(MOVE_LOADS, self._serve_move_loads)
 
     def wake(self) -> None:
         """Notify the controller that the meta state has changed."""
@@ -189,9 +198,7 @@ class MembershipController:
     # --- slots --------------------------------------------------------------------------------------------------------
 
     async def _begin_move(self, step: MoveSlots) -> None:
-        slots = next_slot_batch(
-            step.slots, {slot: (shards, size) for slot, shards, size, *_ in await self.slot_usage(step.source)}
-        )
+        slots = next_slot_batch(step.slots, await self._move_loads(step.source))
         result = await self._propose(lambda request: commands.begin_move(request, step.source, step.target, slots))
         logger.info(
             "membership: move %s started: %d of %d slots from group %d to group %d",
@@ -209,12 +216,25 @@ class MembershipController:
         """
         return await self._node.send_to_leader(group, SLOTS_HELD, GroupRequest(group), self._deadline())
 
+    async def _move_loads(self, group: int) -> dict[int, tuple[int, int, int]]:
+        """Return (shards, unflushed shards, bytes) for each non-empty slot of a group. Raises CallerError."""
+        if not self._node.meta.state.features.move_loads:  # any shard may be unflushed
+            return {slot: (shards, shards, size) for slot, shards, size, *_ in await self.slot_usage(group)}
+        return await self._node.send_to_leader(group, MOVE_LOADS, GroupRequest(group), self._deadline())
+
     async def _serve_slot_usage(self, request: GroupRequest, _: Deadline) -> list[list[int]]:
-        group = leader_replica(self._node.driver, request.group)
-        data, slots = self._node.machines[group.id].data, dict[int, SlotUsage]()
-        for _step in data.collect_usage(slots):
-            await next_turn()
-        return [[slot, *usage, data.inserted.get(slot, 0)] for slot, usage in sorted(slots.items())]
+        data = self._led_data(request.group)
+        return [
+            [slot, usage.shards, usage.bytes, usage.series, data.inserted.get(slot, 0)]
+            for slot, usage in sorted((await _collect_usage(data)).items())
+        ]
+
+    async def _serve_move_loads(self, request: GroupRequest, _: Deadline) -> dict[int, tuple[int, int, int]]:
+        slots = await _collect_usage(self._led_data(request.group))
+        return {slot: (usage.shards, usage.unflushed_shards, usage.bytes) for slot, usage in slots.items()}
+
+    def _led_data(self, group: int) -> DataGroup:
+        return self._node.machines[leader_replica(self._node.driver, group).id].data
 
     # --- removal of groups and nodes ----------------------------------------------------------------------------------
 

@@ -18,6 +18,8 @@ from iotdb_cluster.common.limits import (
     COPY_PIECES_QUEUED,
     COPY_SLOWDOWN_HIGH,
     COPY_SLOWDOWN_LOW,
+    COPY_SYNCS_IN_FLIGHT,
+    COPY_SYNCS_IN_FLIGHT_BUSY,
     COPY_UNSYNCED_BYTES,
     COPY_UNSYNCED_BYTES_BUSY,
     SNAPSHOT_PIECE_BYTES,
@@ -100,8 +102,13 @@ class Bandwidth:
 
     @property
     def unsynced_bytes_max(self) -> int:
-        """How much of a received file may be unsynced. A large sync delays the log on the same disk."""
+        """How much received data may be unsynced. A large sync delays the log on the same disk."""
         return COPY_UNSYNCED_BYTES_BUSY if self.busy else COPY_UNSYNCED_BYTES
+
+    @property
+    def syncs_max(self) -> int:
+        """How many received files of one transfer may be synced concurrently."""
+        return COPY_SYNCS_IN_FLIGHT_BUSY if self.busy else COPY_SYNCS_IN_FLIGHT
 
     @property
     def piece_timeout_ms(self) -> float:

@@ -1,10 +1,10 @@
 """Sends and receives snapshots of data groups, for members that need entries which the log has dropped.
 
 Raft's snapshot message has only a log position and the members. Before sending it, the leader streams the files: it
-offers a list (path, size, checksum), sends the missing data in pieces of at most 4 MiB with a CRC each, a few at a
-time, and sends a finish request. The member then verifies and syncs every file, and opens a replica from them. Only
-then is the message sent; a member that lacks the files drops it. The driver writes the `InstallRecord` record, which
-makes the staged directory the live one, and the opened replica replaces the old one.
+offers a list (path, size, checksum), sends the missing data in pieces of at most 4 MiB with a CRC each, many small
+ones at a time, and sends a finish request. The member then verifies and syncs every file, and opens a replica from
+them. Only then is the message sent; a member that lacks the files drops it. The driver writes the `InstallRecord`
+record, which makes the staged directory the live one, and the opened replica replaces the old one.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import crc32c
 
@@ -22,10 +23,13 @@ from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
+from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
 from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import (
+    COPY_CALLS_IN_FLIGHT,
+    COPY_FILE_BYTES_MIN,
     SNAPSHOT_BYTES_PER_S_MIN,
     SNAPSHOT_PIECE_BYTES,
     SNAPSHOT_PIECES_IN_FLIGHT,
@@ -41,6 +45,8 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 PIECE_TIMEOUT_MS = 30_000
+QUEUED_PIECE_MS = 1_000  # added to a piece's timeout for each one ahead of it, which the member may have to sync
+PIECES_PER_READ = COPY_CALLS_IN_FLIGHT // 4  # the pieces of small files are read together
 VERIFY_TIMEOUT_MS = 300_000  # timeout of an offer or finish request, which may read all staged files
 RETRY_MS = 1_000  # pause after a failed transfer
 SWEEP_MS = 5_000
@@ -175,41 +181,69 @@ class SnapshotSender:
         return [self._progress[key] for key in sorted(self._progress)]
 
     async def _transfer(self, transfer: _Transfer, copy: GroupCopy, progress: SnapshotProgress) -> None:
-        node, listed = self._node, [(file.path, file.size, file.crc32c) for file in copy.files]
+        listed = [(file.path, file.size, file.crc32c) for file in copy.files]
         offer = messages.SnapshotOffer(**transfer.common_fields(), files=listed)
         response = await self._call(transfer, messages.SNAPSHOT_OFFER, offer, VERIFY_TIMEOUT_MS)
         if not response.wanted:
             return
-        in_flight: deque[asyncio.Task[None]] = deque()
-        try:
-            for file_index, (file, received_bytes) in enumerate(zip(copy.files, response.have, strict=True)):
-                progress.done += received_bytes
-                offset = received_bytes
-                while offset < file.size:
-                    if len(in_flight) >= SNAPSHOT_PIECES_IN_FLIGHT:
-                        await in_flight.popleft()
-                    size = min(SNAPSHOT_PIECE_BYTES, self._bandwidth.piece_bytes, file.size - offset)
-                    await self._bandwidth.sending.wait(size, self._bytes_per_s(transfer))
-                    data, crc = await node.world.workers.run(_read_piece, node.world, file, offset, size)
-                    progress.done += len(data)
-                    progress.sent += len(data)
-                    piece = messages.SnapshotPiece(
-                        **transfer.common_fields(),
-                        file=file_index,
-                        offset=offset,
-                        crc=crc,
-                        buffers=[data],
-                    )
-                    sending = self._call(transfer, messages.SNAPSHOT_PIECE, piece, PIECE_TIMEOUT_MS)
-                    in_flight.append(asyncio.get_running_loop().create_task(sending))
-                    offset += size
-            while in_flight:
-                await in_flight.popleft()
-        finally:
-            await cancel_and_wait(*in_flight)
+        progress.done += sum(response.have)
+        await self._send_pieces(transfer, self._batches(copy.files, response.have), progress)
         # Use the snapshot message's connection to make sure that it is open. Otherwise the message would be lost.
         finish = messages.SnapshotCall(**transfer.common_fields())
         await self._call(transfer, messages.SNAPSHOT_FINISH, finish, VERIFY_TIMEOUT_MS, Channel.DATA)
+
+    @property
+    def _piece_bytes(self) -> int:
+        return min(SNAPSHOT_PIECE_BYTES, self._bandwidth.piece_bytes)
+
+    def _batches(self, files: Sequence[CopiedFile], received_bytes: Sequence[int]) -> Iterator[list[_Piece]]:
+        """Yield the missing pieces in order, in batches that are together no larger than one full piece."""
+        batch: list[_Piece] = []
+        batch_bytes = 0
+        for file_index, (file, start) in enumerate(zip(files, received_bytes, strict=True)):
+            offset = start
+            while offset < file.size:
+                size = min(self._piece_bytes, file.size - offset)
+                if batch and (batch_bytes + size > self._piece_bytes or len(batch) == PIECES_PER_READ):
+                    yield batch
+                    batch = []
+                    batch_bytes = 0
+                batch.append(_Piece(file, file_index, offset, size))
+                batch_bytes += size
+                offset += size
+        if batch:
+            yield batch
+
+    async def _send_pieces(
+        self, transfer: _Transfer, batches: Iterator[list[_Piece]], progress: SnapshotProgress
+    ) -> None:
+        """Send pieces in order. The limit on those in flight is in bytes, so small files need few round trips."""
+        world = self._node.world
+        in_flight: deque[tuple[int, asyncio.Task[None]]] = deque()  # the size and the call of each piece
+        try:
+            for batch in batches:
+                batch_bytes = sum(piece.size for piece in batch)
+                room_bytes = SNAPSHOT_PIECES_IN_FLIGHT * self._piece_bytes - batch_bytes
+                while in_flight and (
+                    len(in_flight) + len(batch) > COPY_CALLS_IN_FLIGHT
+                    or sum(size for size, _ in in_flight) > room_bytes
+                ):
+                    await in_flight.popleft()[1]
+                paced_bytes = max(batch_bytes, len(batch) * COPY_FILE_BYTES_MIN)
+                await self._bandwidth.sending.wait(paced_bytes, self._bytes_per_s(transfer))
+                for piece, (data, crc) in zip(batch, await world.workers.run(_read_pieces, world, batch), strict=True):
+                    request = messages.SnapshotPiece(
+                        **transfer.common_fields(), file=piece.file_index, offset=piece.offset, crc=crc, buffers=[data]
+                    )
+                    timeout_ms = PIECE_TIMEOUT_MS + len(in_flight) * QUEUED_PIECE_MS
+                    call = self._call(transfer, messages.SNAPSHOT_PIECE, request, timeout_ms)
+                    in_flight.append((piece.size, asyncio.get_running_loop().create_task(call)))
+                progress.done += batch_bytes
+                progress.sent += batch_bytes
+            while in_flight:
+                await in_flight.popleft()[1]
+        finally:
+            await cancel_and_wait(*(call for _, call in in_flight))
 
     def _bytes_per_s(self, transfer: _Transfer) -> float:
         """Return a snapshot's current rate limit. One that restores redundancy yields less to clients."""
@@ -259,12 +293,24 @@ def _is_still_leader(group: RaftGroup, message: Message) -> bool:
     return group.leads and group.raw.term == message.term
 
 
-def _read_piece(world: World, file: CopiedFile, offset: int, size: int) -> tuple[bytes, int]:
-    """Return one piece of a snapshot file and its CRC32C. Runs on a worker; raises CorruptData if it is truncated."""
-    data = file.read(world.files, offset, size)
-    if len(data) != size:
-        raise CorruptData(f"{file.source or file.path}: {len(data)} bytes at {offset}, its size is {file.size}")
-    return data, crc32c.crc32c(data)
+class _Piece(NamedTuple):
+    """A byte range of a snapshot file. `file_index` is the file's position in the offer."""
+
+    file: CopiedFile
+    file_index: int
+    offset: int
+    size: int
+
+
+def _read_pieces(world: World, pieces: Sequence[_Piece]) -> list[tuple[bytes, int]]:
+    """Return the bytes and the CRC32C of each piece. Runs on a worker; raises CorruptData if a file is truncated."""
+    contents = []
+    for file, _, offset, size in pieces:
+        data = file.read(world.files, offset, size)
+        if len(data) != size:
+            raise CorruptData(f"{file.source or file.path}: {len(data)} bytes at {offset}, its size is {file.size}")
+        contents.append((data, crc32c.crc32c(data)))
+    return contents
 
 
 # --- receiving --------------------------------------------------------------------------------------------------------
@@ -367,6 +413,8 @@ class SnapshotReceiver:
                 incoming.stage.write(request.file, request.offset, data, self._bandwidth.unsynced_bytes_max)
 
             await self._run_on_worker(incoming, write)
+            if incoming.stage.unsynced_bytes >= self._bandwidth.unsynced_bytes_max:
+                await self._sync(incoming, incoming.stage.file_syncs())
 
     async def _handle_finish(self, request: messages.SnapshotCall, _: Deadline) -> None:
         """Verify and sync the files of a fully received snapshot, and open a replica from them."""
@@ -375,6 +423,7 @@ class SnapshotReceiver:
         async with incoming.lock:
             self._check_current(request, incoming)
             incoming.transfer = 0
+            await self._sync(incoming, [*incoming.stage.file_syncs(), *incoming.stage.directory_syncs()])
 
             def finish() -> DataGroup:
                 directory = incoming.stage.finish(index)
@@ -393,13 +442,12 @@ class SnapshotReceiver:
         incoming.used_ms = self._node.world.clock.monotonic_ms()
 
     async def _run_on_worker(self, incoming: _IncomingSnapshot, work: Callable[[], T]) -> T:
-        """Run `work` on a worker. A disk error or corrupt data aborts the transfer instead of stopping the node."""
-        try:
+        with _aborting_on_fault(incoming):
             return await self._node.world.workers.run(work)
-        except (OSError, SystemFault) as error:
-            incoming.transfer = 0
-            logger.warning("receiving a snapshot in %s failed: %s", incoming.stage.directory, error)
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the snapshot cannot be stored: {error}") from None
+
+    async def _sync(self, incoming: _IncomingSnapshot, jobs: Sequence[Callable[[], None]]) -> None:
+        with _aborting_on_fault(incoming):
+            await run_syncs(self._node.world.workers, jobs, self._bandwidth.syncs_max)
 
     def _discard(self, data: DataGroup) -> None:
         data.close()
@@ -430,6 +478,17 @@ class SnapshotReceiver:
                 incoming.transfer = incoming.index = 0
                 incoming.used_ms = self._node.world.clock.monotonic_ms()
                 await self._node.world.workers.run(incoming.stage.abandon)
+
+
+@contextmanager
+def _aborting_on_fault(incoming: _IncomingSnapshot) -> Iterator[None]:
+    """Make a disk error or corrupt data abort the transfer instead of stopping the node."""
+    try:
+        yield
+    except (OSError, SystemFault) as error:
+        incoming.transfer = 0
+        logger.warning("receiving a snapshot in %s failed: %s", incoming.stage.directory, error)
+        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the snapshot cannot be stored: {error}") from None
 
 
 def _is_restoring(group: RaftGroup) -> bool:

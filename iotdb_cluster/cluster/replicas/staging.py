@@ -10,15 +10,17 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
 from typing import NamedTuple
 
 import crc32c
 
 from iotdb_cluster.common.errors import CorruptData, check
-from iotdb_cluster.common.limits import COPY_UNSYNCED_BYTES, SNAPSHOT_PIECE_BYTES
+from iotdb_cluster.common.limits import COPY_UNSYNCED_BYTES
 from iotdb_cluster.data.checkpoints import newest_index
-from iotdb_cluster.runtime.world import File, FileSystem, make_durable_directories
+from iotdb_cluster.runtime.world import File, FileSystem, file_checksum, make_durable_directories
 
 _PATH = re.compile(r"(?:units/(?:shared|[0-9]+\.-?[0-9]+\.[0-9]+)/)?[0-9a-z-]+(?:\.[a-z]+)?")
 _PART = ".part"
@@ -83,7 +85,8 @@ class SnapshotStage:
     The methods block and may raise OSError. Call them on a worker, one at a time.
 
     Files arrive one after another, each in pieces in order, under a temporary name. Complete files with the right
-    checksum are kept, also for a later snapshot that has the same file.
+    checksum are kept, also for a later snapshot that has the same file. Small files and directories are not synced at
+    once: the caller can run the jobs of `file_syncs` and `directory_syncs` concurrently, and `finish` runs the rest.
     """
 
     def __init__(self, files: FileSystem, base: str) -> None:
@@ -91,7 +94,10 @@ class SnapshotStage:
         self._files = files
         self._base = base
         self._expected: Sequence[SnapshotFile] = ()
-        self._complete: set[SnapshotFile] = set()  # known to be verified and synced
+        self._complete: set[SnapshotFile] = set()  # known to be verified
+        self._unsynced_files: dict[SnapshotFile, None] = {}  # those of `_complete` that are not synced yet
+        self._unsynced_directories: dict[str, None] = {}
+        self.unsynced_bytes = 0  # of the files that were completed since the last call of `file_syncs`
         self._current: SnapshotFile | None = None  # the file that is being received
         self._part: File | None = None
         self._offset = 0
@@ -112,12 +118,20 @@ class SnapshotStage:
         make_durable_directories(self._files, self.directory)
         for path in self._list_files():
             expected_file = by_path.get(path)
-            if expected_file is not None and self._is_complete(expected_file):
+            if expected_file in self._complete:
+                continue
+            if expected_file is not None and self._is_intact(expected_file):
                 self._complete.add(expected_file)
+                self._unsynced_files[expected_file] = None  # the bytes may have come from the page cache only
             elif self._current is None or path != self._current.path + _PART:
                 self._files.remove(f"{self.directory}/{path}")
-        for directory in sorted({posixpath.dirname(file.path) for file in expected} - {""}):
-            make_durable_directories(self._files, f"{self.directory}/{directory}")
+        self._complete &= set(expected)
+        self._unsynced_files = {file: None for file in self._unsynced_files if file in self._complete}
+        shards = sorted({posixpath.dirname(file.path) for file in expected} - {""})
+        directories = ["units", *shards]
+        self._unsynced_directories = dict.fromkeys(directories)
+        for directory in directories:
+            self._files.make_directories(f"{self.directory}/{directory}")
         self._remove_other_shards(expected)
         return [
             file.size if file in self._complete else self._offset if file == self._current else 0 for file in expected
@@ -140,21 +154,9 @@ class SnapshotStage:
             if shard not in needed:
                 self._files.remove_tree(f"{shards}/{shard}")
 
-    def _is_complete(self, expected: SnapshotFile) -> bool:
-        if expected in self._complete:
-            return True
-        file = self._files.open(f"{self.directory}/{expected.path}")
-        try:
-            if file.size() != expected.size:
-                return False
-            crc = 0
-            for offset in range(0, expected.size, SNAPSHOT_PIECE_BYTES):
-                crc = crc32c.crc32c(file.read(offset, SNAPSHOT_PIECE_BYTES), crc)
-            if crc == expected.crc32c:
-                file.sync()  # the bytes may have come from the page cache only
-            return bool(crc == expected.crc32c)
-        finally:
-            file.close()
+    def _is_intact(self, expected: SnapshotFile) -> bool:
+        with closing(self._files.open(f"{self.directory}/{expected.path}")) as file:
+            return _matches(file, expected)
 
     def write(
         self, file_index: int, offset: int, data: bytes | memoryview, unsynced_max: int = COPY_UNSYNCED_BYTES
@@ -177,19 +179,51 @@ class SnapshotStage:
         self._offset += len(data)
         self._crc = crc32c.crc32c(data, self._crc)
         if self._offset == file.size:
-            self._finish_file(file, self._part)
+            if file.size >= unsynced_max:
+                self._part.sync()
+            self._finish_file(file, is_synced=file.size >= unsynced_max)
         elif self._offset // unsynced_max > offset // unsynced_max:
             self._part.sync()
 
-    def _finish_file(self, file: SnapshotFile, part: File) -> None:
+    def _finish_file(self, file: SnapshotFile, is_synced: bool) -> None:
         if self._crc != file.crc32c:
             self._close_part()
             raise CorruptData(f"{file.path}: {file.size} bytes do not match the checksum {file.crc32c}")
-        part.sync()
         self._close_part()
         path = f"{self.directory}/{file.path}"
         self._files.rename(path + _PART, path)
         self._complete.add(file)
+        if not is_synced:
+            self._unsynced_files[file] = None
+            self.unsynced_bytes += file.size
+
+    def file_syncs(self) -> list[Callable[[], None]]:
+        """Return a job for each complete file that is not synced. This does not block."""
+        self.unsynced_bytes = 0
+        return [partial(self._sync_file, file) for file in self._unsynced_files]
+
+    def directory_syncs(self) -> list[Callable[[], None]]:
+        """Return a job for each directory that is not synced, once all files are complete. This does not block."""
+        if len(self._complete) < len(self._expected):
+            return []
+        return [partial(self._sync_directory, directory) for directory in self._unsynced_directories]
+
+    def _sync_file(self, expected: SnapshotFile) -> None:
+        path = f"{self.directory}/{expected.path}"
+        try:
+            with closing(self._files.open(path)) as file:
+                file.sync()
+                if not _matches(file, expected):  # the system can forget a write error while no one has the file open
+                    raise CorruptData(f"{path} has changed since it was received")
+        except (OSError, CorruptData):  # a second sync could succeed without writing anything
+            self._complete.discard(expected)
+            self._files.remove(path)
+            raise
+        del self._unsynced_files[expected]
+
+    def _sync_directory(self, directory: str) -> None:
+        self._files.sync_directory(f"{self.directory}/{directory}")
+        del self._unsynced_directories[directory]
 
     def _close_part(self) -> None:
         if self._part is not None:
@@ -203,8 +237,8 @@ class SnapshotStage:
         if missing or not self._expected:
             raise CorruptData(f"{self.directory}: {len(missing)} files are missing, such as {missing[:3]}")
         check(self._current is None, "%s: a file is not complete", self.directory)
-        for directory in sorted({posixpath.dirname(file.path) for file in self._expected}):
-            self._files.sync_directory(f"{self.directory}/{directory}" if directory else self.directory)
+        for sync in (*self.file_syncs(), *self.directory_syncs()):
+            sync()
         self._files.sync_directory(self.directory)
         target = snapshot_directory(self._base, index)
         if self._files.exists(target):
@@ -218,5 +252,11 @@ class SnapshotStage:
         """Delete everything that is staged."""
         self._close_part()
         self._expected, self._complete = (), set()
+        self._unsynced_files.clear()
         if self._files.exists(self.directory):
             self._files.remove_tree(self.directory)
+
+
+def _matches(file: File, expected: SnapshotFile) -> bool:
+    """Return whether a file has the expected size and checksum."""
+    return file.size() == expected.size and file_checksum(file) == expected.crc32c

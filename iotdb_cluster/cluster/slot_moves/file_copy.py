@@ -20,19 +20,21 @@ from msgspec.structs import replace
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
+from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import COPY_END, COPY_PIECE, EndOfCopy, FileListing, FileRangeRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import (
+    COPY_CALLS_IN_FLIGHT,
+    COPY_FILE_BYTES_MIN,
     COPY_PIECES_IN_FLIGHT,
-    COPY_SYNCS_IN_FLIGHT,
     SNAPSHOT_PIECE_BYTES,
 )
 from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
-from iotdb_cluster.runtime.world import File, World
+from iotdb_cluster.runtime.world import File, Pool, World
 from iotdb_cluster.storage import PinnedShard, ShardId
 
 logger = logging.getLogger("iotdb_cluster.cluster.migration.file_copy")
@@ -156,7 +158,7 @@ class CopyServer:
         file = self._find(request.copy).file(request)
         length = min(request.length, SNAPSHOT_PIECE_BYTES)
         if not request.urgent:
-            await self._bandwidth.sending.wait(length, self._bandwidth.bytes_per_s)
+            await self._bandwidth.sending.wait(max(length, COPY_FILE_BYTES_MIN), self._bandwidth.bytes_per_s)
         verify = self._find(request.copy).verify  # the copy may have been released in the meantime
         try:
             return await self._world.workers.run(self._read, file, request.offset, length)
@@ -196,7 +198,7 @@ class _IncomingFile:
         self._path = path
         self._file: File | None = None
         self._crc = 0
-        self._unsynced = 0
+        self.unsynced_bytes = 0
 
     def write(self, offset: int, data: memoryview, unsynced_max: int) -> None:
         """Write the next received piece of the file.
@@ -208,10 +210,10 @@ class _IncomingFile:
             self._file.truncate(0)
         self._file.write(offset, data)
         self._crc = crc32c.crc32c(data, self._crc)
-        self._unsynced += len(data)
-        if self._unsynced >= unsynced_max:
+        self.unsynced_bytes += len(data)
+        if self.unsynced_bytes >= unsynced_max:
             self._file.sync()
-            self._unsynced = 0
+            self.unsynced_bytes = 0
 
     def finish(self) -> None:
         """Sync the complete file and give it its final name. Raises ChecksumMismatch if it is corrupt."""
@@ -238,7 +240,7 @@ class _Piece(NamedTuple):
 
 
 class FileFetcher:
-    """Fetches files from other nodes, a few pieces at a time, within this node's bandwidth limit."""
+    """Fetches files from other nodes, within this node's bandwidth limit. The data in flight is limited in bytes."""
 
     def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
         self._node = node
@@ -260,36 +262,45 @@ class FileFetcher:
         files are left as `<path>.part`.
         """
         in_flight: deque[tuple[_Piece, asyncio.Task[memoryview]]] = deque()
-        syncs: deque[asyncio.Future[None]] = deque()
+        syncs: deque[tuple[int, asyncio.Future[None]]] = deque()  # the unsynced bytes and the sync of each file
         loop = asyncio.get_running_loop()
         targets = [_IncomingFile(self._node.world, file, path) for file, path in files]
         try:
             for piece in self._pieces(targets, urgent):
-                if len(in_flight) >= COPY_PIECES_IN_FLIGHT // (2 if self._bandwidth.busy else 1):
+                while in_flight and not self._has_room([*(sent for sent, _ in in_flight), piece], urgent):
                     await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
                 if not urgent:
-                    await self._bandwidth.receiving.wait(piece.length, self._bandwidth.bytes_per_s)
+                    await self._bandwidth.receiving.wait(
+                        max(piece.length, COPY_FILE_BYTES_MIN), self._bandwidth.bytes_per_s
+                    )
                 in_flight.append((piece, loop.create_task(self._request_piece(node, copy, piece, urgent))))
             while in_flight:
                 await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
             while syncs:
-                await shielded(syncs[0])
+                await shielded(syncs[0][1])
                 syncs.popleft()
         finally:
             if syncs:  # the workers must not interfere with a later attempt on the same files
-                await asyncio.wait(syncs)
-                for sync in syncs:
+                await asyncio.wait([sync for _, sync in syncs])
+                for _, sync in syncs:
                     sync.exception()  # marks it as retrieved; the caller gets only the first failure
             await cancel_and_wait(*(task for _, task in in_flight))
             for target in targets:
                 target.close()
 
+    def _piece_bytes(self, urgent: bool) -> int:
+        return SNAPSHOT_PIECE_BYTES if urgent else self._bandwidth.piece_bytes
+
+    def _has_room(self, pieces: Sequence[_Piece], urgent: bool) -> bool:
+        """Return whether these pieces may be in flight together."""
+        bytes_max = COPY_PIECES_IN_FLIGHT // (2 if self._bandwidth.busy else 1) * self._piece_bytes(urgent)
+        return len(pieces) <= COPY_CALLS_IN_FLIGHT and sum(piece.length for piece in pieces) <= bytes_max
+
     def _pieces(self, targets: Sequence[_IncomingFile], urgent: bool) -> Iterator[_Piece]:
         for target in targets:
             offset = 0
             while offset < target.listed.size:
-                length_max = SNAPSHOT_PIECE_BYTES if urgent else self._bandwidth.piece_bytes
-                length = min(length_max, target.listed.size - offset)
+                length = min(self._piece_bytes(urgent), target.listed.size - offset)
                 yield _Piece(target, offset, length)
                 offset += length
 
@@ -304,7 +315,7 @@ class FileFetcher:
         piece: _Piece,
         response: asyncio.Task[memoryview],
         on_progress: Callable[[int], None] | None,
-        syncs: deque[asyncio.Future[None]],
+        syncs: deque[tuple[int, asyncio.Future[None]]],
     ) -> None:
         """Wait for a requested piece and write it. After a file's last piece, start syncing the file."""
         _, buffers = unpack(await response)
@@ -315,10 +326,17 @@ class FileFetcher:
         if on_progress is not None:
             on_progress(piece.length)
         if piece.offset + piece.length == piece.target.listed.size:
-            syncs.append(asyncio.ensure_future(self._node.world.workers.run(piece.target.finish)))
-            while len(syncs) > (0 if self._bandwidth.busy else COPY_SYNCS_IN_FLIGHT):
-                await shielded(syncs[0])
+            sync = asyncio.ensure_future(self._node.world.workers.run(piece.target.finish, pool=Pool.SYNC))
+            syncs.append((piece.target.unsynced_bytes, sync))
+            while len(syncs) > self._bandwidth.syncs_max or (
+                sum(size for size, _ in syncs) > self._bandwidth.unsynced_bytes_max
+            ):
+                await shielded(syncs[0][1])
                 syncs.popleft()
+
+    async def run_syncs(self, jobs: Sequence[Callable[[], None]]) -> None:
+        """Run jobs that make fetched files durable, as many at a time as the clients' load allows."""
+        await run_syncs(self._node.world.workers, jobs, self._bandwidth.syncs_max)
 
     async def end(self, node: int, copy: int, mismatch: ChecksumMismatch | None = None) -> None:
         """Notify the source that the copy can be released, and report any file that failed its checksum."""

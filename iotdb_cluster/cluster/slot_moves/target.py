@@ -193,7 +193,8 @@ class MoveTarget:
                 for (name, epoch), manifest in zip(copy.shards, copy.buffers, strict=True)
             ]
             durable = {(shard, file) for shard, file, *_ in staged.files}
-            checksum: int = await self._node.world.workers.run(stage.finish, shards, durable)
+            await self._fetcher.run_syncs(await self._node.world.workers.run(stage.prepare_finish, shards, durable))
+            checksum: int = await self._node.world.workers.run(stage.finish, shards)
             await self._read_ahead(self._node.machines[group_id])
             return checksum
         except ChecksumMismatch as error:

@@ -718,6 +718,10 @@ EXCHANGE_ADDRESSES = PeerMethod("whereabouts", AnnouncedAddresses, AnnouncedAddr
 IS_REACHED = PeerMethod("reach", NodeRequest, bool)
 DECOMMISSION = PeerMethod("exile", RemovalNotice, NoneType)
 SLOTS_HELD = PeerMethod("slots held", GroupRequest, list[list[int]])
+# returns (shards, unflushed shards, bytes) by non-empty slot
+MOVE_LOADS = PeerMethod(
+    "move loads", GroupRequest, dict[int, tuple[int, int, int]], needs=lambda features: features.move_loads
+)
 # returns once the replica has that configuration on disk
 AWAIT_CONFIGURATION = PeerMethod("configured", AwaitConfiguration, NoneType)
 LOG_END = PeerMethod("log end", ReplicaRequest, LogEnd)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from iotdb_cluster.common.errors import CorruptData
@@ -113,23 +114,27 @@ class MoveStage:
                 staged.sync()
         return is_intact
 
-    def finish(self, shards: Sequence[StagedShard], durable: Container[tuple[str, str]] = ()) -> int:
-        """Write the final manifests, durably mark the stage as complete, and return the manifests' checksum.
+    def prepare_finish(
+        self, shards: Sequence[StagedShard], durable: Container[tuple[str, str]] = ()
+    ) -> list[Callable[[], None]]:
+        """Return a job for each shard that durably writes its final manifest. The jobs may run concurrently.
 
         Files that the manifests do not list are removed. `durable` has the (shard name, file name) of files whose
-        content needs no sync. Raises CorruptData if a file has the wrong size, and SystemFault if it is missing.
+        content needs no sync. A job raises CorruptData if a file has the wrong size, and SystemFault if it is missing.
         """
-        checksum = checksum_of(shards)
         keep = {shard.name for shard in shards}
         self._mark_incomplete()
         with disk_faults(self.directory):
             for name in self._files.list(self.directory):
                 if name not in keep and name != NOTE:
                     self._remove(f"{self.directory}/{name}")
-        for shard in shards:
-            self._finish_shard(shard, durable)
+        return [partial(self._finish_shard, shard, durable) for shard in shards]
+
+    def finish(self, shards: Sequence[StagedShard]) -> int:
+        """Durably mark the stage as complete, after all jobs of `prepare_finish`. Return the manifests' checksum."""
+        checksum = checksum_of(shards)
         path = f"{self.directory}/{COMPLETE_MARKER}"
-        head = {"checksum": checksum, "units": sorted(keep)}
+        head = {"checksum": checksum, "units": sorted({shard.name for shard in shards})}
         with disk_faults(self.directory):
             self._files.sync_directory(self.directory)
         replace_atomically(self._files, path, f"{path}.new", pack(head))

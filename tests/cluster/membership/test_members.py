@@ -25,7 +25,7 @@ from iotdb_cluster.cluster.membership.join import (
 )
 from iotdb_cluster.cluster.transport.messages import JoinRequest, MemberList, MoveProgress, NodeInfo
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX
+from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX, MOVE_UNFLUSHED_SHARDS_MAX
 from iotdb_cluster.partition.plan import CreateGroup, Finish, MoveSlots, RemoveNode
 from iotdb_cluster.runtime.world import RealFileSystem, World
 from tests.support.commands import run_nodetool
@@ -187,13 +187,13 @@ async def test_a_copy_of_a_node_that_runs_does_not_start() -> None:
 def test_slot_move_batches_are_limited_by_shards_and_bytes() -> None:
     slots = list(range(5_000))
     assert next_slot_batch(slots, {}) == tuple(range(MOVE_EMPTY_SLOTS_MAX))
-    held = dict.fromkeys(range(4990), (1, 10))
+    held = dict.fromkeys(range(4990), (1, 0, 10))
     assert next_slot_batch(slots, held) == (*range(MOVE_SHARDS_MAX), *range(4_990, 5_000))
-    held = dict.fromkeys(slots, (1, 10))
-    assert next_slot_batch(slots, held) == tuple(range(MOVE_SHARDS_MAX))
-    assert next_slot_batch(slots, dict.fromkeys(slots, (1, MOVE_BYTES_MAX // 2))) == (0, 1)
-    assert next_slot_batch(slots, dict.fromkeys(slots, (MOVE_SHARDS_MAX * 2, MOVE_BYTES_MAX * 2))) == (0,)
-    assert next_slot_batch([7], {7: (0, 0)}) == (7,)  # a slot with only a schema
+    held = dict.fromkeys(slots, (1, 1, 10))
+    assert next_slot_batch(slots, held) == tuple(range(MOVE_UNFLUSHED_SHARDS_MAX))
+    assert next_slot_batch(slots, dict.fromkeys(slots, (1, 0, MOVE_BYTES_MAX // 2))) == (0, 1)
+    assert next_slot_batch(slots, dict.fromkeys(slots, (MOVE_SHARDS_MAX * 2, 0, MOVE_BYTES_MAX * 2))) == (0,)
+    assert next_slot_batch([7], {7: (0, 0, 0)}) == (7,)  # a slot with only a schema
 
 
 def test_membership_steps_have_readable_descriptions() -> None:

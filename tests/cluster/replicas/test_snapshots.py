@@ -97,7 +97,6 @@ def test_a_node_that_fell_behind_catches_up_by_snapshots() -> None:
 @pytest.fixture
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "SNAPSHOT_PIECE_BYTES", 512)
-    monkeypatch.setattr(staging, "SNAPSHOT_PIECE_BYTES", 512)
 
 
 @pytest.mark.slow(seconds=13)
