@@ -6,6 +6,7 @@
 * State machine safety: each index is applied once, in order, and is the same entry everywhere.
 * Replicas have equal content at equal applied indexes.
 * A restart preserves the term, vote and committed entries on a node's disk, and all that its messages vouched for.
+* A restarted replica skips no membership change, and its members are at most one change behind its log.
 """
 
 from __future__ import annotations
@@ -154,6 +155,7 @@ class InvariantChecker:
             for group in replicas:
                 if not isinstance(group.machine, _WatchedMachine):
                     self._check_recovered(name, group)
+                    _check_recovered_members(name, group)
                     group.machine = _WatchedMachine(self, name, group, group.machine)
                 if checks_state:
                     self._check_raft_state(name, group)
@@ -304,6 +306,19 @@ class InvariantChecker:
         recorded, other = self._contents.setdefault((group, index), (content, name))
         if recorded != content:
             raise AssertionError(f"{other} and {name} differ in group {group}, both at entry {index}")
+
+
+def _check_recovered_members(name: str, group: RaftGroup) -> None:
+    """Check that a replica has applied the membership changes of its checkpoint, and can apply all but the last."""
+    machine: Any = group.machine
+    log = group.log
+    if log.has_changes(machine.members_index + 1, group.applied + 1):
+        raise AssertionError(f"{name} restarted after entry {group.applied} of group {group.id} with older members")
+    unknown = [
+        index for index in range(group.raw.commit + 1, log.last_index() + 1) if log.has_changes(index, index + 1)
+    ]
+    if len(unknown) > 1:
+        raise AssertionError(f"{name} restarted with the uncommitted membership changes {unknown} in group {group.id}")
 
 
 def _fingerprints(entries: Entries) -> list[_Fingerprint]:

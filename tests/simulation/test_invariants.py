@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import random
+from contextvars import copy_context
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.raft import ConfState, Entries, HardState, RaftSnapshot
+from iotdb_cluster.raft import ConfState, Entries, HardState, Message, MessageType, RaftSnapshot
 from iotdb_cluster.simulation.corruption import flip_random_bit
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.invariants import CHECK_TURNS, DIGEST_ENTRIES, InvariantChecker
+from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun
 
 
 @dataclass
@@ -28,6 +31,10 @@ class Log:
     hard_state: HardState = HardState(1, 0, 0)  # noqa: RUF009
     terms: list[int] = field(default_factory=lambda: [1])
     payloads: list[bytes] = field(default_factory=lambda: [b""])
+    changes: tuple[int, ...] = ()  # the indexes of membership changes
+
+    def has_changes(self, low: int, high: int) -> bool:
+        return any(low <= index < high for index in self.changes)
 
     def first_index(self) -> int:
         return 1
@@ -49,6 +56,7 @@ class Machine:
         self.data = self.store = self
         self.corrupt: dict[Any, str] = {}
         self.repairs_finished = 0
+        self.members_index = 0
         self.content = content
 
     def digest(self) -> str:
@@ -77,8 +85,7 @@ class World:
 
     def __init__(self) -> None:
         self.a, self.b = Replica(), Replica(replica=8)
-        self.nodes = dict.fromkeys("ab", self)
-        self.disk = SimulatedDisk()
+        self.nodes = {name: SimpleNamespace(disk=SimulatedDisk(), run=NodeRun(name, 1)) for name in "ab"}
         self.running = {"a": self._node(self.a), "b": self._node(self.b)}
         self.invariants = InvariantChecker(self, self.running)  # type: ignore[arg-type]
         self.check()
@@ -99,6 +106,11 @@ class World:
         for _ in range(CHECK_TURNS):
             self.invariants.turn()
 
+    def send(self, name: str, message: Message) -> None:
+        context = copy_context()
+        context.run(NODE_RUN.set, self.nodes[name].run)
+        context.run(self.invariants.on_sent, self.running[name].replicas()[0], message)
+
     def restart(self, name: str, replica: Replica) -> None:
         self.running[name] = self._node(replica)
         self.check()
@@ -116,6 +128,66 @@ def test_checker_detects_two_leaders_in_one_term() -> None:
     world.b.raw.is_leader = True
     with pytest.raises(AssertionError, match="both led group 1 in term 1"):
         world.check()
+
+
+def test_checker_detects_a_node_that_leads_one_term_before_and_after_a_restart() -> None:
+    world = World()
+    world.a.log.hard_state = HardState(1, 7, 0)
+    world.send("a", Message(MessageType.HEARTBEAT, 8, term=1))
+    world.restart("a", Replica(raw=Raw(vote=7), log=Log(HardState(1, 7, 0))))
+    with pytest.raises(AssertionError, match="both before and after a restart"):
+        world.send("a", Message(MessageType.HEARTBEAT, 8, term=1))
+
+
+@pytest.mark.parametrize("terms", [[1], [1, 1]], ids=["shorter", "other term"])
+def test_checker_detects_a_leader_without_a_committed_entry(terms: list[int]) -> None:
+    world = World()
+    world.a.raw.term = 3
+    world.a.machine.apply(entries(1, b"x", term=3))
+    world.b.log.terms = terms
+    world.send("b", Message(MessageType.HEARTBEAT, 7, term=2))  # elected by delayed votes, which is harmless
+    with pytest.raises(AssertionError, match="in term 4 without the committed entry 1"):
+        world.send("b", Message(MessageType.HEARTBEAT, 7, term=4))
+
+
+def test_checker_detects_a_stored_entry_that_differs_from_a_sent_one() -> None:
+    world = World()
+    world.send("a", Message(MessageType.APP, 8, term=1, log_term=1, entries=entries(1, b"x")))
+    world.b.log.terms, world.b.log.payloads = [1, 1], [b"", b"y"]
+    with pytest.raises(AssertionError, match="entry 1 of term 1"):
+        world.check()
+
+
+@pytest.mark.parametrize(
+    ("message", "stored", "what"),
+    [
+        (Message(MessageType.VOTE, 8, term=2), HardState(1, 0, 0), "had acted in term 2"),
+        (Message(MessageType.VOTE, 8, term=2), HardState(2, 0, 0), "without the vote for 7"),
+        (Message(MessageType.VOTE_RESP, 8, term=2), HardState(2, 9, 0), "without the vote for 8"),
+        (Message(MessageType.APP_RESP, 8, term=2, index=1), HardState(2, 0, 0), "had acknowledged 1"),
+    ],
+)
+def test_checker_detects_a_restart_that_loses_what_a_message_vouched_for(
+    message: Message, stored: HardState, what: str
+) -> None:
+    world = World()
+    world.send("a", message)
+    with pytest.raises(AssertionError, match=what):
+        world.restart("a", Replica(log=Log(stored)))
+
+
+def test_checker_detects_two_votes_in_one_term() -> None:
+    world = World()
+    world.send("a", Message(MessageType.VOTE, 8, term=2))
+    with pytest.raises(AssertionError, match="voted for 7 and for 8 in term 2"):
+        world.send("a", Message(MessageType.VOTE_RESP, 8, term=2))
+
+
+@pytest.mark.parametrize(("applied", "what"), [(1, "with older members"), (0, r"changes \[1, 2\]")])
+def test_checker_detects_a_restart_with_outdated_members(applied: int, what: str) -> None:
+    log = Log(terms=[1] * 3, payloads=[b""] * 3, changes=(1, 2))
+    with pytest.raises(AssertionError, match=what):
+        World().restart("a", Replica(applied=applied, raw=Raw(commit=applied), log=log))
 
 
 def test_checker_detects_different_entries_applied_at_one_index() -> None:

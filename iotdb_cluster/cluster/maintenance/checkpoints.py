@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from iotdb_cluster.cluster.log import CompactRecord
+from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
 from iotdb_cluster.cluster.maintenance.disk_work import DiskWork
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext, wait_until_current
@@ -287,6 +287,7 @@ class Checkpointer:
         if due or (frees_space and self._meta.members_known and self._meta.index > self._meta.checkpointed):
             self._meta.checkpoint_requested = False
             snapshot = self._meta.snapshot()
+            await self._wait_for_stored_members(0, self._meta.members_index)
             try:
                 await self.disk_work.run(self._meta.write_checkpoint, snapshot)
             except OSError as error:
@@ -342,6 +343,7 @@ class Checkpointer:
 
     async def _checkpoint(self, machine: DataMachine) -> None:
         data, members, members_known = machine.data, machine.members, machine.members_known
+        members_index = machine.members_index
         is_repairing = data.store.is_repairing
         checkpoint = data.freeze()
         await self._flush(checkpoint.jobs)  # comes first, so that cancellation leaves no sealed memtable without a job
@@ -351,10 +353,20 @@ class Checkpointer:
             return
         if is_repairing:  # the same holds for a shard of which a copy was being fetched when this checkpoint began
             return
+        await self._wait_for_stored_members(data.number, members_index)
         await self.disk_work.run(data.publisher(checkpoint))
         if machine.data is data:  # otherwise a received snapshot has replaced the replica
             machine.checkpointed = (checkpoint.index, members) if members_known else None
         await self.disk_work.run(data.store.collect_garbage)
+
+    async def _wait_for_stored_members(self, group_id: int, members_index: int) -> None:
+        """Wait until the log has stored a group's members as of `members_index`.
+
+        A restart takes the members from the log, and does not apply the entries up to the checkpoint again.
+        """
+        group = self._node.driver.groups.get(group_id)
+        if members_index > (0 if group is None else group.log.configured):
+            await submit_and_wait(self._node.log)
 
     async def _flush(self, jobs: list[AnyFlushJob]) -> None:
         """Run flush jobs. Small ones run concurrently, because they mostly wait for the disk to sync.

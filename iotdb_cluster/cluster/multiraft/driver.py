@@ -33,7 +33,6 @@ from iotdb_cluster.raft import (
     ConfChange,
     Entries,
     EntryType,
-    HardState,
     Message,
     MessageType,
     ProposalDropped,
@@ -518,13 +517,14 @@ class RaftDriver:
         """Submit one Ready's hard state, snapshot and entries to the durable log; respond once they are synced."""
         records: list[Record] = []
         snapshot = message.snapshot
-        if message.term or message.vote or message.commit:
-            state = HardState(message.term, message.vote, message.commit)
-            if snapshot is not None or group.must_store(state):
-                records.append(StateRecord(group.replica, state))
-                group.stored = state
-            elif not message.entries.terms and not message.responses:
-                return  # a new commit index is not worth a write: the next leader determines it again
+        state = group.raw.submitted_hard_state
+        # A membership change is stored with the commit of the previous one. Otherwise the replica could campaign after
+        # a restart with members that are two changes old, whose majority need not overlap the current one.
+        if snapshot is not None or group.must_store(state) or any(message.entries.kinds):
+            records.append(StateRecord(group.replica, state))
+            group.stored = state
+        elif not message.entries.terms and not message.responses:
+            return  # a new commit index is not worth a write: the next leader determines it again
         if snapshot is not None:
             group.machine.require_staged(snapshot)
             records.append(InstallRecord(group.replica, snapshot.index, snapshot.term, snapshot.conf_state))

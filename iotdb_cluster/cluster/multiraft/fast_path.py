@@ -340,8 +340,9 @@ class FastPath:
             self._apply(group, entries)
             if raw.fast_applied(entries):
                 self._wake(group)
-            if raw.commit - group.stored.commit >= UNSAVED_COMMITS_MAX:
-                group.stored = raw.submitted_hard_state
+            if entries.last - group.stored.commit >= UNSAVED_COMMITS_MAX:
+                # The core's commit index may include entries that the next Ready has yet to submit.
+                group.stored = raw.submitted_hard_state._replace(commit=entries.last)
                 self._records.append(StateRecord(group.replica, group.stored))
         return not any(entries.kinds)
 

@@ -423,6 +423,7 @@ class Replicas:
         """Open a survivor's replica again in the new generation that a forced recovery has started."""
         logger.warning("group %d: replica %d stops for generation %d", group.id, group.replica, record.generation)
         await self._close(group)
+        await submit_and_wait(self._log)  # a snapshot's queued `InstallRecord` decides which directory is live
         await self._open_data(record, group.replica)
 
     async def _close(self, group: RaftGroup) -> None:

@@ -136,6 +136,7 @@ class MetaMachine:
             if first - 1 <= index <= max(last, first - 1):
                 snapshot = self._read(index)
                 if snapshot.term == log.term(index):
+                    self._files.sync_directory(self._directory)  # its writer may have died right after the rename
                     self.install(snapshot)
                     return
         self.index = first - 1

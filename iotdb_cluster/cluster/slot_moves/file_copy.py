@@ -92,7 +92,8 @@ class CopyServer:
         self._world = node.world
         self._bandwidth = bandwidth
         self._copies: dict[int, _OpenCopy] = {}
-        self._next_id = 1
+        # Start at a random number, so that a request for a copy of the previous process cannot refer to a new one.
+        self._next_id = 1 + node.world.random.getrandbits(62)
         node.calls.serve(COPY_PIECE, self._handle_piece)
         node.calls.serve(COPY_END, self._handle_end)
 

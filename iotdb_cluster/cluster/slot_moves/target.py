@@ -109,11 +109,10 @@ class MoveTarget:
         while (fetch := self._fetching.get(move)) is not None:
             await self._stop(fetch)
         try:
-            complete = await self._node.world.workers.run(data.stage(move).completed)
+            return await self._node.world.workers.run(data.stage(move).durable_checksum)
         except SystemFault as error:
             logger.warning("move %d: the staged files cannot be read: %s", move, error)
             return None
-        return None if complete is None else complete[0]
 
     async def _stop(self, fetch: _FetchState) -> None:
         """Stop and discard a copy round. Afterwards it no longer touches the staging area."""

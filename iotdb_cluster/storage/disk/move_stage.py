@@ -165,6 +165,15 @@ class MoveStage:
         else:
             self._files.remove(path)
 
+    def durable_checksum(self) -> int | None:
+        """Return the checksum of a complete stage after making sure that it survives a power cut, or else None."""
+        complete = self.completed()
+        if complete is None:
+            return None
+        with disk_faults(self.directory):
+            self._files.sync_directory(self.directory)  # its writer may have died right after renaming the marker
+        return complete[0]
+
     def completed(self) -> tuple[int, dict[ShardId, str]] | None:
         """Return the checksum and the directory of each shard, or None if the stage is incomplete.
 

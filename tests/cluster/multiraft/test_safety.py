@@ -13,14 +13,15 @@ from typing import Any, cast
 
 import pytest
 
-from iotdb_cluster.cluster.log import CompactRecord, Record
+from iotdb_cluster.cluster.log import AppendRecord, CompactRecord, Record, StateRecord
+from iotdb_cluster.cluster.multiraft import fast_path
 from iotdb_cluster.cluster.multiraft.driver import RaftDriver
 from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, HeartbeatResponse
 from iotdb_cluster.cluster.multiraft.outbox import PeerOutbox
 from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.raft import Entries, Message, MessageType
+from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeType, Entries, Message, MessageType
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from tests.support.raft_drivers import RaftCluster, run_virtual, world_of
 
@@ -210,6 +211,68 @@ def test_a_hung_disk_does_not_let_the_log_queue_grow_without_limit(monkeypatch: 
         log._workers.work_ms = (1, 1)  # type: ignore[union-attr]
         await cluster.settle()
         assert cluster.machines[follower].applied == [b"stuck"]
+        await cluster.close()
+
+    run_virtual(main)
+
+
+def test_a_second_membership_change_is_stored_with_the_commit_of_the_first() -> None:
+    """Otherwise the replica could campaign after a restart with members that are two changes out of date."""
+
+    async def main() -> None:
+        cluster, leader = await start_cluster(14)
+        behind = next(node for node in cluster.groups if node != leader)
+        cluster.isolate(behind)
+        indexes = []
+        for learner in (104, 105):
+            change = ConfChange((ConfChangeSingle(ConfChangeType.ADD_LEARNER, learner),))
+            cluster.drivers[leader].propose_change(cluster.groups[leader], change)
+            indexes.append(cluster.groups[leader].raw.last_index)
+            await cluster.drivers[leader].wait_applied(cluster.groups[leader], indexes[-1])
+        cluster.heal()
+        stored = cluster.groups[behind].log
+        while stored.last_index() < indexes[1]:  # noqa: ASYNC110
+            await asyncio.sleep(0.000_05)
+        assert max(stored.hard_state.commit, stored.configured) >= indexes[0]
+        await cluster.close()
+
+    run_virtual(main, debug=False)
+
+
+def test_no_commit_index_is_submitted_to_the_log_before_its_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A crash between the two would leave a commit index beyond the log, or on an entry that was to be replaced."""
+    monkeypatch.setattr(fast_path, "UNSAVED_COMMITS_MAX", 1)
+
+    async def main() -> None:
+        cluster, leader = await start_cluster(15)
+        follower = next(node for node in cluster.groups if node != leader)
+        group, driver, log = cluster.groups[follower], cluster.drivers[follower], cluster.logs[follower]
+        term, last, source = group.raw.term, group.raw.last_index, cluster.groups[leader].replica
+        cluster.isolate(follower)
+        submit = log.submit
+        submitted: list[Record] = []
+
+        def append(index: int, count: int, commit: int) -> None:
+            entries = Entries(index + 1, [term] * count, [0] * count, [b"x"] * count)
+            message = Message(MessageType.APP, group.replica, source, term, term, index, commit, entries=entries)
+            driver.step(group, message)
+
+        def check_and_submit(records: Sequence[Record], done: Callable[[], None]) -> None:
+            submitted.extend(records)
+            end = max([last, *(record.entries.last for record in submitted if isinstance(record, AppendRecord))])
+            assert all(record.hard_state.commit <= end for record in records if isinstance(record, StateRecord))
+            submit(records, done)
+
+        log.submit = check_and_submit  # type: ignore[method-assign]
+        append(last, 1, last)
+        await asyncio.sleep(0.05)
+        append(last + 1, 1, last + 1)  # the fast path will apply the first entry at the end of this turn
+        append(last + 2, 2, last + 4)
+        group.apply_now = last + 4
+        await asyncio.sleep(0.05)
+        assert not cluster.faults
+        assert any(isinstance(record, StateRecord) for record in submitted)
+        assert group.applied == last + 4
         await cluster.close()
 
     run_virtual(main)

@@ -492,6 +492,7 @@ def test_flush_completes_after_its_caller_is_cancelled() -> None:
         store.corrupt, store.is_repairing = {}, False
         checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
         data = SimpleNamespace(
+            number=7,
             store=store,
             freeze=lambda: checkpoint,
             publisher=lambda _: lambda: published.append(1),
@@ -499,7 +500,8 @@ def test_flush_completes_after_its_caller_is_cancelled() -> None:
             published=1,
             last_drop=0,
         )
-        harness = CheckpointHarness({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
+        machine = SimpleNamespace(data=data, members=None, members_index=0, members_known=True, replaced=[])
+        harness = CheckpointHarness({7: machine}, {})
         running = asyncio.create_task(harness.keeper.run())
         flush = asyncio.create_task(harness.node.send(1, FLUSH, FlushRequest(None), 10_000))
         await asyncio.sleep(0.001)
@@ -525,8 +527,9 @@ def test_cancelled_checkpoint_finishes_all_its_flush_jobs() -> None:
             return lambda: None
 
         checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
-        data = SimpleNamespace(store=store, freeze=lambda: checkpoint, publisher=publisher)
-        harness = CheckpointHarness({7: SimpleNamespace(data=data, members=None, members_known=True, replaced=[])}, {})
+        data = SimpleNamespace(number=7, store=store, freeze=lambda: checkpoint, publisher=publisher)
+        machine = SimpleNamespace(data=data, members=None, members_index=0, members_known=True, replaced=[])
+        harness = CheckpointHarness({7: machine}, {})
         running = asyncio.create_task(harness.keeper.checkpoint(7))
         (outcome,) = await asyncio.gather(running, return_exceptions=True)
         assert isinstance(outcome, asyncio.CancelledError)
