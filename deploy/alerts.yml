@@ -83,6 +83,24 @@ groups:
           description: >-
             SHOW MATERIALIZED VIEWS has its last error. Rows that expire before it catches up will be missing from it.
 
+      - alert: IotdbRollupStuck
+        expr: max by (job, view) (iotdb_rollup_stuck) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "New rows do not reach the materialized view {{ $labels.view }}"
+          description: >-
+            Its current window is frozen, after a wrong clock or TTL. Repair it as in docs/recovery.md before the rows expire.
+
+      - alert: IotdbRollupHasGaps
+        expr: max by (job, view) (iotdb_rollup_gaps) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The materialized view {{ $labels.view }} has gaps in its history"
+          description: >-
+            SHOW MATERIALIZED VIEWS has the time ranges. Recompute or accept them as in docs/materialized-views.md.
+
       - alert: IotdbSlowDisk
         expr: histogram_quantile(0.9, rate(iotdb_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m

@@ -33,6 +33,13 @@ class Cutoffs:
         """Return the later time for each device."""
         return Cutoffs({path: max(self._of(path), other._of(path)) for path in self.by_path | other.by_path})
 
+    def lowered(self, expected: Cutoffs, targets: Cutoffs) -> Cutoffs:
+        """Return the earlier of this time and the target for each device that has the expected time."""
+        times = {path: self._of(path) for path in self.by_path | expected.by_path | targets.by_path}
+        return Cutoffs(
+            {path: min(time, targets._of(path)) if time == expected._of(path) else time for path, time in times.items()}
+        )
+
     def covers(self, other: Cutoffs) -> bool:
         """Return whether no device has a later time in `other`."""
         return (self | other).by_path == self.by_path

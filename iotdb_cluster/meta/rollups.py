@@ -7,13 +7,15 @@ from collections.abc import Callable, Iterable
 from msgspec import structs
 
 from iotdb_cluster.common.cutoffs import Cutoffs
-from iotdb_cluster.common.limits import TTL_RULES_MAX
+from iotdb_cluster.common.limits import INT64_MIN, TTL_RULES_MAX
+from iotdb_cluster.common.time_ranges import coarsen, subtract, unite
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.errors import semantic_error
 
 NO_SOURCE = -1  # the source id of a view that was restored without its source
 EXPIRED_PATHS_MAX = 4 * TTL_RULES_MAX  # per view; beyond that, the latest cutoff applies to all devices
+MISSED_RANGES_MAX = 256  # per view; beyond that, the closest ranges are merged
 
 
 def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[[Table], Table | None]) -> Table:
@@ -31,6 +33,7 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     if change.rollup.source_id != old.rollup.source_id:  # the paths refer to the tags of the old source
         expired = Cutoffs.uniform(expired.latest)
     rollup = _with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
+    rollup = structs.replace(rollup, missed=old.rollup.missed)
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
     source = source_of(new)
@@ -41,9 +44,16 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     return new
 
 
-def record_state(rollup: Rollup, change: changes.RecordRefresh | changes.RecordExpiry) -> Rollup:
+def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
     if isinstance(change, changes.RecordExpiry):
         return _with_expiry(rollup, Cutoffs(dict(change.cutoffs)))
+    if isinstance(change, changes.RecordMissed):
+        missed = subtract(unite([rollup.missed, change.added]), change.removed)
+        return structs.replace(rollup, missed=coarsen(missed, MISSED_RANGES_MAX))
+    if isinstance(change, changes.UnfreezeWindows):
+        lowered = rollup.expired.lowered(Cutoffs(dict(change.expected)), Cutoffs(dict(change.targets)))
+        unfrozen = structs.replace(rollup, expired_before=INT64_MIN, expired_by_path=())
+        return _with_expiry(unfrozen, lowered) if change.revision == rollup.revision else rollup
     return structs.replace(rollup, stale_since_ms=change.stale_since_ms)
 
 

@@ -103,7 +103,7 @@ class TableCatalog:
             return self._create_table(change, keeps_backslashes)
         if isinstance(change, changes.DefineRollup):
             return self._define_rollup(change)
-        if isinstance(change, changes.RecordRefresh | changes.RecordExpiry):
+        if isinstance(change, changes.RollupStateChange):
             if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
                 self._store(structs.replace(view, rollup=rollups.record_state(view.rollup, change)))
             return [], None
@@ -337,6 +337,8 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
+            if (rollup := table[-1]) is not None and not rollup["missed"]:  # level 6 does not have this field
+                del rollup["missed"]
             _trim(table, [None])
             _trim(table, [None, False, ""])
             for column in table[2]:

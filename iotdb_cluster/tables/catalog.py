@@ -10,6 +10,7 @@ import msgspec
 from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import ClientType
 
 INFORMATION_SCHEMA = "information_schema"
@@ -78,6 +79,7 @@ class Rollup(msgspec.Struct, frozen=True):
     * Expiry may have deleted source rows before `expired_before`, or before the times in `expired_by_path` for devices
       of the tree that have other TTLs.
     * `stale_since_ms` is set during the first fill and after a failure, so that the lag survives a change of leader.
+    * `missed` are the windows that lack changes because they failed, or froze before a refresh reached them.
     """
 
     query: str
@@ -91,6 +93,7 @@ class Rollup(msgspec.Struct, frozen=True):
     expired_before: int = INT64_MIN
     stale_since_ms: int | None = None
     expired_by_path: tuple[tuple[TagPath, int], ...] = ()
+    missed: Intervals = ()
 
     @property
     def expired(self) -> Cutoffs:

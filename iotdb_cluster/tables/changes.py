@@ -7,6 +7,7 @@ from typing import TypeAlias
 import msgspec
 
 from iotdb_cluster.common.cutoffs import TagPath
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
@@ -148,6 +149,27 @@ class RecordExpiry(CatalogChange, frozen=True):
     cutoffs: tuple[tuple[TagPath, int], ...]
 
 
+class RecordMissed(CatalogChange, frozen=True):
+    """Change the windows that a materialized view has missed; see `Rollup`. Since level 7."""
+
+    table_id: int
+    added: Intervals
+    removed: Intervals
+
+
+class UnfreezeWindows(CatalogChange, frozen=True):
+    """Lower the cutoffs of a materialized view to `targets`, after the windows between were recomputed. Since level 7.
+
+    A cutoff stays if it is no longer the `expected` one, and all do if the query no longer has this `revision`.
+    """
+
+    table_id: int
+    revision: int
+    expected: tuple[tuple[TagPath, int], ...]
+    targets: tuple[tuple[TagPath, int], ...]
+
+
+RollupStateChange: TypeAlias = RecordRefresh | RecordExpiry | RecordMissed | UnfreezeWindows
 AnyChange: TypeAlias = (
     CreateDatabase
     | AlterDatabase
@@ -164,6 +186,5 @@ AnyChange: TypeAlias = (
     | CreateLineDatabase
     | DeclareLines
     | DefineRollup
-    | RecordRefresh
-    | RecordExpiry
+    | RollupStateChange
 )

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, complement, intersect
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, complement, intersect, unite
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.layout import NULL_NODE, tag_node
 from iotdb_cluster.tables.parsing.values import date_time
-from iotdb_cluster.tables.statements import Condition, DeleteComparison
+from iotdb_cluster.tables.statements import Condition, DeleteComparison, Junction
 
 TERMS_MAX = 2_000  # terms of a condition in disjunctive normal form
 
@@ -87,6 +87,16 @@ def deleted_ranges(
         for interval in intervals:
             ranges.setdefault(interval, {}).update(dict.fromkeys(_patterns(table, nodes)))
     return {interval: list(patterns) for interval, patterns in ranges.items()}
+
+
+def selected_times(table: Table, condition: Condition, context: ParseContext) -> Intervals:
+    """Return the times that the condition of a REFRESH selects. Raises CallerError if it tests another column."""
+    if isinstance(condition, Junction):
+        parts = [selected_times(table, part, context) for part in condition.parts]
+        return intersect(parts) if condition.is_and else unite(parts)
+    if condition.column != table.time.name or condition.value is None:
+        raise semantic_error(f"REFRESH recomputes whole windows: compare only '{table.time.name}' with constants")
+    return _term(table, condition, context).intervals
 
 
 def device_pattern(device: str) -> PathPattern:

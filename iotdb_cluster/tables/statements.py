@@ -73,6 +73,24 @@ class RefreshMaterializedView(TableStatement, frozen=True):
     table: GrantScope
 
 
+class RecomputeMaterializedView(TableStatement, frozen=True):
+    """A REFRESH of the windows whose start meets a condition, whether they are frozen or not."""
+
+    table: GrantScope
+    condition: Condition
+
+
+class FreezeWindows(TableStatement, frozen=True):
+    table: GrantScope
+    if_exists: bool
+    before: int
+
+
+class AcceptGaps(TableStatement, frozen=True):
+    table: GrantScope
+    if_exists: bool
+
+
 class TableFlush(TableStatement, frozen=True):
     databases: tuple[str, ...]
 

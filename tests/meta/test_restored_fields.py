@@ -28,7 +28,7 @@ RESTORED = {
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
     "line_source keeps_backslashes imported_from rollup",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path",
+    "stale_since_ms expired_by_path missed",
     "TableColumn": "name type category id comment source spelling typed_weeks",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
@@ -59,6 +59,7 @@ TABLE_CHANGES = (
     changes.CreateLineDatabase("plant", DefaultPolicy("Plant", "raw", 7_000)),
     changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False, "old"),
     changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
+    changes.RecordMissed("plant", 4, ((10, 19),), ()),
 )
 DATABASES = ("root.plant", "root.fleet")
 

@@ -54,6 +54,12 @@ class SqlSession:
         await result.close()
         return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
 
+    def message(self, text: str) -> str:
+        """Execute a statement without a result set, and return its message for the user, which is usually empty."""
+        options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": self.service.next_query_id()}
+        done = self._trial.run(self.service.handler.execute(self.session, text, "update", **options))
+        return "" if done is None else str(done.message)
+
     def code(self, text: str) -> int:
         """Return the status code of a statement that must fail."""
         with pytest.raises(CallerError) as failure:

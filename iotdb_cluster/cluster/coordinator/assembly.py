@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.cluster.coordinator.access.accounts import AccountStatements
@@ -26,6 +27,7 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
+from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import tree_delete_warning
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
@@ -80,8 +82,9 @@ class Coordinator:
         )
         self.audit = audit = AuditLog(node.settings)
         rollup_guard = SourceChangeGuard(node, queries, self._next_query_id)
+        delete_warning = partial(tree_delete_warning, node)
         statements = TreeStatements(
-            node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, audit
+            node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, delete_warning, audit
         )
         self.tables = tables = TableStatements(
             services, queries, changes, writes, statements, privileges, audit, scheduler, self._next_query_id

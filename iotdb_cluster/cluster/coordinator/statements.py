@@ -87,6 +87,7 @@ class TreeStatements:
         administration: Administration,
         continuous: ContinuousQueryRunner,
         before_ttl_change: Callable[[Session, SetTtl | UnsetTtl], Awaitable[str]],
+        delete_warning: Callable[[Session, Statement], Completion | None],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -98,6 +99,7 @@ class TreeStatements:
         self._privileges = privileges
         self._continuous = continuous
         self._before_ttl_change = before_ttl_change  # returns a warning, or an empty string
+        self._delete_warning = delete_warning
         self._audit = audit
         self._handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             Delete: self._delete,
@@ -229,7 +231,8 @@ class TreeStatements:
             return None
         if isinstance(statement, SetTtl | UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
-        return await self._audit.run_statement(session, statement, self._handlers[type(statement)](statement, deadline))
+        running = self._handlers[type(statement)](statement, deadline)
+        return await self._audit.run_statement(session, statement, running) or self._delete_warning(session, statement)
 
     async def _narrow_to_grants(
         self, user: str, statement: Delete | DeleteTimeseries, deadline: Deadline

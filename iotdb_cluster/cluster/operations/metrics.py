@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.coordinator import Coordinator
+from iotdb_cluster.cluster.coordinator.tables.rollups.health import gaps_of
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
@@ -152,6 +153,10 @@ class MetricsCollector:
         yield Metric("rollup_lag_seconds", "Age of the oldest change that a materialized view may lack", lags, labels)
         failing = [(name, float(progress.failure is not None)) for name, progress in views]
         yield Metric("rollup_failing", "1 if the last refresh of a materialized view failed, else 0", failing, labels)
+        stuck = [(name, float(jobs.is_stuck(progress))) for name, progress in views]
+        yield Metric("rollup_stuck", "1 if new rows cannot reach a materialized view, else 0", stuck, labels)
+        gaps = [(name, float(len(gaps_of(self._node, progress.view)))) for name, progress in views]
+        yield Metric("rollup_gaps", "Frozen time ranges in which a materialized view lacks changes", gaps, labels)
         for step in ("computed", "written"):
             rows = [(name, float(progress.counters[step])) for name, progress in views]
             yield Metric(f"rollup_{step}_rows_total", f"Rows of a materialized view {step} by refreshes", rows, labels)

@@ -18,6 +18,7 @@ DEVICES = ("a", "b", "c", "d", "e")
 DAY_MS = 86_400_000
 CENTURY_MS = 100 * 365 * DAY_MS  # no row expires under this TTL, but devices without rows do
 REFRESH_SHARE = 0.5  # of the reads of a materialized view
+HISTORY_SHARE = 0.4  # of these reads, the share that first freezes or recomputes windows
 EXPIRED_S = 7  # until each group has had a round of expiry
 DROPPED_S = 2  # until all groups have applied a drop
 
@@ -249,12 +250,14 @@ class ChurnWorkload(TableWorkload):
 class RollupWorkload(TableWorkload):
     """Checks that a materialized view, and a view of it, match their source under late rows, deletes and updates.
 
-    The row of the device `fixed` never changes, so it must stay visible while its window is recomputed.
+    The row of the device `fixed` never changes, so it must stay visible while its window is recomputed. The second view
+    is also frozen and recomputed by statements.
     """
 
     def __init__(self, partition: int) -> None:
         super().__init__(partition)
         self._width = partition * 2 // 3  # some windows span two partitions
+        self._frozen_before = -3 * self._width  # no window of the second view that starts here or later is frozen
         self.setup = (
             f"CREATE TABLE plant.raw (k TAG, kind ATTRIBUTE, v DOUBLE, w DOUBLE) WITH (TTL={CENTURY_MS})",
             "INSERT INTO plant.raw (time, k, v) VALUES (0, 'fixed', 0)",
@@ -280,10 +283,20 @@ class RollupWorkload(TableWorkload):
         elif kind == "update":
             await session.execute(f"UPDATE plant.raw SET kind = 'kind{rng.randrange(3)}' WHERE {selected}")
         else:
+            if rng.random() < HISTORY_SHARE:
+                await self._change_history(session, rng)
             if rng.random() < REFRESH_SHARE:
                 await self._check_refresh(session, rng.choice(times))
             visible = await session.select("SELECT time, n FROM plant.fine WHERE k = 'fixed'")
             _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
+
+    async def _change_history(self, session: SimulatedTableSession, rng: random.Random) -> None:
+        start = 3 * self._width * rng.randint(-1, 1)
+        if rng.choice((True, False)):
+            await session.execute(f"REFRESH MATERIALIZED VIEW plant.coarse WHERE time >= {start}")
+        else:
+            self._frozen_before = max(self._frozen_before, start)
+            await session.execute(f"ALTER MATERIALIZED VIEW plant.coarse FREEZE BEFORE {start}")
 
     async def _check_refresh(self, session: SimulatedTableSession, time: int) -> None:
         """Check that REFRESH reflects a late row and its deletion."""
@@ -299,7 +312,7 @@ class RollupWorkload(TableWorkload):
             _require(stored == expected, "REFRESH has missed an acknowledged change", statement, stored)
 
     async def check(self, session: SimulatedTableSession) -> None:
-        refresh = await session.execute("REFRESH MATERIALIZED VIEW plant.coarse")
+        refresh = await session.execute(f"REFRESH MATERIALIZED VIEW plant.coarse WHERE time < {self._frozen_before}")
         _require(refresh.succeeded, "a refresh fails after the faults", refresh)
         groups: dict[tuple[object, ...], list[tuple[float | None, float | None]]] = {}
         totals = Counter[int]()
@@ -312,6 +325,8 @@ class RollupWorkload(TableWorkload):
             fine.append((*key, len(rows), sum(vs) if vs else None, max(ws, default=None)))
         for view, expected in (("coarse", list(totals.items())), ("fine", fine)):
             stored = await session.select(f"SELECT * FROM plant.{view}")
+            if view == "coarse":  # frozen windows keep the rows whose source rows are gone
+                stored = [row for row in stored if row[0] in totals or row[0] >= self._frozen_before]
             _require(Counter(stored) == Counter(expected), f"the view {view} differs from its query", stored, expected)
         await self._check_refresh(session, 1)  # no concurrent change can conceal a missed one now
         for view in ("coarse", "fine"):

@@ -22,7 +22,7 @@ from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.lexer import QUERY_START, QUOTED_NAME, SPACE
 from iotdb_cluster.tables.parsing.names import fold_name, resolve_table
-from iotdb_cluster.tables.statements import CreateMaterializedView, Define, RefreshMaterializedView, RelationKind
+from iotdb_cluster.tables.statements import CreateMaterializedView, Define, RelationKind
 
 Properties: TypeAlias = dict[str, str]
 Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
@@ -193,9 +193,6 @@ class DefinitionRules:
         _check_names(properties, ("ttl", _ZONE))
         ttl_ms = _ttl(properties, changes.DEFAULT_TTL)
         return CreateMaterializedView(table, text, ttl_ms, comment, if_not_exists, replace, properties.get(_ZONE))
-
-    def refresh_rollup(self, table: GrantScope) -> RefreshMaterializedView:
-        return RefreshMaterializedView(table)
 
     def add_column(self, if_not_exists: bool, column: ColumnSpec) -> Alteration:
         return partial(changes.AddColumns, columns=(), if_column_not_exists=if_not_exists), (column,)

@@ -16,7 +16,14 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
 from iotdb_cluster.tables.parsing.names import TableStatementSource
-from iotdb_cluster.tables.parsing.rules import CommonRules, ConditionRules, PrivilegeRules, RowRules, SessionRules
+from iotdb_cluster.tables.parsing.rules import (
+    CommonRules,
+    ConditionRules,
+    HistoryRules,
+    PrivilegeRules,
+    RowRules,
+    SessionRules,
+)
 from iotdb_cluster.tables.statements import (
     Condition,
     DeleteComparison,
@@ -39,7 +46,15 @@ _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 
 @once
 def table_parser() -> Lark:
-    rules = (CommonRules(), SessionRules(), DefinitionRules(), RowRules(), ConditionRules(), PrivilegeRules())
+    rules = (
+        CommonRules(),
+        SessionRules(),
+        DefinitionRules(),
+        RowRules(),
+        ConditionRules(),
+        HistoryRules(),
+        PrivilegeRules(),
+    )
     return build_parser(GRAMMAR, TERMINALS, TableLexer, TreeBuilder({}, *rules))
 
 

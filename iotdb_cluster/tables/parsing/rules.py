@@ -7,6 +7,7 @@ from lark.lexer import Token
 from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, abbreviate
 from iotdb_cluster.sql.times import duration_of, integer_of
@@ -200,6 +201,31 @@ class ConditionRules:
 
     def any_of(self, *parts: st.Condition) -> st.Condition:
         return parts[0] if len(parts) == 1 else st.Junction(False, parts)
+
+
+class HistoryRules:
+    """Parser callbacks for the statements that refresh and freeze the windows of materialized views."""
+
+    def refresh_rollup(self, table: GrantScope, condition: st.Condition | None = None) -> st.TableStatement:
+        return (
+            st.RefreshMaterializedView(table) if condition is None else st.RecomputeMaterializedView(table, condition)
+        )
+
+    def freeze_rollup(
+        self, kind: st.RelationKind | None, if_exists: bool, table: GrantScope, before: int | str
+    ) -> st.FreezeWindows:
+        _require_materialized(kind, "FREEZE")
+        time = date_time(before, SOURCE.get().context) if isinstance(before, str) else before
+        return st.FreezeWindows(table, if_exists, max(time, INT64_MIN))
+
+    def accept_gaps(self, kind: st.RelationKind | None, if_exists: bool, table: GrantScope) -> st.AcceptGaps:
+        _require_materialized(kind, "ACCEPT GAPS")
+        return st.AcceptGaps(table, if_exists)
+
+
+def _require_materialized(kind: st.RelationKind | None, clause: str) -> None:
+    if kind is not st.RelationKind.MATERIALIZED_VIEW:
+        raise syntax_error(f"{clause} is a clause of ALTER MATERIALIZED VIEW")
 
 
 def _grant(

@@ -33,10 +33,14 @@ _ALL_SERIES = "*"
 
 
 class RowDifferences(NamedTuple):
-    """The rows to write to a view, and the series to delete in each inclusive time range."""
+    """The rows to write to a view, and the series to delete in each inclusive time range.
+
+    `reduced_times` has the time of each stored row that the deletes remove or take a value from.
+    """
 
     tablets: list[Tablet]
     deletes: dict[tuple[int, int], list[PathPattern]]
+    reduced_times: Int64Array
 
 
 class _RowKeys:
@@ -110,7 +114,7 @@ def compare_rows(
     view: Table, computed: Sequence[RowBatch], stored: Sequence[RowBatch], low: int, high: int
 ) -> RowDifferences:
     """Compare the query's rows with the view's in the time range [low, high]. Earlier rows are ignored."""
-    differences = RowDifferences([], {})
+    differences = RowDifferences([], {}, np.empty(0, np.int64))
     if not sum(map(len, (*computed, *stored))):
         return differences
     columns = dict(zip(view.columns, concat_rows([*computed, *stored]).columns, strict=True))
@@ -128,15 +132,17 @@ def compare_rows(
             differences.deletes.setdefault((first, last), []).append(pattern)
 
     delete(_ALL_SERIES, keys[is_removed], keys[is_computed])
+    is_reduced = is_removed.copy()
     for field in view.fields if len(pairs) else ():
         column = columns[field]
         new, old = column[order[pairs]], column[order[pairs + 1]]
         is_written[pairs] |= new.mask() & ~(old.mask() & _are_identical(new, old))
-        # Writing a null does not overwrite a value.
-        delete(measurement_name(field), keys[pairs[old.mask() & ~new.mask()]], keys[is_computed & column.mask()[order]])
+        nulled = pairs[old.mask() & ~new.mask()]  # writing a null does not overwrite a value
+        delete(measurement_name(field), keys[nulled], keys[is_computed & column.mask()[order]])
+        is_reduced[nulled] = True
     fields = RowBatch(times, [columns[field] for field in view.fields])
     differences.tablets.extend(_tablets(view, rows, fields, order[is_written]))
-    return differences
+    return differences._replace(reduced_times=times[order[is_reduced]])
 
 
 def _are_identical(left: Column, right: Column) -> BoolArray:

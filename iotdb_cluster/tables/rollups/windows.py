@@ -63,6 +63,11 @@ class RollupWindows:
         valid = intersect([ranges, (self.domain,)])
         return unite([((self.bounds(low)[0], self.bounds(high)[1]),) for low, high in valid])
 
+    def starting_in(self, ranges: Intervals) -> Intervals:
+        """Return the windows that start in these time ranges."""
+        starts = [(self.first_start_from(low), high) for low, high in intersect([ranges, (self.domain,)])]
+        return self.covering(tuple((low, high) for low, high in starts if low <= high))
+
     def signature(self) -> tuple[int, ...]:
         """Return the bounds of some sample windows, which differ for another length, origin or time zone."""
         second = self._bins.calendar.per_second

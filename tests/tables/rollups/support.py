@@ -23,6 +23,12 @@ def create_meters(trial: Trial) -> SqlSession:
     return sql
 
 
+def create_user(trial: Trial, name: str, *grants: str) -> SqlSession:
+    for statement in (f"CREATE USER {name} 'secret-123456'", *(f"GRANT {grant} TO USER {name}" for grant in grants)):
+        SqlSession(trial)(statement)
+    return SqlSession(trial, user=name)
+
+
 def insert(sql: SqlSession, rows: Iterable[tuple[int, str, float]]) -> None:
     sql(f"INSERT INTO meters (time, meter, kw) VALUES {', '.join(map(repr, rows))}")
 

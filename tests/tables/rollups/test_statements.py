@@ -13,6 +13,7 @@ from tests.tables.rollups.support import (
     HOURLY_QUERY,
     WEEK,
     advance_clocks,
+    create_user,
     insert,
     metric,
     refreshed,
@@ -134,12 +135,6 @@ def test_view_follows_renames_and_keeps_its_rows_when_its_source_is_dropped(sql:
     refuses(sql, replacement.replace("meters", "hourly"), "from itself")
     sql(replacement)
     assert refreshed(sql) == [(HOUR, "b", 7)]
-
-
-def create_user(trial: Trial, name: str, *grants: str) -> SqlSession:
-    for statement in (f"CREATE USER {name} 'secret-123456'", *(f"GRANT {grant} TO USER {name}" for grant in grants)):
-        SqlSession(trial)(statement)
-    return SqlSession(trial, user=name)
 
 
 def test_view_stops_when_its_owner_may_not_read_the_source(trial: Trial, sql: SqlSession) -> None:

@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.coordinator.tables.definitions import current_definit
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.cluster.coordinator.tables.rollups.binding import frozen_before
+from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import table_delete_warning
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import StatementQueue
 from iotdb_cluster.cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
 from iotdb_cluster.cluster.transport import Deadline
@@ -32,6 +33,7 @@ from iotdb_cluster.data.entries import IntentKind
 from iotdb_cluster.data.statement_steps import StatementStep
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.query import Steps
+from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.sql.times import ParseContext
@@ -194,7 +196,7 @@ class DeviceStatements:
         new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
         return update_steps(selected.fleet.devices, old, new)
 
-    async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> None:
+    async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
         access = TableAccess(self._node, call.session)
         if (table := access.table(statement.table, TablePrivilege.DELETE)).rollup is None:
             table = access.stored_table(statement.table, TablePrivilege.DELETE)
@@ -214,6 +216,9 @@ class DeviceStatements:
                 await self._changes.delete_in(storage, steps[0], self._deadline())
             elif steps:
                 await self._queue.execute(storage, plan)
+        return (
+            table_delete_warning(self._node, call.session, table, max(high for _, high in ranges)) if ranges else None
+        )
 
     async def _ranges(
         self, table: Table, where: str | None, context: ParseContext

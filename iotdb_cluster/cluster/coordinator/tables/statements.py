@@ -28,9 +28,11 @@ from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColu
 from iotdb_cluster.cluster.coordinator.tables.influx_statements import InfluxStatements
 from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.tables.rollups.history import HistoryStatements
 from iotdb_cluster.cluster.coordinator.tables.rollups.jobs import RollupJobs
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
+from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import table_delete_warning
 from iotdb_cluster.cluster.coordinator.tables.rollups.statements import RollupStatements
 from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
@@ -88,6 +90,7 @@ class TableStatements:
             node, scheduler, queries, self.queries, services.catalog, schema, writes, next_query_id
         )
         self._rollups, self.rollup_jobs = RollupStatements(refreshing), RollupJobs(refreshing)
+        self._history = HistoryStatements(refreshing)
         self._rollup_guard = SourceChangeGuard(node, queries, next_query_id)
 
     def _deadline(self) -> Deadline:
@@ -135,7 +138,8 @@ class TableStatements:
         if kind == "update" and isinstance(statement, st.DeleteDevices):  # discard its result, a count
             if (count := await self.execute(call, "any")) is not None and not isinstance(count, Completion):
                 await count.close()
-            return None
+            table = node.meta.state.tables.get(*statement.table)
+            return None if table is None else table_delete_warning(node, call.session, table)
         if kind != "any" and statement.is_query is not (kind == "query"):
             negation = "" if statement.is_query else "not "
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
@@ -175,7 +179,7 @@ class TableStatements:
             case st.DeleteDevices():
                 return await self._run_audited(call, statement, self._devices.delete_devices, context)
             case st.Delete():
-                await self._run_audited(call, statement, self._devices.delete, context)
+                return await self._run_audited(call, statement, self._devices.delete, context)
             case st.Update():
                 await self._run_audited(call, statement, self._devices.update)
             case st.Define():
@@ -183,7 +187,11 @@ class TableStatements:
             case st.CreateMaterializedView():
                 return await self._run_audited(call, statement, self._rollups.create, context)
             case st.RefreshMaterializedView():
-                await self._rollups.refresh(call, statement)
+                return await self._history.refresh(call, statement)
+            case st.RecomputeMaterializedView():
+                return await self._run_audited(call, statement, self._history.recompute, context)
+            case st.FreezeWindows() | st.AcceptGaps():
+                return await self._run_audited(call, statement, self._history.alter)
             case st.Grant():
                 await self._run_audited(call, statement, self._grant)
         return None

@@ -16,6 +16,8 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import (
     bind_rollup,
     current_view,
 )
+from iotdb_cluster.cluster.coordinator.tables.rollups.gaps import Interruption
+from iotdb_cluster.cluster.coordinator.tables.rollups.health import INCOMPLETE, STUCK, Defect, find_defect
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.cluster.replicas import leader_replica
 from iotdb_cluster.cluster.transport import (
@@ -45,6 +47,7 @@ PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one 
 RETRY_MS = 1_000
 CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
+VIEWS_NAMED_MAX = 5  # in a warning
 AWAIT_MS = 2_000  # longest wait within one `AWAIT_REFRESH` call
 
 
@@ -54,10 +57,13 @@ class ViewProgress:
 
     Refreshes are numbered as they begin. `finished` is the last one that ended, `completed` the last one that left
     nothing to do, and a client is waiting for one from `requested` on. `due_ms` is on the monotonic clock.
+    `attempted_ms` is like `current_ms`, but also advances while some windows fail.
     """
 
     view: Table
     current_ms: int
+    attempted_ms: int | None = None
+    was_stopped: bool = False
     due_ms: float = 0
     finished: int = 0
     completed: int = 0
@@ -115,11 +121,12 @@ class RollupJobs:
         try:
             refresher = await self._refresher(progress)
             began_ms = self._clock.monotonic_ms()  # loading the libraries is not a recurring cost
-            result = await refresher.refresh()
+            result = await refresher.refresh(self._interruption(progress))
         except RefreshSuperseded:
             return None
         except CallerError as error:
             is_lasting = is_permanent(error)
+            progress.was_stopped |= isinstance(error, RollupStopped)
             progress.due_ms = self._clock.monotonic_ms() + (PAUSE_MS_MIN if is_lasting else RETRY_MS)
             return RefreshFailure(error.message, is_lasting, not isinstance(error, RollupStopped))
         except InvariantViolation:
@@ -128,7 +135,9 @@ class RollupJobs:
             logger.exception("the refresh of materialized view %s failed", progress.view.full_name)
             progress.due_ms = self._clock.monotonic_ms() + LAG_TARGET_MS
             return RefreshFailure(f"internal error: {error!r}", is_lasting=True, may_quote_rows=True)
+        progress.was_stopped = False
         if result.is_complete:
+            progress.attempted_ms = current_ms
             now_ms = self._clock.monotonic_ms()
             progress.due_ms = now_ms + self._pause_ms(refresher, now_ms - began_ms)
         for downstream in self.progress.values():
@@ -139,6 +148,11 @@ class RollupJobs:
         if result.is_complete:
             progress.completed, progress.current_ms = number, current_ms
         return None
+
+    def _interruption(self, progress: ViewProgress) -> Interruption:
+        since_ms = progress.current_ms if progress.attempted_ms is None else progress.attempted_ms
+        is_late = self._clock.wall_ms() - since_ms >= CURRENT_LAG_MS_MAX
+        return Interruption(progress.attempted_ms is None, progress.was_stopped, since_ms if is_late else None)
 
     def _upstream(self, progress: ViewProgress) -> ViewProgress | None:
         """Return the progress of a view's source, if that is a materialized view too."""
@@ -211,21 +225,45 @@ class RollupJobs:
         return list(map(self.status, self.progress.values()))
 
     def warnings(self) -> list[str]:
-        """Return a warning for the operator if views cannot be refreshed until a user acts."""
+        """Return warnings for the operator about views that need a user's action."""
         count = sum(item.failure is not None and item.failure.is_lasting for item in self.progress.values())
         advice = "see last_error in information_schema.materialized_views"
-        return [f"{count} of {len(self.progress)} materialized views cannot be refreshed: {advice}"] if count else []
+        texts = [f"{count} of {len(self.progress)} materialized views cannot be refreshed: {advice}"] if count else []
+        defects = [(item.view.full_name, defect) for item in self.progress.values() if (defect := self._defect(item))]
+        for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
+            if names := [name for name, defect in defects if defect.state == state]:
+                listed = ", ".join(names[:VIEWS_NAMED_MAX])
+                texts.append(f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed}): {advice}")
+        return texts
+
+    def is_stuck(self, progress: ViewProgress) -> bool:
+        """Return whether new rows cannot reach a view, because the current window is frozen."""
+        defect = self._defect(progress)
+        return defect is not None and defect.state == STUCK
+
+    def _defect(self, progress: ViewProgress) -> Defect | None:
+        """Return the defect of a view, or else that of the view from which it is computed."""
+        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+        windows = None if progress.refresher is None else progress.refresher.windows
+        if view is not None and (defect := find_defect(self._node, view, windows)):
+            return defect
+        upstream = self._upstream(progress)
+        if upstream is None or (defect := self._defect(upstream)) is None:
+            return None
+        return Defect(defect.state, f"its source is {defect.state}: repair that materialized view")
 
     def status(self, progress: ViewProgress) -> RollupStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
+        failure = progress.failure
         if not self._services.scheduler.is_active:
             state = "PAUSED"
-        elif progress.failure is not None:
+        elif failure is not None:
             state = "FAILING"
+        elif (defect := self._defect(progress)) is not None:
+            state = defect.state
+            failure = RefreshFailure(defect.message, is_lasting=True)
+        elif 0 < progress.completed == progress.finished and lag_ms < CURRENT_LAG_MS_MAX:
+            state = "CURRENT"
         else:
-            state = (
-                "CURRENT"
-                if 0 < progress.completed == progress.finished and lag_ms < CURRENT_LAG_MS_MAX
-                else "REFRESHING"
-            )
-        return RollupStatus(progress.view.id, state, lag_ms, progress.failure)
+            state = "REFRESHING"
+        return RollupStatus(progress.view.id, state, lag_ms, failure)

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.coordinator.tables.reader import ClusterTableReader
 from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
@@ -105,9 +105,13 @@ class RollupReads:
         tables = self._binding.source, self._binding.view
         return min([time for table in tables for time in await self._edge(table, low, high)], default=None)
 
-    async def extent_of(self, devices: Collection[str]) -> Intervals:
-        """Return the time range in which these devices of the source have rows."""
-        edge = partial(self._edge, self._binding.source, INT64_MIN, INT64_MAX, devices)
+    async def newest_stored_time(self, high: int) -> int | None:
+        """Return the time of the view's last row up to `high`, or None if it has none."""
+        return max(await self._edge(self._binding.view, INT64_MIN, high, newest=True), default=None)
+
+    async def source_extent(self, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
+        """Return the time range from the source's first to its last row in [low, high], of some or of all devices."""
+        edge = partial(self._edge, self._binding.source, low, high, devices)
         times = await edge() + await edge(newest=True)
         return ((min(times), max(times)),) if times else ()
 

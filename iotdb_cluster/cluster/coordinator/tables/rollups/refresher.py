@@ -10,6 +10,7 @@ from itertools import islice
 
 from iotdb_cluster.cluster.coordinator.read.scheduler import is_permanent
 from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding, bind_rollup
+from iotdb_cluster.cluster.coordinator.tables.rollups.gaps import Interruption, MissedWindows
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.cluster.coordinator.tables.rollups.trackers import TrackerClient
@@ -17,7 +18,7 @@ from iotdb_cluster.cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
 from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, TrackedSource
@@ -65,17 +66,19 @@ class ViewRefresher:
         self._span = self.windows.length  # the length of the next slice
         self._span_max = from_ms(SLICE_SPAN_MS_MAX, node.settings.timestamp_precision)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute
+        self._missed = MissedWindows(node, binding, self.windows, self._reads)
         self._expired = binding.rollup.expired
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
-    async def refresh(self) -> RefreshResult:
+    async def refresh(self, interruption: Interruption) -> RefreshResult:
         """Recompute changed windows for a limited time. Raises CallerError or `RefreshSuperseded`."""
         self._reads.latest_ms = 0  # the clock may have been corrected since the last refresh
         slots_version = self._node.meta.state.members_changed
         responses = await self._trackers.read()
         trackers = [response.tracker for response in responses if response.tracker is not None]
+        await self._missed.record_frozen_changes(trackers, interruption)
         claims = await self._trackers.claim(self._tracked) if self._has_work(trackers, len(responses)) else {}
         await self._confirm_binding()
         # Changes that were moving between groups with their slots may have been missed.
@@ -89,6 +92,8 @@ class ViewRefresher:
         changed = unite([ranges for tracker in trackers for ranges in (tracker.pending, tracker.claimed)])
         return (
             bool(intersect([changed, ((self._first_unfrozen(), INT64_MAX),)]))
+            or any(tracker.pending for tracker in trackers)  # also if frozen, so that they count as missed only once
+            or bool(self._missed.computable())
             or len(trackers) < groups
             or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
         )
@@ -115,8 +120,10 @@ class ViewRefresher:
 
     async def _refresh_claims(self, claims: Mapping[int, ChangeTracker], new: Intervals, result: RefreshResult) -> None:
         devices = {device for tracker in claims.values() for device in tracker.claimed_devices}
-        device_ranges = await self._reads.extent_of(devices) if devices else ()
-        claimed = unite([device_ranges, *(tracker.claimed for tracker in claims.values())])
+        device_ranges = await self._reads.source_extent(INT64_MIN, INT64_MAX, devices) if devices else ()
+        unfrozen = self._missed.unfrozen()
+        claimed = unite([device_ranges, self._missed.computable(), *(tracker.claimed for tracker in claims.values())])
+        outstanding = intersect([claimed, unfrozen])
         try:
             # A long backlog must not delay new changes, and windows that keep failing must not block the backlog.
             await self._refresh_ranges(new, result)
@@ -124,11 +131,16 @@ class ViewRefresher:
                 result.is_complete &= await self._refresh_ranges(intersect([claimed, self._failed]), result)
             else:
                 result.is_complete = False
-        except (CallerError, RefreshSuperseded):
+        except (CallerError, RefreshSuperseded) as error:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
                 await self._trackers.release(claims, result.refreshed, device_ranges)
+            if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
+                await self._missed.update(unite([result.failed, outstanding]), intersect([result.refreshed, unfrozen]))
             raise
         self._failed = coarsen(subtract(unite([self._failed, result.failed]), result.refreshed), RANGES_MAX)
+        # After several failures, further windows are not attempted.
+        missed = unite([result.failed, outstanding]) if result.failed else ()
+        await self._missed.update(missed, intersect([result.refreshed, unfrozen]))
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._expired.earliest, INT64_MAX),), (self.windows.domain,)])
         await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), device_ranges)
@@ -152,7 +164,7 @@ class ViewRefresher:
                     break
                 high = self._slice_end(low, last)
                 try:
-                    async with self._services.permits:
+                    async with self._services.slice_lock(self.binding.view.id), self._services.permits:
                         may_be_empty = not await self._refresh_slice(low, high, result)
                 except CallerError as error:
                     self._span = max(1, (high - low) // SLICE_GROWTH)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
 
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.cluster.coordinator.read.scheduler import JobScheduler
@@ -34,3 +35,8 @@ class RefreshServices:
     writes: WriteService
     next_query_id: Callable[[], int]
     permits: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLICES_RUNNING_MAX))
+    _locks: WeakValueDictionary[int, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+
+    def slice_lock(self, view_id: int) -> asyncio.Lock:
+        """Return the lock that keeps a statement on this node from overwriting a newer result of the leader's job."""
+        return self._locks.setdefault(view_id, asyncio.Lock())

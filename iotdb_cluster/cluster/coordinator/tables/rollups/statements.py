@@ -1,4 +1,4 @@
-"""Executes CREATE and REFRESH MATERIALIZED VIEW."""
+"""Executes CREATE MATERIALIZED VIEW."""
 
 from __future__ import annotations
 
@@ -15,13 +15,10 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import (
     frozen_before,
     hidden_before,
 )
-from iotdb_cluster.cluster.coordinator.tables.rollups.listing import failure_text
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import short_ttl_warning
-from iotdb_cluster.cluster.coordinator.tables.rollups.waiting import refresh_order, wait_until_current
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
@@ -46,7 +43,7 @@ def _checked_zone(name: str) -> str:
 
 
 class RollupStatements:
-    """Executes the statements about materialized views. The caller must first bring the meta replica up to date."""
+    """Creates and replaces materialized views. The caller must first bring the meta replica up to date."""
 
     def __init__(self, services: RefreshServices) -> None:
         self._services, self._node = services, services.node
@@ -109,14 +106,3 @@ class RollupStatements:
             )
         if len(plan.columns) > len(old.columns) and not self._node.meta.state.features.view_repairs:
             raise semantic_error("a materialized view can gain columns once all nodes are upgraded")
-
-    async def refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> None:
-        """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
-        access = TableAccess(self._node, call.session)
-        target = access.table(statement.table, None)
-        st.check_kind(target, st.RelationKind.MATERIALIZED_VIEW)
-        for view in refresh_order(self._node, target):
-            failure = await wait_until_current(self._node, self._services.executor, call, view)
-            if view.rollup is not None and failure is not None:
-                text = f"cannot refresh '{view.full_name}': {failure_text(access, view.rollup, failure)}"
-                raise semantic_error(text) if failure.is_lasting else CallerError(Status.TIME_OUT, text)

@@ -96,10 +96,11 @@ function* activityAdvice({ migration, warnings, queries }) {
 }
 
 function* rollupAdvice({ rollups }) {
-  const failing = rollups
-    .filter(({ state }) => state === "FAILING")
-    .map((view) => `${view.database}.${view.table_name}`);
-  if (failing.length) yield { what: `${listNames(failing)} cannot be refreshed`, todo: "See the error under Rollups." };
+  const problems = { FAILING: "cannot be refreshed", STUCK: "cannot receive new rows", INCOMPLETE: "missed changes" };
+  for (const [state, problem] of Object.entries(problems)) {
+    const names = rollups.filter((view) => view.state === state).map((view) => `${view.database}.${view.table_name}`);
+    if (names.length) yield { what: `${listNames(names)} ${problem}`, todo: "See the error under Rollups." };
+  }
 }
 
 /** Returns advice about the cluster as [{ what, todo, bad }], the most severe first. */

@@ -8,7 +8,7 @@ import { records } from "../server.js";
 
 const PAGE_ROWS = 12;
 const ROLLUPS_MAX = 10_000;
-const ROLLUP_STYLES = { CURRENT: "good", FAILING: "bad", PAUSED: "warn" };
+const ROLLUP_STYLES = { CURRENT: "good", FAILING: "bad", STUCK: "bad", INCOMPLETE: "warn", PAUSED: "warn" };
 
 const tableLink = (database, table, text = table) => make("a", { href: linkTo("explore", { database, table }) }, text);
 
@@ -70,10 +70,10 @@ export const showRejected = (parent, rejected) =>
     footnote: "Requests that failed in full or in part, since each node started.",
   });
 
-/** Returns the materialized views that the user may see, the failing ones first. */
+/** Returns the materialized views that the user may see, those with an error first. */
 export async function listRollups(signal) {
   const rollups = await records("SELECT * FROM materialized_views", ROLLUPS_MAX, signal, SYSTEM_DATABASE);
-  return rollups.sort((a, b) => (b.state === "FAILING") - (a.state === "FAILING"));
+  return rollups.sort((a, b) => Boolean(b.last_error) - Boolean(a.last_error));
 }
 
 export const showRollups = (parent, rollups, error) =>
