@@ -1,7 +1,9 @@
 """Freezing and recomputing the windows of a materialized view, and the reports of gaps and stuck views."""
 
 import random
+import tarfile
 from collections import Counter
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -51,7 +53,7 @@ def warnings(trial: Trial) -> str:
 
 
 def store_cutoff(trial: Trial, cutoff: int) -> None:
-    """Log the command with which 0.4.0 froze a view before it erased rows, whatever its clock said."""
+    """Freeze the only view as expiry does before it erases rows."""
     (view,) = trial.state().tables.materialized_views()
     trial.decide(lambda request: commands.change_tables(request, RecordExpiry("plant", view.id, (((), cutoff),))))
 
@@ -297,6 +299,28 @@ def test_view_with_a_cutoff_in_the_future_is_stuck_until_it_is_recomputed(trial:
     sql(CREATE_SUMS)
     assert refreshed(sql) == [(now - 5 * HOUR, "a", 1), (now - 2 * HOUR, "a", 2), (now, "a", 7)]
     assert (status(sql)["state"], metric(trial, "stuck")) == ("CURRENT", 0)
+
+
+def test_view_that_0_4_0_left_stuck_is_repaired() -> None:
+    """The archive is a backup by 0.4.0, taken after its clock had been a century ahead for 12 seconds.
+
+    The view `a.v` has the daily sums of three meters for 61 days. Their rows were erased, and `m0` has one new row.
+    """
+    today = 1_798_416_000_000
+    with tarfile.open(Path(__file__).with_name("stuck_view.tar.xz")) as archive:
+        files = {f"/{item.name}": archive.extractfile(item).read() for item in archive if item.isfile()}
+    with target_with(files) as trial:
+        advance_clocks(trial, today + 12 * HOUR - trial.nodes[1].context.world.clock.wall_ms())
+        assert not run_job(trial, "restore")["failure"]
+        sql = SqlSession(trial)
+        refuses(sql, "REFRESH MATERIALIZED VIEW a.v", "is STUCK.*before 2126")
+        history = stored(sql, "a.v")[:-3]
+        assert [row[2] for row in history] == [24] * 180
+        sql("INSERT INTO a.m (time, meter, kw) VALUES (now(), 'm1', 1), (now(), 'm2', 2)")
+        assert "Rows added or changed: 3." in sql.message("REFRESH MATERIALIZED VIEW a.v WHERE time >= 2026-01-01")
+        sql(f"INSERT INTO a.m (time, meter, kw) VALUES ({today + 1}, 'm2', 5)")
+        assert refreshed(sql, "a.v") == [*history, (today, "m0", 1000), (today, "m1", 1), (today, "m2", 7)]
+        assert sql("SELECT state FROM information_schema.materialized_views") == [("CURRENT",)]
 
 
 def test_current_window_follows_new_rows_again_after_its_source_is_restored(trial: Trial, sql: SqlSession) -> None:

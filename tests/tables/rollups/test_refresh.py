@@ -12,6 +12,7 @@ import pytest
 from iotdb_cluster.cluster.coordinator.tables.rollups import refresher
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.server.http.rest import calls
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.tables.rollups.support import (
@@ -135,6 +136,22 @@ def test_long_fill_continues_over_several_refreshes(
     assert status(sql)["state"] == "REFRESHING"
     assert refreshed(sql) == rows
     assert metric(trial, "computed_rows_total") == len(rows)
+
+
+def test_refresh_through_rest_outlasts_the_query_timeout(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    computed_rows = RollupReads.computed_rows
+
+    async def slow_query(*arguments: Any) -> Any:
+        await asyncio.sleep(sql.service.handler.query_timeout_ms() / 1000 + 5)
+        return await computed_rows(*arguments)
+
+    monkeypatch.setattr(RollupReads, "computed_rows", slow_query)
+    insert(sql, [(1, "a", 1)])
+    sql(CREATE_HOURLY)
+    trial.run(calls.update(sql.service, sql.session, "REFRESH MATERIALIZED VIEW hourly"), limit_ms=HOUR)
+    assert stored(sql) == [(0, "a", 1)]
 
 
 def test_row_written_during_a_refresh_is_not_missed(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -78,7 +78,7 @@ def gaps_of(node: NodeContext, view: Table) -> Intervals:
 def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -> Defect | None:
     """Return the more severe defect of a view, if it has any."""
     precision = node.settings.timestamp_precision
-    recompute = f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE time >= ..."
+    recompute = f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START"
     if is_stuck(node, view, windows):
         cutoff = time_text(frozen_before(node, view), precision)
         return Defect(

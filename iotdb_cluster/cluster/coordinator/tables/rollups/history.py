@@ -137,7 +137,8 @@ class HistoryStatements:
         if outcome.newest_kept is not None:
             sentences.append(
                 f"Frozen rows kept because the query no longer returns their values: {outcome.kept_rows}, the newest "
-                f"at {health.time_text(outcome.newest_kept, self._precision)}. DELETE FROM the view removes them."
+                f"at {health.time_text(outcome.newest_kept, self._precision)}. To unfreeze their windows, delete them "
+                "from the view and repeat the statement."
             )
         if outcome.incomplete:
             sentences.append(
