@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.coordinator import Coordinator
-from iotdb_cluster.cluster.coordinator.tables.rollups.health import gaps_of
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
@@ -155,7 +154,7 @@ class MetricsCollector:
         yield Metric("rollup_failing", "1 if the last refresh of a materialized view failed, else 0", failing, labels)
         stuck = [(name, float(jobs.is_stuck(progress))) for name, progress in views]
         yield Metric("rollup_stuck", "1 if new rows cannot reach a materialized view, else 0", stuck, labels)
-        gaps = [(name, float(len(gaps_of(self._node, progress.view)))) for name, progress in views]
+        gaps = [(name, float(jobs.gap_count(progress))) for name, progress in views]
         yield Metric("rollup_gaps", "Frozen time ranges in which a materialized view lacks changes", gaps, labels)
         for step in ("computed", "written"):
             rows = [(name, float(progress.counters[step])) for name, progress in views]

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import (
     current_view,
 )
 from iotdb_cluster.cluster.coordinator.tables.rollups.gaps import Interruption
-from iotdb_cluster.cluster.coordinator.tables.rollups.health import INCOMPLETE, STUCK, Defect, find_defect
+from iotdb_cluster.cluster.coordinator.tables.rollups.health import INCOMPLETE, STUCK, Defect, find_defect, gaps_of
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.cluster.replicas import leader_replica
 from iotdb_cluster.cluster.transport import (
@@ -240,6 +240,10 @@ class RollupJobs:
         """Return whether new rows cannot reach a view, because the current window is frozen."""
         defect = self._defect(progress)
         return defect is not None and defect.state == STUCK
+
+    def gap_count(self, progress: ViewProgress) -> int:
+        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+        return 0 if view is None else len(gaps_of(self._node, view))
 
     def _defect(self, progress: ViewProgress) -> Defect | None:
         """Return the defect of a view, or else that of the view from which it is computed."""
