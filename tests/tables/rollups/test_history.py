@@ -284,7 +284,8 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
 def test_view_with_a_cutoff_in_the_future_is_stuck_until_it_is_recomputed(trial: Trial, sql: SqlSession) -> None:
     now = start_of_next_hour(trial)
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={WEEK}")
-    insert(sql, [(now - 5 * HOUR, "a", 1)])
+    history = [(now - 5 * HOUR, "a", 1), (now - 4 * HOUR, "a", 1)]
+    insert(sql, history)
     sql(CREATE_SUMS)
     assert state(sql) == "CURRENT"
     store_cutoff(trial, now + 1_800 * DAY)
@@ -297,7 +298,7 @@ def test_view_with_a_cutoff_in_the_future_is_stuck_until_it_is_recomputed(trial:
     assert "is INCOMPLETE" not in sql.message(f"{RECOMPUTE} time >= 0")
     insert(sql, [(now + 1, "a", 4)])
     sql(CREATE_SUMS)
-    assert refreshed(sql) == [(now - 5 * HOUR, "a", 1), (now - 2 * HOUR, "a", 2), (now, "a", 7)]
+    assert refreshed(sql) == [*history, (now - 2 * HOUR, "a", 2), (now, "a", 7)]
     assert (status(sql)["state"], metric(trial, "stuck")) == ("CURRENT", 0)
 
 
