@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.corruption import flip_random_bit
 from iotdb_cluster.simulation.gray_faults import GrayFaults
-from iotdb_cluster.simulation.parameters import FAILING_DISK_OPERATIONS, STALE, FaultPlan
+from iotdb_cluster.simulation.parameters import FAILING_DISK_OPERATIONS, LEFT_SICK, STALE, FaultPlan
 from iotdb_cluster.simulation.topology import Topology
 from iotdb_cluster.simulation.transport import NetworkFaults
 from iotdb_cluster.simulation.world import Simulation
@@ -71,6 +71,7 @@ class Nemesis:
         self.corrupt_node = ""  # the node whose files have a flipped bit: it may refuse to serve
         self._left_out: Sequence[str] = ()
         self._majority_until = 0.0  # when the last power cut of a majority is over
+        self.keeps_faults = False  # while set, no fault begins or ends, and the plan's time does not run
         self.crashes = 0
         self.event_log: list[str] = []
         self._gray = GrayFaults(simulation, rng, self._log)
@@ -96,6 +97,9 @@ class Nemesis:
         next_ms = simulation.now_ms + rng.uniform(*plan.between_ms)
         while simulation.now_ms < end:
             await asyncio.sleep(ROUND_MS / 1000)
+            if self.keeps_faults:
+                end += ROUND_MS
+                continue
             self._run_scheduled(simulation.now_ms)
             self._restart_due_nodes(simulation.now_ms)
             if simulation.now_ms >= next_ms:
@@ -441,7 +445,7 @@ class Nemesis:
                 self._start(name)
 
     def leave_out(self, names: Sequence[str], manner: str) -> None:
-        """Heal all nodes except these, which stay unavailable in the given `manner` (one of `LEFT_OUT`)."""
+        """Heal all nodes except these, which stay faulty in the given `manner` (of `LEFT_OUT` or `LEFT_SICK`)."""
         self.clear_faults(but=names)
         for name in names:
             self._keep_unavailable(name, manner)
@@ -459,6 +463,8 @@ class Nemesis:
             simulation.pause(name)
             return
         simulation.resume(name)
+        if manner in LEFT_SICK:
+            self._gray.injectors[manner](name, others)
         for other in others:
             if manner in ("cut off", "deaf"):
                 simulation.network.block(other, name)

@@ -109,6 +109,10 @@ class SimulatedNetwork:
         blocks = self._blocked.get((source, target))
         return blocks is not None and any(not ports or port in ports for ports in blocks)
 
+    def has_blocks(self, source: str, target: str) -> bool:
+        """Return whether traffic from `source` to `target` is blocked on any port."""
+        return bool(self._blocked.get((source, target)))
+
     def slow_link(self, source: str, target: str, delay_ms: tuple[float, float] | None) -> None:
         """Add a random delay in this range to traffic from `source` to `target`; None removes it."""
         self.trace("network", "slow link", source, target, delay_ms)

@@ -3,8 +3,8 @@
 Safety: during and after the faults, the history of every series must be linearizable, no group may have two leaders in
 a term, and at the end the replicas must be equal.
 
-Liveness: once the faults stop and a majority is healed (one node, host or zone stays unavailable), writes and reads
-through each healed node must succeed within a bounded time. The same holds for all nodes once the rest is back.
+Liveness: whenever a healthy majority is connected, writes and reads through its nodes must succeed within a bounded
+time. This is probed during the faults, then with one node, host or zone left unavailable or sick, and then for all.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import check_no_leaks, has_leaders
 from iotdb_cluster.simulation.fleet import FleetClients
+from iotdb_cluster.simulation.gray_faults import ROUND_TRIP_MS
 from iotdb_cluster.simulation.invariants import InvariantChecker
 from iotdb_cluster.simulation.linearizability import check_history
 from iotdb_cluster.simulation.nemesis import Nemesis
@@ -44,7 +45,15 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     warm_up_parsers,
 )
-from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, LEFT_OUT, ClusterShape, FaultPlan
+from iotdb_cluster.simulation.parameters import (
+    DOMAIN_KINDS,
+    LEFT_OUT,
+    LEFT_SICK,
+    SLOW_EVERYWHERE,
+    ClusterShape,
+    FaultPlan,
+)
+from iotdb_cluster.simulation.progress import LONG_TIMEOUT_MS, ProgressChecker
 from iotdb_cluster.simulation.sent_messages import watch_sent_messages
 from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
 from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
@@ -55,7 +64,7 @@ from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
 FORMED_MS = 60_000
 RUN_MIN_MS = 60_000  # minimum duration of a run
 SPREAD = 1.5  # the clients' operations are spread over this multiple of the fault period
-LIVE_MS = 30_000  # from the end of the faults until writes and reads succeed
+LONG_TIMEOUT_SHARE = 0.4  # fraction of the seeds that can be slow everywhere whose timeouts allow for that
 ELECTIONS_MAX = 10  # election time-outs until a healed majority has leaders
 STARTED_MS = 1_000  # a node that starts reads its log first
 SETTLED_MS = 3_000  # time for the nodes to release the clients' resources
@@ -138,6 +147,9 @@ class Swarm:
         self.shape.leader_lease = random.Random(f"lease:{self.seed}").random() < 0.5
         self.plan = FaultPlan.draw(rng)
         self.workload = RegisterWorkload.draw(rng)
+        if set(SLOW_EVERYWHERE) & set(self.plan.kinds) and rng.random() < LONG_TIMEOUT_SHARE:
+            self.shape.timeout_ms = LONG_TIMEOUT_MS
+            self.shape.client_timeout_ms = LONG_TIMEOUT_MS * rng.choice((0.4, 1.5))
         self.names = [node_name(number) for number in range(1, self.shape.nodes + 1)]
         self.topology = self._draw_topology()
         self.running: dict[str, ClusterNode] = {}
@@ -258,28 +270,16 @@ class Swarm:
         )  # fmt: skip
         tables = self._start_table_clients(simulation, nemesis) if self.has_tables else None
         self._start_clients(simulation)
-        serving = self.names
+        progress = ProgressChecker(simulation, self.running, self.clients, nemesis)
         if faults:
-            self.faulty = True
-            simulation.run(nemesis.run(), self.plan.faults_ms * 2)
-            self.faulty = False
-            left_out, manner = self.topology.failing_with(rng.choice(self.names), self.names), rng.choice(LEFT_OUT)
-            if nemesis.corrupt_node:  # it may refuse to serve and is not repaired; the others have its data
-                left_out, manner = [nemesis.corrupt_node], "down"
-            nemesis.leave_out(left_out, manner)
-            simulation.spawn(nemesis.supervise())
-            healed = [name for name in self.names if name not in left_out]
-            self._check_leaders_elected(simulation, healed)
-            simulation.run(self._check_liveness(world, healed), LIVE_MS + 1_000)
-            simulation.run_until(rng.choice((0.0, 1_000.0, 5_000.0, 15_000.0)))
-            if nemesis.corrupt_node:
-                serving = healed
-            else:
-                nemesis.clear_faults()
+            self._run_faults(simulation, nemesis, progress)
+            self._heal_majority(simulation, nemesis, progress, rng)
         else:
             simulation.run_until(self.plan.faults_ms)
+        serving = [name for name in self.names if name != nemesis.corrupt_node]
+        nemesis.clear_faults(but=[name for name in self.names if name not in serving])
         simulation.run(until_serving(world, serving), SERVES_AGAIN_MS)
-        simulation.run(self._check_liveness(world, serving), LIVE_MS + 1_000)
+        simulation.run(progress.check_all(serving))
         simulation.run_until(max(0.0, RUN_MIN_MS - simulation.now_ms))
         self.clients.hurry = True
         simulation.run_until(lambda: all(task.done() for task in self._tasks), SERVES_AGAIN_MS)
@@ -296,6 +296,30 @@ class Swarm:
             check_history(series, history)
         if self.fleet:
             self.fleet.check()
+
+    def _run_faults(self, simulation: Simulation, nemesis: Nemesis, progress: ProgressChecker) -> None:
+        self.faulty = True
+        self._tasks.append(simulation.spawn(progress.run(lambda: not self.faulty)))
+        simulation.run(nemesis.run())
+        self.faulty = False
+
+    def _heal_majority(
+        self, simulation: Simulation, nemesis: Nemesis, progress: ProgressChecker, rng: random.Random
+    ) -> None:
+        """Heal all nodes except one node, host or zone, and check that the healed ones serve."""
+        left_out = self.topology.failing_with(rng.choice(self.names), self.names)
+        manner = rng.choice((*LEFT_OUT, *LEFT_SICK))
+        if nemesis.corrupt_node:  # it may refuse to serve and is not repaired; the others have its data
+            left_out, manner = [nemesis.corrupt_node], "down"
+        nemesis.leave_out(left_out, manner)
+        simulation.spawn(nemesis.supervise())
+        healed = [name for name in self.names if name not in left_out]
+        if self.shape.timeout_ms >= LONG_TIMEOUT_MS and "long round trips" in self.plan.kinds:
+            simulation.network.round_trip_ms = max(ROUND_TRIP_MS)
+        elif manner in LEFT_OUT:
+            self._check_leaders_elected(simulation, healed)
+        simulation.run(progress.check_all(healed))
+        simulation.run_until(rng.choice((0.0, 1_000.0, 5_000.0, 15_000.0)))
 
     def _start_table_clients(self, simulation: Simulation, nemesis: Nemesis) -> TableClients:
         def crash(name: str) -> None:
@@ -338,27 +362,6 @@ class Swarm:
             simulation.run_until(led, limit_ms)
         except SimulationTimeout:
             raise AssertionError(f"no leaders {limit_ms:.0f} ms after a majority was healed") from None
-
-    async def _check_liveness(self, world: World, names: Sequence[str]) -> None:
-        """Check that every series can be written and read through each of these nodes, within `LIVE_MS` in total."""
-        rng = random.Random(f"live:{self.seed}")
-        began = world.clock.monotonic_ms()
-        waiting = ""
-        try:
-            async with asyncio.timeout(LIVE_MS / 1000):
-                for name in names:
-                    session = SimulatedClient(world, name, CLIENT_PORT, 10_000)
-                    for register in self.clients.registers:
-                        for action in ("write", "all"):
-                            waiting = f"{action} of {register.series} through {name}"
-                            while not await self.clients.act("probe", rng, session, register, action):  # noqa: ASYNC110
-                                await asyncio.sleep(0.1)
-                    session.disconnect()
-        except TimeoutError:
-            elapsed_ms = world.clock.monotonic_ms() - began
-            raise AssertionError(
-                f"not live: {waiting} had no success for {elapsed_ms:.0f} ms ({self.clients.refusals})"
-            ) from None
 
     async def _read_all(self, world: World, names: Sequence[str]) -> None:
         rng = random.Random(0)

@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cluster.replicas.leadership import Leadership
+from iotdb_cluster.cluster.replicas.step_down import StepDown
 from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nemesis import Nemesis
@@ -83,6 +85,28 @@ def test_simulation_detects_a_write_acknowledged_before_its_sync(monkeypatch: py
             swarm.run()
 
     with pytest.raises(SwarmFailure, match="will lose power"):
+        run_some()
+
+
+@pytest.mark.slow(seconds=3)
+def test_simulation_detects_a_leader_that_keeps_its_groups_with_a_stalled_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each stall would end after a few seconds, so this needs the faults to be kept while a probe waits."""
+
+    async def idle(_: object) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Leadership, "run", idle)
+    monkeypatch.setattr(StepDown, "run", idle)
+
+    def run_some() -> None:
+        for seed in range(20, 27):
+            swarm = Swarm(seed)
+            swarm.plan.kinds = ("stalled syncs",)
+            swarm.plan.between_ms = (4_000.0, 6_000.0)
+            swarm.plan.lasting_ms = (4_000.0, 5_000.0)
+            swarm.run()
+
+    with pytest.raises(SwarmFailure, match=r"no progress: .* are healthy and connected"):
         run_some()
 
 
