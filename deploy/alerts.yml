@@ -90,7 +90,7 @@ groups:
         annotations:
           summary: "New rows do not reach the materialized view {{ $labels.view }}"
           description: >-
-            Its current window is frozen, after a wrong clock or TTL. Recompute it as in docs/materialized-views.md.
+            Its current window is frozen, after a wrong clock or TTL. Repair it as in docs/recovery.md.
 
       - alert: IotdbRollupHasGaps
         expr: max by (job, view) (iotdb_rollup_gaps) > 0

@@ -32,5 +32,12 @@ def test_a_damaged_backup_is_salvaged_and_repaired(outputs: dict[str, str]) -> N
     assert output.endswith("all intact\n")
 
 
+def test_a_frozen_window_is_recomputed(outputs: dict[str, str]) -> None:
+    output = outputs["A stuck view"]
+    assert "Rows added or changed: 1. Windows before 2025-01-1" in output
+    assert re.search(r"\b43\.0\b", output)
+    assert "CURRENT" in output
+
+
 def test_a_lost_cluster_is_restored(outputs: dict[str, str]) -> None:
     assert re.search(r"restored \d databases, .* matches the backup: yes", outputs["A lost cluster"])

@@ -148,11 +148,12 @@ class MetricsCollector:
     def _rollup_metrics(self) -> Iterator[Metric]:
         jobs, labels = self._coordinator.tables.rollup_jobs, ("view",)
         views = [((progress.view.full_name,), progress) for progress in jobs.progress.values()]
-        lags = [(name, jobs.status(progress).lag_ms / 1000) for name, progress in views]
+        statuses = [(name, jobs.status(progress)) for name, progress in views]
+        lags = [(name, status.lag_ms / 1000) for name, status in statuses]
         yield Metric("rollup_lag_seconds", "Age of the oldest change that a materialized view may lack", lags, labels)
         failing = [(name, float(progress.failure is not None)) for name, progress in views]
         yield Metric("rollup_failing", "1 if the last refresh of a materialized view failed, else 0", failing, labels)
-        stuck = [(name, float(jobs.is_stuck(progress))) for name, progress in views]
+        stuck = [(name, float(status.state == "STUCK")) for name, status in statuses]
         yield Metric("rollup_stuck", "1 if new rows cannot reach a materialized view, else 0", stuck, labels)
         gaps = [(name, float(jobs.gap_count(progress))) for name, progress in views]
         yield Metric("rollup_gaps", "Frozen time ranges in which a materialized view lacks changes", gaps, labels)

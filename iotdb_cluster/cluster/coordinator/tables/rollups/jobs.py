@@ -236,11 +236,6 @@ class RollupJobs:
                 texts.append(f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed}): {advice}")
         return texts
 
-    def is_stuck(self, progress: ViewProgress) -> bool:
-        """Return whether new rows cannot reach a view, because the current window is frozen."""
-        defect = self._defect(progress)
-        return defect is not None and defect.state == STUCK
-
     def gap_count(self, progress: ViewProgress) -> int:
         view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
         return 0 if view is None else len(gaps_of(self._node, view))
