@@ -107,6 +107,7 @@ _SETTINGS = {
         _Setting("server_version_num", "150000"),
         _Setting("session_authorization", "", str, is_reported=True),
         _Setting("ssl", "off"),
+        _Setting("ssl_renegotiation_limit", "0", _one_of("0")),  # Npgsql sends it over TLS
         _Setting("standard_conforming_strings", "on", _one_of("on", normalize=parse_boolean), is_reported=True),
         *(_Setting(name, "0", lambda text: format_duration(parse_duration(text))) for name in DURATION_SETTINGS),
         _Setting("TimeZone", "UTC", lambda text: resolve_zone(text)[0], is_reported=True),

@@ -58,6 +58,13 @@ def test_tls_carries_large_messages_in_both_directions(node: PostgresNode) -> No
         assert connection.execute(text).fetchall() == [("x" * 1_000,)] * 10_000
 
 
+def test_the_startup_parameter_that_npgsql_sends_over_tls_is_accepted(node: PostgresNode) -> None:
+    with node.connect(sslmode="require", options="-c ssl_renegotiation_limit=0") as connection:
+        assert connection.execute("SHOW ssl_renegotiation_limit").fetchall() == [("0",)]
+        with pytest.raises(psycopg.errors.InvalidParameterValue):
+            connection.execute("SET ssl_renegotiation_limit = 512")
+
+
 def test_plain_data_after_a_tls_request_is_refused(node: PostgresNode) -> None:
     with RawClient(node.port) as client:
         assert states(client.exchange(raw.TLS_REQUEST + raw.startup(), until="")) == ["08P01"]

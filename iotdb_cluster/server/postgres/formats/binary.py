@@ -94,9 +94,8 @@ def binary_values(array: pa.Array, kind: PostgresType) -> Piece:
     if kind.name == "bool":
         return buffers.flags_of(array)
     if kind.name == "interval":
-        fields = buffers.numbers_of(array, buffers.INTERVAL_FIELDS)
-        micros = fields["nanos"] // 1_000
-        return _interleave([micros.astype(">i8"), fields["days"].astype(">i4"), fields["months"].astype(">i4")])
+        months, days, micros = buffers.interval_fields(array)
+        return _interleave([micros.astype(">i8"), days.astype(">i4"), months.astype(">i4")])
     if kind.name == "numeric":
         return _numerics(pc.coalesce(array, buffers.operand("0")))
     if kind.element_oid:

@@ -11,7 +11,6 @@ import pyarrow.compute as pc
 from numpy.typing import DTypeLike, NDArray
 
 STRING = pa.large_string()  # also holds binary values: joining does not validate UTF-8
-INTERVAL_FIELDS = np.dtype([("months", "i4"), ("days", "i4"), ("nanos", "i8")])
 
 
 def numbers_of(array: pa.Array, dtype: DTypeLike) -> NDArray[Any]:
@@ -21,6 +20,11 @@ def numbers_of(array: pa.Array, dtype: DTypeLike) -> NDArray[Any]:
         values = values.copy()
         values[flags_of(array.is_null())] = 0
     return values
+
+
+def interval_fields(array: pa.Array) -> list[NDArray[np.int64]]:
+    """Return the months, days and microseconds of an array of intervals, which are structs, with zeros for null."""
+    return [numbers_of(field, np.int64) for field in array.flatten()]
 
 
 def flags_of(array: pa.Array) -> NDArray[np.bool_]:

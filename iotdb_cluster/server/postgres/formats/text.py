@@ -42,8 +42,8 @@ def _format(array: pa.Array, zone: tzinfo) -> pa.Array:
         return times.dates(buffers.numbers_of(array, np.int32).astype(np.int64))
     if pa.types.is_time(kind):
         return times.clock_times(buffers.numbers_of(array, np.int64))
-    if pa.types.is_interval(kind):
-        return times.intervals(buffers.numbers_of(array, buffers.INTERVAL_FIELDS))
+    if pa.types.is_struct(kind):
+        return times.intervals(*buffers.interval_fields(array))
     if pa.types.is_large_binary(kind):
         sizes = 2 * np.diff(buffers.offsets_of(array))
         return concatenate("\\x", buffers.split_bytes(buffers.bytes_of(array).hex().encode(), sizes))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from datetime import datetime, tzinfo
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -80,11 +79,10 @@ def _offsets(seconds: Int64Array, zone: tzinfo) -> tuple[list[int], Int64Array]:
     return offsets, np.searchsorted(starts, seconds, "right") - 1
 
 
-def intervals(values: NDArray[Any]) -> pa.Array:
+def intervals(months: NDArray[np.int64], days: NDArray[np.int64], micros: NDArray[np.int64]) -> pa.Array:
     """Format intervals such as `-1 years -2 mons +3 days 04:05:06`. A field after a negative one shows its sign."""
-    months, days, micros = values["months"], values["days"], values["nanos"] // 1_000
     odd_months = np.fmod(months, 12)
-    parts, after_negative = [], np.zeros(len(values), bool)
+    parts, after_negative = [], np.zeros(len(months), bool)
     for counts, unit in (((months - odd_months) // 12, " year"), (odd_months, " mon"), (days, " day")):
         sign = choose(after_negative & (counts > 0), "+", "")
         field = concatenate(sign, arrow_array(counts).cast(STRING), unit, choose(counts == 1, " ", "s "))

@@ -87,7 +87,7 @@ def cast_array(value: SqlValue, target: Type, cast: Cast, *, is_postgres: bool) 
     if value.type in STRING_TYPES:
         if value.constant is None:
             raise unsupported("a cast to an array of text that is not a constant")
-        value = constant(_parse_array(value.constant), ArrayType(STRING))
+        value = constant(parse_array(value.constant), ArrayType(STRING))
     if not isinstance(target, ArrayType) or not isinstance(value.type, ArrayType):
         raise semantic_error(f"cannot cast {type_name(value.type)} to {type_name(target)}", "42846")
     kind = target.element
@@ -114,7 +114,7 @@ def _array_text(strings: SqlValue) -> SqlValue:
     return computed_value(bind(body, a=items.sql), STRING)
 
 
-def _parse_array(literal: str) -> tuple[str | None, ...]:
+def parse_array(literal: str) -> tuple[str | None, ...]:
     """Return the elements of an array in PostgreSQL's text format, such as {a,"b c",NULL}."""
     text = literal.strip()
     if re.match(r"\[\s*-?\d+:|\{\s*\{", text):

@@ -100,7 +100,12 @@ def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
 
 
 def _interval_sum(apply: _Apply, value: SqlValue) -> SqlValue:
-    return interval_of(*(_exact_sum(apply, part, is_derived=True) for part in interval_parts(value)))
+    months, days, micros = (_exact_sum(apply, part, is_derived=True) for part in interval_parts(value))
+    overflows = f"greatest(abs({months.sql}), abs({days.sql})) > {2**31 - 1} OR abs({micros.sql}) > {2**63 - 1}"
+    error = failure("interval out of range", sqlstate="22008")
+    return computed_value(
+        f"CASE WHEN {overflows} THEN {error} ELSE {interval_of(months, days, micros).sql} END", INTERVAL
+    )
 
 
 def _percentile(name: str, accepts: tuple[Type, ...]) -> TableSqlFunction:

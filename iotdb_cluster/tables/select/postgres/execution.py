@@ -47,7 +47,7 @@ _ARROW_TYPES: dict[Type, pa.DataType] = {
     OID: pa.int64(),
     LOCAL_TIMESTAMP: pa.timestamp("us"),
     TIME_OF_DAY: pa.time64("us"),
-    INTERVAL: pa.month_day_nano_interval(),
+    INTERVAL: pa.struct([("months", pa.int64()), ("days", pa.int64()), ("micros", pa.int64())]),
 }
 
 

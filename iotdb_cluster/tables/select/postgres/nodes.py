@@ -15,7 +15,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
 from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
-from iotdb_cluster.tables.select.constants import LITERAL_CHARS_MAX, integer_literal, literal_of
+from iotdb_cluster.tables.select.constants import integer_literal, literal_of
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import (
     COMMON_NODES,
@@ -72,8 +72,7 @@ _BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
 
 
 def _untyped(compiler: SqlCompiler, text: str) -> SqlValue:
-    if len(text) > LITERAL_CHARS_MAX:
-        raise semantic_error(f"a literal or parameter may have at most {LITERAL_CHARS_MAX} characters", "54000")
+    rules_of(compiler).long_literals.admit(text)
     if (word := text.lower()) == "now" or word in _RELATIVE_DAYS:
         time = compiler.value(exp.Anonymous(this="now" if word == "now" else "current_date"))
         if word in _RELATIVE_DAYS:

@@ -19,6 +19,7 @@ from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.operators import MIRRORED, comparison_facts, value_bounds
 from iotdb_cluster.tables.select.postgres.arithmetic import float_arithmetic, integer_arithmetic
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, convert, is_number
+from iotdb_cluster.tables.select.postgres.long_literals import LongLiterals, check_use
 from iotdb_cluster.tables.select.postgres.numerics import (
     ALL_INTEGERS,
     WHOLE,
@@ -31,6 +32,7 @@ from iotdb_cluster.tables.select.postgres.numerics import (
 from iotdb_cluster.tables.select.postgres.type_names import sql_name
 from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
+from iotdb_cluster.tables.select.temporal.intervals import interval_parts
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     CHAR,
@@ -56,7 +58,14 @@ from iotdb_cluster.tables.select.types import (
     Type,
     is_numeric,
 )
-from iotdb_cluster.tables.select.values import SqlValue, check_comparable, comparison_key, computed_value, constant
+from iotdb_cluster.tables.select.values import (
+    SqlValue,
+    bind,
+    check_comparable,
+    comparison_key,
+    computed_value,
+    constant,
+)
 
 # Within each of these, a type converts implicitly to all that follow it.
 _LADDERS: tuple[tuple[Type, ...], ...] = (
@@ -127,7 +136,12 @@ class PostgresRules(TypeRules):
         """The values of the query's strings such as 'today', in case they are cast to a time."""
         return {}
 
+    @cached_property
+    def long_literals(self) -> LongLiterals:
+        return LongLiterals()
+
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
+        check_use(value, target)
         if value.type in STRING_TYPES and target in DATE_TIMES:
             value = self.relative_times.get(value.constant, value)
         if (number := value.placeholder) and value.type in STRING_TYPES:
@@ -286,6 +300,10 @@ class PostgresRules(TypeRules):
         kind = value.type
         if is_numeric(kind):
             return computed_value(numeric_text(value), NUMERIC)
+        if kind is INTERVAL:  # Arrow's intervals count nanoseconds, which overflow after 292 years
+            months, days, micros = (part.sql for part in interval_parts(SqlValue("i", INTERVAL, is_repeatable=True)))
+            fields = f"struct_pack(months := {months}, days := {days}, micros := {micros})"
+            return computed_value(bind(f"CASE WHEN i IS NOT NULL THEN {fields} END", i=value.sql), INTERVAL)
         if isinstance(kind, ArrayType):
             shown = (
                 self.cast(value, ArrayType(MICRO_TIMESTAMP))

@@ -6,7 +6,6 @@ import math
 import re
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import numpy as np
 
@@ -15,6 +14,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.postgres.numerics import ALL_INTEGERS, NUMERIC_TEXT, numeric_constant
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type
+from iotdb_cluster.tables.select.temporal.zones import region_named
 from iotdb_cluster.tables.select.types import (
     BLOB,
     BOOLEAN,
@@ -41,8 +41,8 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _DATE_TIME = re.compile(
     r"""(?:(?:(?P<year>\d{4})(?P<dash>[-/.])(?P<month>\d\d?)(?P=dash)(?P<day>\d\d?)|(?P<compact>\d{8}))(?!\d)(?:T|\s*))?
-    (?:(?P<hour>\d\d?):(?P<minute>\d\d?)(?::(?P<second>\d\d?)(?P<fraction>\.\d{1,20})?)?\s*(?:(?P<half>[AP])M\s*)?)?
-    (?:(?P<utc>Z|UTC|GMT)|(?P<zone>[A-Z]{1,20}(?:/[-\w+]{1,30}){1,2})
+    (?:(?P<hour>\d\d?):(?P<minute>\d\d?)(?::(?P<second>\d\d?)(?P<fraction>\.\d{1,20})?)?\s*(?:(?P<half>[AP])M(?![A-Z])\s*)?)?
+    (?:(?P<utc>Z|UTC|GMT)|(?P<zone>[A-Z]{1,20}(?:/[-\w+]{1,30}){0,2})
       |(?P<sign>[-+])(?P<hours>\d\d?)(?::?(?P<minutes>[0-5]\d)(?::(?P<seconds>[0-5]\d))?)?)?""",
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
@@ -118,6 +118,8 @@ def _with_iso_date(text: str, order: str) -> str:
 
 def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
     parts = _DATE_TIME.fullmatch(text)
+    if parts and parts["zone"] and "/" not in parts["zone"] and region_named(parts["zone"]) is None:
+        parts = None  # an abbreviation, or another word such as BC
     if parts is None or not (parts["hour"] if kind is TIME_OF_DAY else parts["year"] or parts["compact"]):
         if _OTHER_TIME_FORMATS.search(text):
             raise semantic_error(
@@ -146,10 +148,9 @@ def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
 
 def _zone(parts: re.Match[str]) -> tzinfo | None:
     if parts["zone"]:
-        try:
-            return ZoneInfo(parts["zone"])
-        except (ZoneInfoNotFoundError, OSError, ValueError):
-            raise semantic_error(f'time zone "{parts["zone"]}" not recognized', "22023") from None
+        if (region := region_named(parts["zone"])) is None:
+            raise semantic_error(f'time zone "{parts["zone"]}" not recognized', "22023")
+        return region
     if not parts["sign"]:
         return UTC if parts["utc"] else None
     if int(parts["hours"]) > 15:

@@ -36,6 +36,13 @@ def _zone_keys() -> dict[str, str]:
     return {key.lower(): key for key in available_timezones()}
 
 
+def region_named(text: str) -> tzinfo | None:
+    """Return the zone of the time zone database with this name, ignoring case. An abbreviation gives None."""
+    name = text.lower()
+    is_abbreviation = name in _ABBREVIATED_HOURS and "/" not in name and name != "zulu"
+    return None if is_abbreviation or name not in _zone_keys() else ZoneInfo(_zone_keys()[name])
+
+
 def zone_named(text: str, *, west_is_positive: bool) -> tzinfo:
     """Return the zone with a name, abbreviation or offset, ignoring case. Raises CallerError."""
     name = text.lower()

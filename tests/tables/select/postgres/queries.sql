@@ -194,3 +194,12 @@ SELECT array_agg(10 / n ORDER BY id) FILTER (WHERE n <> 0), string_agg(DISTINCT 
 SELECT site, array_agg(DISTINCT n) FILTER (WHERE ok), array_agg(DISTINCT n + 1 ORDER BY n + 1 DESC), string_agg(DISTINCT note, ',') FROM readings GROUP BY 1 ORDER BY 1
 SELECT id, n::numeric BETWEEN 1 AND 100 / n FROM readings WHERE n IS NULL OR n + 0 NOT BETWEEN 1 AND 9 / n ORDER BY 1
 SELECT repeat(note, -2) || repeat(note, 0) FROM readings UNION SELECT message FROM events INTERSECT SELECT 'x' ORDER BY 1
+SELECT sum(interval '1000 hours'), avg(interval '900000 hours'), NULL::interval FROM generate_series(1, 2628)
+SELECT sum(interval '3000000 hours') FROM generate_series(1, 2628)
+SELECT site, max(n * interval '1000000 hours'), min(time - timestamptz '0100-01-01Z'), sum(n * interval '1000000 hours') FROM readings GROUP BY 1 ORDER BY 1
+SELECT id, n * interval '-1 year 2 days 1000000:00:00.000001' FROM readings ORDER BY 2, 1 LIMIT 20
+SELECT interval '2562047788 hours', interval '-2562047788 hours', ARRAY[interval '3000000 hours', NULL], '{}'::interval[]
+SELECT timestamptz '2025-04-09 08:00 America/New_York', timestamptz '2025-04-09 15:00 america/argentina/buenos_aires', timestamptz '2025-04-09 08:00 PM America/Port-au-Prince'
+SELECT timestamptz '2025-07-01 12:00 europe/berlin', timestamptz '2025-07-01 12:00 Japan', timestamptz '2025-07-01 Turkey', timestamptz '2025-07-01 12:00am Etc/UTC', timestamptz '2025-07-01 1:00 PM+02', timestamptz '2025-07-01 1:00 Zulu'
+SELECT count(*) FROM readings WHERE time >= $1 USING: 2025-03-09 08:00 America/Chicago
+SELECT timestamptz '2025-04-09 08:00 America/Nowhere'

@@ -55,6 +55,37 @@ def test_floats_are_printed_with_the_same_digits(servers, value):
     assert actual == expected
 
 
+@pytest.mark.parametrize("binary", [False, True])
+def test_long_intervals_have_the_same_bytes(servers, binary):
+    text = "SELECT i, -i, ARRAY[i, NULL] FROM (SELECT sum(interval '1 mon 1000000 hours') i FROM readings) s"
+    expected, actual = (server.pgconn.exec_params(text.encode(), [], result_format=binary) for server in servers)
+    assert [actual.get_value(0, index) for index in range(3)] == [expected.get_value(0, index) for index in range(3)]
+
+
+def test_an_array_may_be_longer_than_other_literals(servers):
+    sites = [*(f"{number:036}" for number in range(2_000)), "north"]
+    numbers = [*range(10**15, 10**15 + 4_000), *range(50)]
+    for text, values in (("site = ANY(%s)", sites), ("site <> ALL(%b)", sites), ("n = ANY(%s)", numbers)):
+        expected, actual = (
+            server.execute(f"SELECT count(*) FROM readings WHERE {text}", [values]).fetchone() for server in servers
+        )
+        assert actual == expected != (0,)
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("SELECT site = $1 FROM readings", "{" + "abc," * 20_000 + "a}"),
+        ("SELECT site = ANY($1) FROM readings", "{" + "a" * 70_000 + "}"),
+        ("SELECT site = ANY($1) FROM readings", "{" + "a," * 40_000 + "a}"),
+        ("SELECT " + " OR ".join(["'a' = ANY($1)"] * 200), "{" + ("a" * 50_000 + ",") * 2 + "a}"),
+    ],
+    ids=["not used as an array", "long element", "many elements", "many uses"],
+)
+def test_long_arrays_have_limits(servers, text, value):
+    assert run(servers[1], GeneratedQuery(text, parameters=(value,))).sqlstate == "54000"
+
+
 def test_jsonb_has_a_binary_format(servers):
     assert servers[1].execute("SELECT %b -> 'a', NULL::jsonb", [Jsonb({"a": [1]})], binary=True).fetchall() == [
         ([1], None)
