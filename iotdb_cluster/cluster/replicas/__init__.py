@@ -23,6 +23,7 @@ from iotdb_cluster.cluster.replicas.lifecycle import Replicas
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
+from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
 from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS, Cause, Symptom
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
 from iotdb_cluster.cluster.replicas.step_down import StepDown
@@ -57,6 +58,7 @@ __all__ = [
     "leader_replica",
     "local_replica",
     "read_pinned",
+    "run_syncs",
     "wait_until_applied",
     "wait_until_current",
 ]

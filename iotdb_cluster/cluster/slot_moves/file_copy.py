@@ -19,8 +19,7 @@ import crc32c
 from msgspec.structs import replace
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
-from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
+from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext, run_syncs
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import COPY_END, COPY_PIECE, EndOfCopy, FileListing, FileRangeRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
