@@ -174,4 +174,13 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the others by {{ $value }} s"
           description: >-
-            now() and TTLs use the clock of the node that a client is connected to. Synchronize it with chrony or ntpd.
+            The node uses the time of the majority. Synchronize its clock with chrony or ntpd before another one fails.
+
+      - alert: IotdbErasurePending
+        expr: iotdb_expiry_pending > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of the {{ $labels.cause }} hides rows on {{ $labels.instance }} that will be erased"
+          description: >-
+            Run iotdb doctor to see the tables and the time that is left. If this is a mistake, raise the TTL or correct
+            the clock. Otherwise wait, or run iotdb nodetool erase-expired.

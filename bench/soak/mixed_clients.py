@@ -84,8 +84,7 @@ def prepare(node: LoopbackNode, seed: int) -> dict[str, list[list[Any]]]:
             f"CREATE TABLE requests (v INT64) WITH (TTL={CHURN_TTL_MS})",
         ):
             web.sql(statement, "/rest/table/v1/nonQuery")
-        for statement in ("CREATE DATABASE root.soak", f"SET TTL TO root.soak {TTL_MS}"):
-            web.sql(statement, "/rest/v2/nonQuery")
+        web.sql(f"CREATE DATABASE root.soak WITH TTL={TTL_MS}", "/rest/v2/nonQuery")
         for meter, row in enumerate(values.tolist()):
             web.write(f"readings,meter=m{meter:03} v={value}i {start + index}" for index, value in enumerate(row))
     join = "readings a JOIN readings b ON a.meter = b.meter AND a.time = b.time + 1"

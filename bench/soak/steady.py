@@ -260,7 +260,7 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep data and logs")
     options = parser.parse_args()
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="iotdb-soak-"))
-    with Processes(directory, options.nodes, log_bytes_max=LOG_BYTES) as cluster:
+    with Processes(directory, options.nodes, log_bytes_max=LOG_BYTES, ttl_grace_ms=0) as cluster:
         figures = asyncio.run(soak(cluster, options.minutes, options.share, min(10.0, options.minutes * 10)))
     return finish_run("soak", directory, figures, seed=1, began=began, keep=options.keep)
 

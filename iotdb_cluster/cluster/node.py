@@ -31,7 +31,7 @@ from iotdb_cluster.cluster.operations.admin_port import AdminPort
 from iotdb_cluster.cluster.operations.assembly import Operations
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.cluster.operations.readiness import unready_reason
-from iotdb_cluster.cluster.replicas import MetaAccess, MetaMachine, NodeContext, Replicas
+from iotdb_cluster.cluster.replicas import ClusterClock, MetaAccess, MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT, promise_ms
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
@@ -76,7 +76,8 @@ class ClusterNode:
         """
         self._facts = dict(facts or {})
         self._resource_probes = usage, machine
-        self._world = world
+        self._clock = ClusterClock(world.clock)
+        self._world = replace(world, clock=self._clock)
         self._settings = replace(settings)  # a copy, which LOAD CONFIGURATION changes
         self._read_configuration = read_configuration or (lambda: LoadedSettings(settings, ()))
         self._stop: asyncio.Future[None] | None = None
@@ -273,6 +274,7 @@ class ClusterNode:
         requests = RequestIds(identity.identifier, identity.start_number)
         return NodeContext(
             world=world,
+            clock=self._clock,
             settings=settings,
             log=log,
             driver=driver,
@@ -329,6 +331,7 @@ class ClusterNode:
             self._fault(error)
             return
         self._known_nodes.update_from(state)
+        self._clock.since_advance_ms(state.grace)
         self.context.meta.notify_change()
         self._replicas.reconcile()
         self.membership.controller.wake()

@@ -281,6 +281,32 @@ def unset_path_ttl(request: RequestId, path: str) -> bytes:
     return _command("unset_path_ttl", request, path=path)
 
 
+def advance_grace(
+    request: RequestId, *, after: int, clock_ms: int, elapsed_ms: int, ran_ms: int, grace_ms: int, per_ms: int
+) -> bytes:
+    """Build the command that records the cluster's time; see `ExpiryGrace.advance`. Since level 7.
+
+    It has no effect unless `after` is the current `ExpiryGrace.sequence`. `per_ms` is the timestamp units per ms.
+    """
+    times = {"clock": clock_ms, "elapsed": elapsed_ms, "ran": ran_ms, "grace": grace_ms}
+    return _command("advance_grace", request, after=after, per_ms=per_ms, **times)
+
+
+def end_grace(request: RequestId, database_ids: Iterable[int] | None, clock_ms: int) -> bytes:
+    """Build the command that ends the grace period of some databases' TTL changes. Since level 7.
+
+    With None it ends all grace periods, and `clock_ms` becomes the trusted time.
+    """
+    return _command(
+        "end_grace", request, clock=clock_ms, **({} if database_ids is None else {"ids": list(database_ids)})
+    )
+
+
+def record_erasure(request: RequestId, database_ids: Iterable[int], clock_ms: int) -> bytes:
+    """Build the command that precedes the erasure of the points that expired by `clock_ms`. Since level 7."""
+    return _command("record_erasure", request, ids=list(database_ids), clock=clock_ms)
+
+
 def create_continuous_query(request: RequestId, **fields: Any) -> bytes:
     """Build the command that creates a continuous query. Since level 2.
 

@@ -17,8 +17,8 @@ class ContinuousQuery:
     """The definition and progress of a continuous query.
 
     The next window is due at `done` + `every`, and runs `select` over [due - start_offset, due - end_offset) as `user`.
-    `id` is the log index of its creation, and `statement` its original text. If `skips` is set, only the last of
-    several overdue windows runs.
+    `id` is the log index of its creation or rewind, and `statement` its original text. If `skips` is set, only the
+    last of several overdue windows runs.
     """
 
     id: int
@@ -100,6 +100,16 @@ class ContinuousQueries:
         done = fields.number("done")
         if query is not None and query.id == fields.number("id") and query.done < done:
             self._by_name[query.name] = replace(query, done=done)
+
+    def rewind(self, index: int, after: int, to: int) -> None:
+        """Make the queries that are done beyond the time `after` repeat their windows from the time `to` on.
+
+        They get a new id, so that a window that is still running is not recorded.
+        """
+        for query in self.all():
+            done = max(to - (to - query.boundary) % query.every, query.boundary - query.every)
+            if query.done > max(after, done):
+                self._by_name[query.name] = replace(query, id=index, done=done)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

@@ -29,6 +29,7 @@ class Features(NamedTuple):
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     certificate_warnings: bool  # `nodetool status` collects them from all nodes
     configuration_reloads: bool  # LOAD CONFIGURATION makes each node read its own files
+    expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
     move_loads: bool  # a group's leader reports which shards are flushed, so that more of them move at a time
     view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
@@ -39,6 +40,7 @@ FEATURE_LEVELS: Final = {
     "atomic_ttl_rules": 6,
     "certificate_warnings": 7,
     "configuration_reloads": 7,
+    "expiry_grace": 7,
     "line_sources": 6,
     "move_loads": 7,
     "view_repairs": 7,

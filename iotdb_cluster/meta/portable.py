@@ -32,6 +32,7 @@ CLUSTER_SPECIFIC = {
     "MetaState._outcomes": "results of those requests",
     "MetaState._read_only": "an operating mode, often set only while the backup is taken",
     "MetaState._restore": "a cluster cannot be backed up while a restore is incomplete",
+    "MetaState.grace": "counts this cluster's running time; restored TTLs start a grace period of their own",
     "MetaState.backups": "vouches for the log positions in this cluster's snapshots",
     "MetaState.partial_restores": "their data is incomplete",
     "DatabaseRecord.staged": "staged databases are not backed up",

@@ -32,7 +32,7 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     expired = old.rollup.expired
     if change.rollup.source_id != old.rollup.source_id:  # the paths refer to the tags of the old source
         expired = Cutoffs.uniform(expired.latest)
-    rollup = _with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
+    rollup = with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
     rollup = structs.replace(rollup, missed=old.rollup.missed)
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
@@ -46,18 +46,19 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
 
 def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
     if isinstance(change, changes.RecordExpiry):
-        return _with_expiry(rollup, Cutoffs(dict(change.cutoffs)))
+        return with_expiry(rollup, Cutoffs(dict(change.cutoffs)))
     if isinstance(change, changes.RecordMissed):
         missed = subtract(unite([rollup.missed, change.added]), change.removed)
         return structs.replace(rollup, missed=coarsen(missed, MISSED_RANGES_MAX))
     if isinstance(change, changes.UnfreezeWindows):
         lowered = rollup.expired.lowered(Cutoffs(dict(change.expected)), Cutoffs(dict(change.targets)))
         unfrozen = structs.replace(rollup, expired_before=INT64_MIN, expired_by_path=())
-        return _with_expiry(unfrozen, lowered) if change.revision == rollup.revision else rollup
+        return with_expiry(unfrozen, lowered) if change.revision == rollup.revision else rollup
     return structs.replace(rollup, stale_since_ms=change.stale_since_ms)
 
 
-def _with_expiry(rollup: Rollup, cutoffs: Cutoffs) -> Rollup:
+def with_expiry(rollup: Rollup, cutoffs: Cutoffs) -> Rollup:
+    """Return a definition in which the windows that start before `cutoffs` are frozen, too."""
     expired = rollup.expired | cutoffs
     if len(expired.by_path) > EXPIRED_PATHS_MAX:
         expired = Cutoffs.uniform(expired.latest)

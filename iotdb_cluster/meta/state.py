@@ -13,13 +13,14 @@ from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import changes, groups, losses, members, moves, portable, table_storage
+from iotdb_cluster.meta import changes, grace_commands, groups, losses, members, moves, portable, table_storage
 from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.fields import CommandFields
+from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.partial_restores import PartialRestores, TreeDefinitions
 from iotdb_cluster.meta.records import (
@@ -36,6 +37,7 @@ from iotdb_cluster.meta.records import (
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.time_units import ACTIVE_TTL_BIT, has_legacy_time_units, mark_ttl_active
+from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.partition.table import PartitionTable
@@ -67,6 +69,7 @@ class MetaState:
         self._continuous = ContinuousQueries()
         self._restore: RestoreAttempt | None = None
         self.tables = TableCatalog()  # read only
+        self.grace = ExpiryGrace()  # read only
         self.backups = BackupHistory()  # read only
         self.partial_restores = PartialRestores()  # read only
 
@@ -135,6 +138,12 @@ class MetaState:
     def ttl_rules(self) -> TtlRules:
         """The TTLs of paths. Read only."""
         return self._ttls
+
+    def ttl_policy(self, database: DatabaseRecord) -> TtlPolicy:
+        """Return the TTLs that hide the points of a database."""
+        if database.staged:
+            return TtlPolicy(database.path)
+        return TtlPolicy.of(database.path, self.effective_ttl(database.ttl_ms), self._ttls)
 
     @property
     def templates(self) -> TemplateRegistry:
@@ -329,11 +338,21 @@ class MetaState:
         if admission is not Admission.NEW:
             return CommandResult(error=admission_error(request, admission))
         try:
-            result = CommandResult(value=_HANDLERS[command["kind"]](self, index, CommandFields(command)))
+            result = CommandResult(value=self._execute(command["kind"], index, CommandFields(command)))
         except CallerError as error:
             result = CommandResult(error=error)
         self._record_outcome(request, result)
         return result
+
+    def _execute(self, kind: str, index: int, fields: CommandFields) -> Any:
+        if self.features.expiry_grace:
+            with grace_commands.holding_shortened_ttls(self, kind, index, fields):
+                return _HANDLERS[kind](self, index, fields)
+        value = _HANDLERS[kind](self, index, fields)
+        if features_at(self.level).expiry_grace:  # the command has completed an upgrade
+            databases = self.databases(hidden=True)
+            self.grace.begin([item.id for item in databases if self.ttl_policy(item).shortest is not None])
+        return value
 
     def _record_outcome(self, request: RequestId, result: CommandResult) -> None:
         if request.node == 0:
@@ -388,7 +407,9 @@ class MetaState:
         return value
 
     def _create_database(self, index: int, fields: CommandFields) -> Any:
-        return {"id": self._databases.create(fields.text("path"), index).id}
+        database = self._databases.create(fields.text("path"), index)
+        self.grace.add_database(database.id, self.ttl_policy(database))
+        return {"id": database.id}
 
     def _drop_databases(self, index: int, fields: CommandFields) -> Any:
         dropped = self._databases.begin_drop(fields.strings("paths"), index)
@@ -399,6 +420,7 @@ class MetaState:
     def _finish_drop(self, _: int, fields: CommandFields) -> Any:
         before = len(self._databases)
         self._databases.finish_drop(fields.number("id"))
+        self.grace.remove_database(fields.number("id"))
         if before and not len(self._databases):  # dropping all databases abandons a restore
             self._restore = None
 
@@ -528,6 +550,7 @@ class MetaState:
                 **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
                 **({"restore": list(self._restore)} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
+                **({"grace": self.grace.dump()} if self.grace else {}),
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
             }
@@ -552,6 +575,7 @@ class MetaState:
         state._continuous = ContinuousQueries.load(dumped.get("continuous", ()))
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
+        state.grace = ExpiryGrace.load(dumped.get("grace"))
         state.backups = BackupHistory(*dumped.get("backups", ()))
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         return state
@@ -584,6 +608,7 @@ _HANDLERS: dict[str, Callable[[MetaState, int, CommandFields], Any]] = {
     "create_continuous_query": lambda state, index, fields: state._continuous.create(index, fields),
     "drop_continuous_query": lambda state, index, fields: state._continuous.drop(index, fields),
     "end_window": lambda state, index, fields: state._continuous.end_window(index, fields),
+    **grace_commands.HANDLERS,
 }
 
 

@@ -71,6 +71,11 @@ class TtlRules:
                 return database_ttl
         return None
 
+    def inside(self, database: str) -> dict[str, int | None]:
+        """Return the rules for paths below a database."""
+        prefix = database + "."
+        return {path: ttl for path, ttl in self._rules.items() if path.startswith(prefix)}
+
     def covers(self, path: str, database: str, database_ttl: int | None) -> bool:
         """Return whether a path inherits a rule or its database's TTL, or has a rule somewhere below it."""
         if path != database and any(other.startswith(path + ".") for other in self._rules):
@@ -87,9 +92,8 @@ class TtlRules:
         """Return the longest TTL that any device of the database may have, or None if some may never expire."""
         if is_table_path(database):
             return database_ttl
-        inside = [ttl for path, ttl in self._rules.items() if path.startswith(database + ".")]
         ttls = [
-            *inside,
+            *self.inside(database).values(),
             self.of(database, database, database_ttl),
             self._inherited(split_path(database), database, database_ttl),
         ]

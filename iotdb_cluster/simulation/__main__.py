@@ -19,6 +19,7 @@ import click
 
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
+from iotdb_cluster.simulation.mistakes import run_mistakes
 from iotdb_cluster.simulation.runs import SeedOutcome, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
@@ -50,6 +51,7 @@ def _commit() -> str:
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
 @click.option("--tables", is_flag=True, help="Run table clients in every seed of the swarm.")
 @click.option("--rollups", is_flag=True, help="Run the workloads of materialized views in every seed.")
+@click.option("--mistakes", is_flag=True, help="Mistyped TTLs and wrong clocks instead of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
 @click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
@@ -62,6 +64,7 @@ def main(
     growth: bool,
     tables: bool,
     rollups: bool,
+    mistakes: bool,
     zones: int | None,
     precision: str,
     level: str,
@@ -80,6 +83,8 @@ def main(
         if growth
         else partial(run_seed, precision=precision, tables=tables, rollups=rollups)
     )
+    if mistakes:
+        scenario = partial(run_mistakes, precision=precision)
     if zones:
         scenario = partial(run_zone_loss, precision=precision, nodes=zones)
     for run in run_seeds(_seeds(seed, seeds, began + minutes * 60), jobs, scenario):

@@ -65,6 +65,7 @@ def node_settings(name: str, initial_members: Iterable[str] = NAMES, **changes: 
         write_timeout_ms=5_000,
         read_timeout_ms=5_000,
         disk_free_min_bytes=0,
+        ttl_grace_ms=0,
     )
     return replace(settings, **changes)
 

@@ -166,6 +166,20 @@ def duration_of(text: str, precision: str, *, calendar_years: bool = False) -> D
     return Duration(months, fixed, total)
 
 
+def ttl_of(text: str) -> int:
+    """Parse a TTL to ms: a number of ms, or a duration such as `365d`, with or without quotes. Raises CallerError."""
+    if _INTEGER.fullmatch(text):
+        return int64_of(text)
+    duration = text[1:-1] if text[0] in "'\"" else text
+    if not is_duration(duration):
+        raise semantic_error(
+            f"a TTL is a number of milliseconds or a duration such as 365d, not {text[:_INT_DIGITS_MAX]}"
+        )
+    if (ttl_ms := duration_of(duration, "ms").total) == 0 and re.search("[1-9]", duration):
+        raise semantic_error(f"the TTL {text[:_INT_DIGITS_MAX]} is shorter than a millisecond")
+    return ttl_ms
+
+
 def _format_error(text: str) -> CallerError:
     return semantic_error(
         f"Input time format {text} error. Input like yyyy-MM-dd HH:mm:ss, yyyy-MM-ddTHH:mm:ss or refer to user "

@@ -23,6 +23,18 @@ def test_the_first_backup_says_that_it_created_the_repository(outputs: dict[str,
     assert "created" not in outputs["A damaged backup"]
 
 
+def test_a_wrong_ttl_is_listed_and_corrected(outputs: dict[str, str]) -> None:
+    output = outputs["A wrong TTL"]
+    assert "(100 ms) are hidden now, and will be erased in 24 h" in output
+    assert "grid.meters: the grace period of a new or shorter TTL ends in 24 h" in output
+    assert re.search(r"kept\W+3\b", output)
+    assert "step of the clock" not in outputs["A wrong clock"]
+
+
+def test_the_grace_period_is_ended_for_a_full_disk(outputs: dict[str, str]) -> None:
+    assert "grid.meters: the grace period of a new or shorter TTL has ended" in outputs["A full disk"]
+
+
 def test_a_damaged_backup_is_salvaged_and_repaired(outputs: dict[str, str]) -> None:
     output = outputs["A damaged backup"]
     missing = re.findall(r"^missing: (grid.meters: rows from 2025-01-\S+Z to 2025-01-\S+Z)", output, re.MULTILINE)

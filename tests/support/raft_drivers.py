@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.multiraft.group import ApplyOutcome, RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices, GroupHeartbeat
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas.cluster_clock import ClusterClock
 from iotdb_cluster.cluster.transport import Calls
 from iotdb_cluster.common.limits import KIB, LOG_CACHE_BYTES_MAX
 from iotdb_cluster.meta import MetaState
@@ -354,4 +355,4 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())
     del defaults["write_latencies"], defaults["query_latencies"]
-    return NodeContext(**{**defaults, "world": world, "calls": calls, **parts})
+    return NodeContext(**{**defaults, "world": world, "clock": ClusterClock(world.clock), "calls": calls, **parts})

@@ -13,6 +13,7 @@ from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.cli.nodetool import backup
 from iotdb_cluster.cli.nodetool import members as nodetool_members
+from iotdb_cluster.cli.nodetool.expiry import erase_expired
 from iotdb_cluster.cli.nodetool.placement import placement
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import own_name
@@ -177,7 +178,7 @@ def log(client: NodetoolClient, path: str, detail: bool) -> None:
     sys.exit(show_log(path, detail, client.as_json))
 
 
-for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, placement):
+for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, erase_expired, placement):
     main.add_command(_command)
 
 

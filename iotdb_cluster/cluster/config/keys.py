@@ -25,6 +25,7 @@ RELOADABLE_SETTINGS = frozenset(
         "default_dialect",
         "exact_infer_types",
         "expired_device_removal",
+        "ttl_grace_ms",
         "frame_bytes_max",
         "internal_security_optional",
         "infer_boolean",
@@ -428,6 +429,8 @@ _ENGINE: list[ConfigKey] = [
        "for each multiple of this number of devices, until it uses all of them"),
     _e("metadata_cleanup_interval_ms", "10000", "cleanup_interval_ms", "positive", "time between two checks for empty "
        "time partitions and expired devices"),
+    _e("ttl_grace_ms", "86400000", "ttl_grace_ms", "count", "running time for which rows that a shorter TTL or a step "
+       "of the clock has hidden are kept, so that a mistake can be corrected; 0 erases them at once"),
     _e("expired_device_removal", "tags_only", "expired_device_removal", "device_removal", "which devices with a TTL "
        "are removed once they have no rows: none; tags_only, the devices of tables that have no attribute values; or "
        "all, which also discards attributes, and the series of the tree model"),

@@ -102,6 +102,7 @@ class Settings:
     partition_shards: int = 0  # 0: chosen from the size of the cluster
     shard_min_devices: int = 64
     cleanup_interval_ms: int = 10_000
+    ttl_grace_ms: int = 86_400_000
     expired_device_removal: str = "tags_only"
     auto_create_schema: bool = True
     storage_group_level: int = 1

@@ -72,6 +72,8 @@ class ClientPort:
         own_record = state.node(node.id)
         if own_record is None or own_record.start != start:
             return "this node has not registered its startup with the meta group yet"
+        if not node.clock.confirmed.is_set():
+            return "this node has not compared its clock with those of a majority yet"
         for record in state.groups:
             replica = record.replica_of(node.id)
             if replica is not None and replica.role is ReplicaRole.VOTER:

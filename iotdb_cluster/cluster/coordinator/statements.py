@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.cluster.coordinator.admin.administration import Administration
 from iotdb_cluster.cluster.coordinator.admin.cluster_wide import ClusterMaintenance
 from iotdb_cluster.cluster.coordinator.read.continuous import ContinuousQueryRunner
@@ -20,6 +21,7 @@ from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, Statem
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.series_specs import lossless_notice, statement_spec
 from iotdb_cluster.cluster.coordinator.schema.templates import TemplateStatements
+from iotdb_cluster.cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -157,6 +159,7 @@ class TreeStatements:
         await result.close()
 
     async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> Statement:
+        await confirm_clock_for(self._node, text)
         now_ms, remainder_ns = divmod(self._node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, remainder_ns)
         if not is_warm(dialect):
@@ -279,7 +282,7 @@ class TreeStatements:
             )
         await self._changes.create_database(statement.path, deadline)
         if statement.ttl is not None:
-            await self._changes.set_ttl(statement.path, statement.ttl, deadline)
+            await self._changes.set_first_ttl(statement.path, statement.ttl, deadline)
 
     async def _delete_databases(self, statement: DeleteStorageGroups, deadline: Deadline) -> None:
         await self._changes.delete_databases(statement.paths, statement.exact, deadline)
@@ -312,6 +315,7 @@ class TreeStatements:
 
     async def _change_ttl(self, session: Session, statement: SetTtl | UnsetTtl) -> Completion | None:
         warning = await self._before_ttl_change(session, statement)
+        notice = PendingTtlNotice(self._node)
         if isinstance(statement, SetTtl):
             change = self._changes.set_path_ttl if statement.any_path else self._changes.set_ttl
             await change(statement.path, statement.ttl, self._deadline())
@@ -319,7 +323,7 @@ class TreeStatements:
             await self._changes.unset_path_ttl(statement.path, self._deadline())
         else:
             await self._changes.set_ttl(statement.path, None, self._deadline())
-        return Completion(warning) if warning else None
+        return notice.completion(warning)
 
     # --- utilities ----------------------------------------------------------------------------------------------------
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 from iotdb_cluster.cluster.maintenance.assembly import Maintenance
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.digests import ContentDigests, corrupt_replica_error
-from iotdb_cluster.cluster.maintenance.freezing import SourceTtls, source_databases
+from iotdb_cluster.cluster.maintenance.freezing import (
+    SourceTtls,
+    freeze_before_drop,
+    freeze_erased_windows,
+    source_databases,
+    without_erased_windows,
+)
 
 __all__ = [
     "Checkpointer",
@@ -13,5 +19,8 @@ __all__ = [
     "Maintenance",
     "SourceTtls",
     "corrupt_replica_error",
+    "freeze_before_drop",
+    "freeze_erased_windows",
     "source_databases",
+    "without_erased_windows",
 ]

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.cleanup import MetadataCleanup
+from iotdb_cluster.cluster.maintenance.clock_keeper import ClockKeeper
 from iotdb_cluster.cluster.maintenance.compaction import Compaction
 from iotdb_cluster.cluster.maintenance.expiry import Expiry
+from iotdb_cluster.cluster.maintenance.freezing import stores_view
+from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
     Bandwidth,
@@ -60,7 +64,9 @@ class Maintenance:
         self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint)
         receiver = SnapshotReceiver(node, bandwidth)
         node.exit_stack.push_async_callback(self.sender.close)
-        admission = AdmissionControl(node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes)
+        admission = AdmissionControl(
+            node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes, partial(stores_view, node)
+        )
         self.compaction = Compaction(node, checkpointer, admission.lacks_space)
         ComparedInserts(node, WriteServing(node, admission))
         replicas.connect(self.sender, receiver, admission, ForcedRecovery(node, checkpointer.checkpoint))
@@ -81,3 +87,4 @@ class Maintenance:
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]
         self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume]
+        self.loops += [ClockKeeper(node, gossip).run, GraceTimer(node).run]

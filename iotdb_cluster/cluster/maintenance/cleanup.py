@@ -115,7 +115,7 @@ class MetadataCleanup:
         if meta.restoring or meta.moves or self._is_recovering:
             return
         positions = [(group.term, group.indexes.get(database.id)) for group in deletions]
-        inputs = positions, database.ttl_ms, node.settings.expired_device_removal
+        inputs = positions, node.erasure_policy(database).ttl_ms, node.settings.expired_device_removal
         is_full = now_ms >= progress.full_search_ms
         grace_ended = progress.empty_devices is not None and now_ms >= progress.removable_ms
         if now_ms < progress.not_before_ms or not (inputs != progress.inputs or is_full or grace_ended):
@@ -141,13 +141,13 @@ class MetadataCleanup:
     async def _remove_devices(
         self, steps: DatabaseCleanup, database: DatabaseRecord, progress: _SearchState, is_full: bool
     ) -> int:
-        node, meta, is_table = self._node, self._node.meta.state, is_table_path(database.path)
-        mode, ttl = node.settings.expired_device_removal, meta.effective_ttl(database.ttl_ms)
-        if mode == "none" or (ttl is None if is_table else mode != "all" or (ttl is None and not meta.ttl_rules)):
+        node, is_table = self._node, is_table_path(database.path)
+        mode, held = node.settings.expired_device_removal, node.erasure_policy(database)
+        if mode == "none" or held.shortest is None or not (is_table or mode == "all"):
             progress.empty_devices = None
             return 0
-        rules = TtlRules.load(meta.ttl_rules)  # a copy for the workers
-        longest = rules.longest(database.path, ttl)
+        rules = TtlRules.load(held.rules.items())
+        ttl, longest = held.ttl_ms, held.longest
         has_ttl = (lambda device: rules.of(device, database.path, ttl) is not None) if longest is None else None
         policy = RemovalPolicy(mode == "all", has_ttl)
         hashes = await steps.expired_devices(policy)

@@ -2,10 +2,10 @@
 
 `EXPIRE` covers points older than every TTL in their database, `EXPIRE_PATHS` the devices with one shorter TTL.
 
-Reads hide such points from the moment they expire (`visible_from`). Either entry covers points before the
-median of the members' clocks minus the current TTL, so that one clock that runs ahead cannot delete points that are
-still valid. If the TTL is raised while such an entry is in flight, the new TTL applies to the points that the entry
-has left, and to all points written after the change was acknowledged.
+Reads hide such points from the moment they expire (`visible_from`). Either entry covers points before the median of
+the members' clocks minus the TTL. It ignores clock steps and TTL changes that are in their grace period. If the TTL is
+raised while such an entry is in flight, the new TTL applies to the points that the entry has left, and to all points
+written after the change was acknowledged.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import EntryHeader, Expire, ExpirePaths, encode
-from iotdb_cluster.meta import DatabaseRecord, TtlRules, commands
+from iotdb_cluster.meta import DatabaseRecord
+from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.storage import ShardId
 
@@ -58,14 +59,35 @@ class Expiry:
                 try:
                     await self._flush_expired(group)
                     await self._refresh_estimates(group)
-                    clock_ms = self._gossip.median_clock_ms(group.nodes.values())
+                    clock_ms = self._erasure_time_ms(group)
                     if clock_ms is not None and group.leads and (due := self._due_entries(group, clock_ms)):
-                        await self._freeze_views({database.id for database, _ in due}, clock_ms)
+                        await self._record_erasure({database.id for database, _ in due}, clock_ms)
                         await self._expire(group, clock_ms)
                 except CallerError as error:
                     logger.debug("group %d: expiry failed, will retry: %s", group.id, error)
                 except CorruptData as error:  # the shard is marked, and skipped until it is repaired
                     logger.error("group %d: cannot look for expired points in a corrupt file: %s", group.id, error)
+
+    def _erasure_time_ms(self, group: RaftGroup) -> int | None:
+        """Return the time by which points must have expired to be erased, or None if it is not known."""
+        node, state = self._node, self._node.meta.state
+        clock_ms = self._gossip.median_clock_ms(group.nodes.values())
+        if clock_ms is None or not node.clock.confirmed.is_set():
+            return None
+        clock_ms = min(clock_ms, node.clock.wall_ms())  # the group's members may be a minority of the cluster
+        if not (node.settings.ttl_grace_ms and state.features.expiry_grace):
+            return clock_ms
+        return None if state.grace.trusted_ms is None else node.clock.without_steps(state.grace, clock_ms)
+
+    def _policies(self) -> dict[int, TtlPolicy]:
+        """Return the erasure policies of the databases that have one, by id."""
+        state = self._node.meta.state
+        return {
+            database.id: policy
+            for database in state.databases(hidden=True)
+            if state.ttl_rules or database.ttl_ms is not None
+            if (policy := self._node.erasure_policy(database)).shortest is not None
+        }
 
     def _shards_by_database(self, group: RaftGroup) -> dict[int, list[ShardId]]:
         shards: dict[int, list[ShardId]] = {}
@@ -75,13 +97,8 @@ class Expiry:
 
     async def _flush_expired(self, group: RaftGroup) -> None:
         """Flush rows that have outlived their TTL in memory: only files are searched for expired points."""
-        node, state, clock_ms = self._node, self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
-        ttls = {
-            database.id: ttl
-            for database in state.databases(hidden=True)
-            if state.ttl_rules or database.ttl_ms is not None
-            if (ttl := state.ttl_rules.longest(database.path, state.effective_ttl(database.ttl_ms))) is not None
-        }
+        node, clock_ms = self._node, self._erasure_time_ms(group)
+        ttls = {key: ttl for key, policy in self._policies().items() if (ttl := policy.longest) is not None}
         earlier, waiting, due = self._unflushed[group.id], dict[tuple[ShardId, int], float](), set[ShardId]()
         self._unflushed[group.id] = waiting
         if clock_ms is None or not ttls:
@@ -104,18 +121,18 @@ class Expiry:
 
     async def _refresh_estimates(self, group: RaftGroup) -> None:
         """Update the estimates of reclaimable space for TTLs that cover only some devices."""
-        state, clock_ms = self._node.meta.state, self._gossip.median_clock_ms(group.nodes.values())
-        if not state.ttl_rules or clock_ms is None:
+        clock_ms = self._erasure_time_ms(group)
+        policies = {key: policy for key, policy in self._policies().items() if policy.rules}
+        if not policies or clock_ms is None:
             self._by_path[group.id] = {}
             return
-        rules, previous, current = TtlRules.load(state.ttl_rules), self._by_path[group.id], {}
+        previous, current = self._by_path[group.id], {}
         for database_id, shards in self._shards_by_database(group).items():
-            database = state.database(database_id)
-            if database is None or not group.leads:
+            if (policy := policies.get(database_id)) is None or not group.leads:
                 continue
-            ttl, path_expiry = state.effective_ttl(database.ttl_ms), previous.get(database_id)
-            if path_expiry is None or not path_expiry.is_based_on(ttl, rules):
-                path_expiry = await self._node.world.workers.run(PathExpiry, database.path, ttl, rules)
+            path_expiry = previous.get(database_id)
+            if path_expiry is None or path_expiry.policy != policy:
+                path_expiry = await self._node.world.workers.run(PathExpiry, policy)
             current[database_id] = path_expiry
             if group.leads:  # the replica may have been closed or replaced meanwhile
                 store = self._node.machines[group.id].data.store
@@ -125,35 +142,29 @@ class Expiry:
         self._by_path[group.id] = current
 
     def _due_entries(self, group: RaftGroup, clock_ms: int) -> list[tuple[DatabaseRecord, Expire | ExpirePaths]]:
-        """Return the entries that would free space under the current TTLs, each with its database."""
-        state = self._node.meta.state
-        databases = [
-            candidate
-            for candidate in state.databases(hidden=True)
-            if (state.ttl_rules or candidate.ttl_ms is not None) and not candidate.staged
-        ]
-        if state.restoring or not databases:
+        """Return the entries that would free space, each with its database."""
+        state, policies = self._node.meta.state, self._policies()
+        if state.restoring or not policies:
             return []
         store, all_shards = self._node.machines[group.id].data.store, self._shards_by_database(group)
         valid_from = partial(self._node.valid_from, clock_ms)
         due: list[tuple[DatabaseRecord, Expire | ExpirePaths]] = []
-        for database in databases:
-            shards, ttl = all_shards.get(database.id, []), state.effective_ttl(database.ttl_ms)
-            longest = state.ttl_rules.longest(database.path, ttl)
+        for database in filter(None, map(state.database, policies)):
+            shards, longest = all_shards.get(database.id, []), policies[database.id].longest
             if longest is not None:
                 before = valid_from(longest)
                 if any(store.is_expiry_worthwhile(shard, before) for shard in shards):
                     due.append((database, Expire(before)))
             path_expiry = self._by_path[group.id].get(database.id)
-            if path_expiry is not None and path_expiry.is_based_on(ttl, state.ttl_rules):
+            if path_expiry is not None and path_expiry.policy == policies[database.id]:
                 due += [(database, entry) for entry in path_expiry.due_entries(store, shards, valid_from)]
         return due[:ENTRIES_MAX]
 
-    async def _freeze_views(self, database_ids: set[int], clock_ms: int) -> None:
-        """Record in the materialized views of these databases which points are about to be deleted."""
+    async def _record_erasure(self, database_ids: set[int], clock_ms: int) -> None:
+        """Record for these databases and their materialized views which points are about to be deleted."""
         node = self._node
-        for change in unrecorded_expiry(node, database_ids, clock_ms):
-            await node.meta.propose(partial(commands.change_tables, change=change), node.deadline(PROPOSAL_MS))
+        for command in list(unrecorded_expiry(node, database_ids, clock_ms)):
+            await node.meta.propose(command, node.deadline(PROPOSAL_MS))
 
     async def _expire(self, group: RaftGroup, clock_ms: int) -> None:
         """Read the current TTLs after a barrier, and immediately append expiry entries to the local log.

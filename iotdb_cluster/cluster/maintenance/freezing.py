@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.meta import DatabaseRecord, MetaState, TtlRules
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.meta import DatabaseRecord, MetaState, TtlRules, commands
+from iotdb_cluster.meta.rollups import with_expiry
+from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.schema.paths import join_path, split_path
-from iotdb_cluster.tables.catalog import Table, TreeSource
+from iotdb_cluster.tables.catalog import Rollup, Table, TreeSource
 from iotdb_cluster.tables.changes import RecordExpiry
 from iotdb_cluster.tables.views import node_value
 
@@ -46,6 +50,14 @@ class SourceTtls:
         prefix = source.view.prefix
         rules = {rule: ttl for rule, ttl in state.ttl_rules if _overlap(rule.removesuffix(SUBTREE_SUFFIX), prefix)}
         return cls(source.view, len(source.tags), databases, rules)
+
+    @classmethod
+    def of_policies(cls, source: Table, policies: Collection[TtlPolicy]) -> SourceTtls:
+        """Return the TTLs that a source would have if its databases had these policies."""
+        if source.view is None:
+            return cls(None, 0, {source.storage_path: next((policy.ttl_ms for policy in policies), None)}, {})
+        rules = {rule: ttl for policy in policies for rule, ttl in policy.rules.items()}
+        return cls(source.view, len(source.tags), {policy.database: policy.ttl_ms for policy in policies}, rules)
 
     def is_shortened_by(self, paths: Collection[str], ttl_ms: int | None) -> bool:
         """Return whether SET TTL on these paths, or with None UNSET TTL, gives any device a shorter TTL."""
@@ -86,15 +98,94 @@ class SourceTtls:
         )
 
 
-def unrecorded_expiry(node: NodeContext, database_ids: Collection[int], now_ms: int) -> Iterator[RecordExpiry]:
-    """Yield the catalog changes that must precede the deletion of these databases' points that expired by `now_ms`.
+def stores_view(node: NodeContext, database_id: int) -> bool:
+    """Return whether a database stores the rows of a materialized view."""
+    state = node.meta.state
+    database = state.database(database_id)
+    return database is not None and any(
+        view.storage_path == database.path for view in state.tables.materialized_views()
+    )
 
-    Without them, a view would be recomputed from the remaining rows once the TTL is raised.
+
+def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, Table]]:
+    for view in state.tables.materialized_views():
+        if (source := state.tables.source_of(view)) is not None:
+            yield view, source
+
+
+def _freezing_commands(view: Table, cutoffs: Cutoffs) -> Iterator[Callable[[RequestId], bytes]]:
+    if view.rollup is not None and not view.rollup.expired.covers(cutoffs):
+        change = RecordExpiry(view.database, view.id, tuple(cutoffs.by_path.items()))
+        yield partial(commands.change_tables, change=change)
+
+
+def unrecorded_expiry(
+    node: NodeContext, database_ids: Collection[int], now_ms: int
+) -> Iterator[Callable[[RequestId], bytes]]:
+    """Yield the meta commands that must precede the deletion of these databases' points that expired by `now_ms`.
+
+    Without them, a present or future view would be computed from the remaining rows once the TTL is raised.
     """
     state, precision = node.meta.state, node.settings.timestamp_precision
-    for view in state.tables.materialized_views():
-        source = state.tables.source_of(view)
-        if view.rollup and source and any(item.id in database_ids for item in source_databases(state, source)):
-            cutoffs = SourceTtls.of(state, source).cutoffs(now_ms, precision)
-            if not view.rollup.expired.covers(cutoffs):
-                yield RecordExpiry(view.database, view.id, tuple(cutoffs.by_path.items()))
+    unrecorded = []
+    for database in filter(None, map(state.database, sorted(database_ids))) if state.features.expiry_grace else ():
+        expired = state.grace.held_policy(database.id, state.ttl_policy(database)).at(now_ms)
+        if state.grace.erased.get(database.id, TtlPolicy(database.path)).outlasts(expired):
+            unrecorded.append(database.id)
+    if unrecorded:
+        yield partial(commands.record_erasure, database_ids=unrecorded, clock_ms=now_ms)
+    for view, source in _views_with_sources(state):
+        databases = source_databases(state, source)
+        if any(database.id in database_ids for database in databases):
+            ttls = SourceTtls.of_policies(source, list(map(node.erasure_policy, databases)))
+            yield from _freezing_commands(view, ttls.cutoffs(now_ms, precision))
+
+
+def _erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
+    """Return the times before which expiry may have erased rows of a source."""
+    state, precision = node.meta.state, node.settings.timestamp_precision
+    policies = [state.grace.erased.get(item.id, TtlPolicy(item.path)) for item in source_databases(state, source)]
+    erased = SourceTtls.of_policies(source, policies).cutoffs(0, precision)
+    # A cutoff in the future comes from a wrong clock that outlasted the grace period, and would stop a new view.
+    now = from_ms(node.clock.wall_ms(), precision)
+    return Cutoffs({path: time if time <= now else INT64_MIN for path, time in erased.by_path.items()})
+
+
+def without_erased_windows(node: NodeContext, rollup: Rollup) -> Rollup:
+    """Return a new definition in which the windows are frozen whose source rows expiry may have erased."""
+    source = node.meta.state.tables.by_id(rollup.source_database, rollup.source_id)
+    return rollup if source is None else with_expiry(rollup, _erased_cutoffs(node, source))
+
+
+async def freeze_erased_windows(node: NodeContext, view: Table, deadline: Deadline) -> None:
+    """Freeze the windows of a new view whose source rows were erased while it was being created."""
+    if (source := node.meta.state.tables.source_of(view)) is not None:
+        for command in _freezing_commands(view, _erased_cutoffs(node, source)):
+            await node.meta.propose(command, deadline)
+
+
+async def freeze_before_drop(node: NodeContext, dropped: Iterable[Table | DatabaseRecord], deadline: Deadline) -> None:
+    """Store in the views of these tables and tree databases which rows are frozen only by their current TTLs.
+
+    The TTLs disappear with a drop, and the views would then recompute these rows from nothing.
+    """
+    state, precision = node.meta.state, node.settings.timestamp_precision
+    paths = {item.storage_path if isinstance(item, Table) else item.path for item in dropped}
+    for view, source in list(_views_with_sources(state)):
+        if view.storage_path in paths or state.restoring:  # an incomplete restore has no history to protect
+            continue
+        databases = source_databases(state, source)
+        if source.storage_path not in paths:
+            databases = [database for database in databases if database.path in paths]
+        if not databases:
+            continue
+        await node.confirm_clock()
+        now_ms = node.clock.wall_ms()
+        hidden = SourceTtls.of_policies(source, list(map(state.ttl_policy, databases))).cutoffs(now_ms, precision)
+        if source.storage_path in paths:
+            hidden |= Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
+        # A wrong clock must not freeze windows that lie in the future.
+        latest = from_ms(node.clock.without_steps(state.grace, now_ms), precision)
+        cutoffs = Cutoffs({path: min(time, latest) for path, time in hidden.by_path.items()})
+        for command in _freezing_commands(view, cutoffs):
+            await node.meta.propose(command, deadline)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.data.entries import ExpirePaths
 from iotdb_cluster.meta import TtlRules
+from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.runtime.world import Workers
 from iotdb_cluster.storage import FileInfo, ShardId, ShardReader, Store, expired_up_to
 
@@ -30,25 +31,18 @@ class _Extent(NamedTuple):
 
 @dataclass(slots=True)
 class PathExpiry:
-    """Estimates the space that per-path TTLs would free in one database of one group.
+    """Estimates the space that per-path TTLs would free in one database of one group."""
 
-    `rules` is a private copy, which workers may read.
-    """
-
-    database: str
-    database_ttl: int | None
-    rules: TtlRules
+    policy: TtlPolicy
+    _rules: TtlRules = field(init=False)
     _patterns: Mapping[int, str] = field(init=False)
     _extents: dict[str, dict[int, _Extent]] = field(default_factory=dict)  # by file path and TTL; current files only
 
     def __post_init__(self) -> None:
-        patterns = self.rules.patterns(self.database, self.database_ttl)
-        longest = self.rules.longest(self.database, self.database_ttl)  # handled by an `Expire` entry
+        self._rules = TtlRules.load(self.policy.rules.items())
+        patterns = self._rules.patterns(self.policy.database, self.policy.ttl_ms)
+        longest = self.policy.longest  # handled by an `Expire` entry
         self._patterns = {ttl: pattern for ttl, pattern in patterns.items() if ttl != longest}
-
-    def is_based_on(self, database_ttl: int | None, rules: TtlRules) -> bool:
-        """Return whether these are the TTLs that the estimates are based on."""
-        return self.database_ttl == database_ttl and self.rules == rules
 
     async def refresh(
         self, workers: Workers, store: Store, shards: Sequence[ShardId], valid_from: Callable[[int], int]
@@ -74,7 +68,7 @@ class PathExpiry:
             total = sum(rows for *_, rows in spans)
             extents = measured[path] = dict[int, _Extent]()
             for device, first, last, rows in spans:
-                ttl = self.rules.of(device, self.database, self.database_ttl)
+                ttl = self._rules.of(device, self.policy.database, self.policy.ttl_ms)
                 if ttl is not None and ttl in self._patterns:
                     extent = extents.get(ttl, _Extent(first, last, 0.0))
                     extents[ttl] = _Extent(

@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.operations.checkup import Checkup
 from iotdb_cluster.cluster.operations.load import LoadReporter
 from iotdb_cluster.cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.cluster.operations.overview import Overview
+from iotdb_cluster.cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.cluster.operations.security_warnings import SecurityWarnings
 from iotdb_cluster.cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.cluster.operations.status import PROBE_MS, StatusCommands
@@ -42,11 +43,13 @@ class Operations:
     ) -> None:
         backup_commands = BackupCommands(node, maintenance, slot_moves, coordinator.audit)
         self.exposure = SecurityWarnings(node)
+        pending_expiry = PendingExpiry(node)
 
         async def warnings() -> list[str]:
             return [
                 *await self.exposure.warnings(),
                 *backup_commands.warnings(),
+                *pending_expiry.warnings(),
                 *coordinator.tables.rollup_jobs.warnings(),
             ]
 
@@ -84,5 +87,6 @@ class Operations:
             sickness,
         )
         commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
+        commands.extend(pending_expiry.commands)
         port.handler = commands.handle
         self.overview = Overview(node, coordinator, commands.handle)

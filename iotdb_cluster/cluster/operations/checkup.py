@@ -63,7 +63,7 @@ class Checkup:
     async def _check_member(self, member: NodeRecord) -> dict[str, Any]:
         row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}
         row["level"] = member.level
-        clock = self._node.world.clock
+        clock = self._node.clock.machine
         timeout_ms = self._node.calls.patience_ms(CALL_TIMEOUT_MS)
         try:
             began_ms = clock.monotonic_ms()
@@ -76,7 +76,7 @@ class Checkup:
         return row
 
     async def _serve_clock(self, _: None, __: Deadline) -> int:
-        return self._node.world.clock.wall_ms()
+        return self._node.clock.machine.wall_ms()
 
     async def _serve_report(self, _: None, __: Deadline) -> messages.CheckupReport:
         node, settings = self._node, self._node.settings

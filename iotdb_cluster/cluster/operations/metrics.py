@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.maintenance import Maintenance
+from iotdb_cluster.cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
@@ -103,7 +104,11 @@ class MetricsCollector:
         median_ms = self._maintenance.gossip.median_clock_ms(node.registered)
         if median_ms is not None:
             text = "Offset of this node's clock from the median of all nodes (positive: ahead)"
-            yield _scalar("clock_offset_seconds", text, (node.world.clock.wall_ms() - median_ms) / 1000)
+            yield _scalar("clock_offset_seconds", text, (node.clock.machine.wall_ms() - median_ms) / 1000)
+        pending = PendingExpiry(node).with_hidden_points()
+        text = "Tables and databases with rows on this node that a shorter TTL or a clock step will erase"
+        counts = [((cause,), float(sum(item.cause == cause for item in pending))) for cause in ("clock", "ttl")]
+        yield Metric("expiry_pending", text, counts, ("cause",))
         backup = state.backups.last
         age_s = float("inf") if backup is None else max(0, node.world.clock.wall_ms() - backup.taken_ms) / 1000
         yield _scalar("backup_age_seconds", "Age of the cluster's last successful backup; +Inf if there is none", age_s)

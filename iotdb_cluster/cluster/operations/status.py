@@ -30,6 +30,7 @@ AUDITED_COMMANDS = frozenset(
     (
         "abort-restore",
         "backup",
+        "erase-expired",
         "cancel-job",
         "force-group",
         "force-meta",

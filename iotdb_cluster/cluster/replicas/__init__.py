@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.replicas.admission import AdmissionControl, DiskSpace
+from iotdb_cluster.cluster.replicas.admission import DISK_FULL_ADVICE, AdmissionControl, DiskSpace
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.barriers import (
     barrier_at_leader,
@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.replicas.barriers import (
     wait_until_applied,
     wait_until_current,
 )
+from iotdb_cluster.cluster.replicas.cluster_clock import SKEW_MS_MAX, ClusterClock, median_time
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
@@ -30,11 +31,14 @@ from iotdb_cluster.cluster.replicas.step_down import StepDown
 from iotdb_cluster.cluster.replicas.vitals import Vitals
 
 __all__ = [
+    "DISK_FULL_ADVICE",
     "SETTLE_MS",
+    "SKEW_MS_MAX",
     "SLOW_MARGIN_MS",
     "AdmissionControl",
     "Bandwidth",
     "Cause",
+    "ClusterClock",
     "DataMachine",
     "DiskSpace",
     "ForcedRecovery",
@@ -57,6 +61,7 @@ __all__ = [
     "is_current",
     "leader_replica",
     "local_replica",
+    "median_time",
     "read_pinned",
     "run_syncs",
     "wait_until_applied",

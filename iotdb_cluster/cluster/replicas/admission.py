@@ -18,7 +18,7 @@ RETRY_MS = 50  # interval between attempts of a write that waits for admission
 WAIT_MS_MAX = 10_000  # a write is rejected after waiting this long (max_waiting_time_when_insert_blocked)
 DISK_POLL_MS = 500
 APPEND_SLACK_BYTES = 64 * KIB  # free space beyond an entry's size that a full follower needs to accept it
-
+DISK_FULL_ADVICE = "inserts are refused until there is more space"
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +64,9 @@ class DiskSpace:
 class AdmissionControl:
     """Rejects inserts with status 413 if memory or disk space is low. Other entries may use the reserve.
 
-    `free_bytes(node)` is the free disk space that a node reported last (`Gossip.free_bytes`).
+    `free_bytes(node)` is the free disk space that a node reported last (`Gossip.free_bytes`). `stores_view(id)`
+    returns whether a database stores a materialized view. Views may use half of the reserve, because they must read
+    their sources before a shorter TTL can free space.
     """
 
     def __init__(
@@ -73,7 +75,9 @@ class AdmissionControl:
         memory_bytes: Callable[[], int],
         local_node: int,
         free_bytes: Callable[[int], int | None],
+        stores_view: Callable[[int], bool] = lambda _: False,
     ) -> None:
+        self._stores_view = stores_view
         self._settings = settings
         self._memory_bytes = memory_bytes
         self._local_node = local_node
@@ -102,16 +106,16 @@ class AdmissionControl:
 
     def check(self, payload: bytes, voters: Sequence[int]) -> None:
         """Check that memory and the voters' disks can hold an entry's points, or raise CallerError (413)."""
-        kind, _ = decode_header(payload)
+        kind, header = decode_header(payload)
         if kind in INSERTS:
-            self._check_points(len(payload), voters)
+            self._check_points(len(payload), voters, header.database_id)
 
     def check_insert(self, size: int, group: RaftGroup) -> None:
         """Check that an insert of `size` bytes may be proposed immediately, or raise CallerError (413)."""
         self._check_points(size, group.voter_nodes())
         self._check_uncommitted(group)
 
-    def _check_points(self, size: int, voters: Sequence[int]) -> None:
+    def _check_points(self, size: int, voters: Sequence[int], database_id: int | None = None) -> None:
         used = self._memory_bytes()
         if used + size > self._settings.memtable_bytes_max:
             raise MemtablesFull(
@@ -120,12 +124,15 @@ class AdmissionControl:
                 "faster than flushes: try again",
             )
         full_nodes = [node for node in voters if self.lacks_space(node)]
+        if full_nodes and database_id is not None and self._stores_view(database_id):
+            half_reserve = self._settings.disk_free_min_bytes // 2
+            full_nodes = [node for node in full_nodes if (self._free_bytes(node) or 0) < half_reserve]
         if not full_nodes:
             return
         reserve_mib = self._settings.disk_free_min_bytes // MIB
         reason = f"{self._describe_free_space(full_nodes)}, {reserve_mib} MiB are kept in reserve: "
         if 2 * (len(voters) - len(full_nodes)) <= len(voters):
-            raise CallerError(Status.WRITE_PROCESS_REJECT, reason + "inserts are refused until there is more space")
+            raise CallerError(Status.WRITE_PROCESS_REJECT, reason + DISK_FULL_ADVICE)
         if self._local_node in full_nodes:
             raise DiskSpaceLow(Status.WRITE_PROCESS_REJECT, reason + "leadership is moving to another node, try again")
 

@@ -11,6 +11,7 @@ from typing import Protocol
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.cluster.multiraft import Channel, RaftDriver
+from iotdb_cluster.cluster.replicas.cluster_clock import ClusterClock
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport import (
@@ -24,11 +25,14 @@ from iotdb_cluster.cluster.transport import (
     ResponseT,
     Waits,
 )
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.slowdown import ClientLatencies
+from iotdb_cluster.meta import DatabaseRecord
+from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.query.budget import NodeBudget
-from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.runtime.tasks import Tasks, completes_within
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 
@@ -47,6 +51,7 @@ class NodeContext:
     """One node's world, settings and replicas, and its access to other nodes."""
 
     world: World
+    clock: ClusterClock  # the same as `world.clock`
     settings: Settings
     log: DurableLog
     driver: RaftDriver
@@ -112,6 +117,34 @@ class NodeContext:
             oldest = self.valid_from(now_ms, ttl_of(database.path))
             return lambda _: oldest
         return cache(lambda device: self.valid_from(now_ms, ttl_of(device)))
+
+    def erasure_policy(self, database: DatabaseRecord) -> TtlPolicy:
+        """Return the TTLs under which a database's points may be erased: those before any pending change."""
+        state = self.meta.state
+        current = state.ttl_policy(database)
+        return state.grace.held_policy(database.id, current) if self.settings.ttl_grace_ms else current
+
+    def write_time_ms(self, now_ms: int, database_id: int | None) -> int:
+        """Return the time at which inserts apply a database's TTL.
+
+        It ignores a pending step of the clock, and stands still while a shorter TTL is pending. New rows are thus
+        stored, and appear if the mistake is corrected.
+        """
+        grace = self.meta.state.grace
+        if not self.settings.ttl_grace_ms or grace.trusted_ms is None:
+            return now_ms
+        now_ms = self.clock.without_steps(grace, now_ms)
+        holds = grace.holds.get(database_id or 0)
+        return min(now_ms, holds[0].since_ms or now_ms) if holds else now_ms
+
+    async def confirm_clock(self) -> None:
+        """Wait until a node that has just started has compared its clock with a majority. Raises CallerError (705)."""
+        if self.clock.confirmed.is_set() or self.settings.consistency == "weak":
+            return
+        if not await completes_within(self.clock.confirmed.wait(), self.settings.read_timeout_ms):
+            raise CallerError(
+                Status.CONSISTENCY_FAILURE, "this node cannot reach a majority to check its clock: try again"
+            )
 
     def deadline(self, timeout_ms: float, waits: Waits | None = None) -> Deadline:
         return Deadline(self.world, timeout_ms, waits)

@@ -76,7 +76,7 @@ class Gossip:
     def latest_report(self, node: int) -> GossipReport | None:
         """Return a node's latest report, however old, or None if this process has received none."""
         if node == self._node.id:
-            clock = self._node.world.clock
+            clock = self._node.clock.machine
             return GossipReport(
                 clock.wall_ms(), self._free_bytes(), frozenset(self._current_groups()), clock.monotonic_ms()
             )
@@ -146,7 +146,7 @@ class Gossip:
         return [group.id for group in self._node.driver.groups.values() if not group.behind]
 
     async def _send(self, node: int, load: ClientLoad, vitals: NodeVitals) -> None:
-        wall_ms, marks = self._node.world.clock.wall_ms(), self._low_water_for(node)
+        wall_ms, marks = self._node.clock.machine.wall_ms(), self._low_water_for(node)
         update = GossipUpdate(wall_ms, self._free_bytes(), self._node.id, marks, self._current_groups(), load, vitals)
         try:
             await self._node.send(node, GOSSIP, update, self._node.calls.patience_ms(GOSSIP_MS), Channel.META)

@@ -17,7 +17,7 @@ from iotdb_cluster.sql.ast.statements import AlterDatabase, CreateSeries
 from iotdb_cluster.sql.names import RESERVED_NAMES, first_duplicate, node_named, node_of, unquote
 from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, raise_syntax_error
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.times import int64_of, is_duration, semantic_error, ttl_of
 
 Code = TypeVar("Code", bound=IntEnum)
 _REMOVED_NAMES = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped
@@ -88,6 +88,10 @@ class SchemaRules:
     def option(self, key: Token, _equals: Token, number: Token) -> Clause:
         if key.upper() not in ("TTL", "TIME_PARTITION_INTERVAL", "SCHEMA_REGION_GROUP_NUM", "DATA_REGION_GROUP_NUM"):
             raise_syntax_error(key)
+        if key.upper() == "TTL":
+            return {"ttl": self._ttl(number)}
+        if number.type != "INT":
+            raise_syntax_error(number)
         return {key.lower(): int64_of(number)}
 
     def create_database(self, path: str, *options: Clause) -> st.SetStorageGroup:
@@ -103,6 +107,12 @@ class SchemaRules:
     # --- TTLs ---------------------------------------------------------------------------------------------------------
 
     @staticmethod
+    def _ttl(token: Token) -> int:
+        if token.type != "INT" and not is_duration(token.strip("'\"")):
+            raise_syntax_error(token)
+        return ttl_of(token)
+
+    @staticmethod
     def _ttl_path(path: str) -> str:
         if "*" in path.removesuffix(".**") and any(map(is_glob_node, split_path(path.removesuffix(".**")))):
             raise CallerError(
@@ -116,7 +126,7 @@ class SchemaRules:
         return None
 
     def set_ttl(self, path: str, ttl: Token | None) -> st.SetTtl:
-        return st.SetTtl(self._ttl_path(path), None if ttl is None else int64_of(ttl), any_path=True)
+        return st.SetTtl(self._ttl_path(path), None if ttl is None else self._ttl(ttl), any_path=True)
 
     def unset_ttl(self, path: str) -> st.UnsetTtl:
         return st.UnsetTtl(self._ttl_path(path), any_path=True)

@@ -16,7 +16,7 @@ from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.lalr import Rule
 from iotdb_cluster.sql.rules.common import Clause
 from iotdb_cluster.sql.rules.data import delete_range
-from iotdb_cluster.sql.times import int64_of, semantic_error
+from iotdb_cluster.sql.times import int64_of, semantic_error, ttl_of
 from iotdb_cluster.sql.v012.select import int32_of
 from iotdb_cluster.sql.v012.values import IndexPredicate, Pair, V012Literal, plan_error_text
 
@@ -144,7 +144,7 @@ class StatementRules:
         return st.AlterUpsert(**_fields(clauses))
 
     def set_ttl(self, path: str, ttl: Token) -> st.SetTtl:
-        return st.SetTtl(path, int64_of(ttl))
+        return st.SetTtl(path, ttl_of(ttl))
 
     def delete_partition(self, path: str, *partitions: Token) -> st.DeletePartition:
         return st.DeletePartition(path, tuple(int64_of(number) for number in partitions))

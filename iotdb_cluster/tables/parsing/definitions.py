@@ -15,7 +15,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.names import node_named, unquote
 from iotdb_cluster.sql.source import abbreviate
-from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.sql.times import integer_of, is_duration, ttl_of
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
@@ -46,9 +46,8 @@ def _number(properties: Properties, name: str) -> int | None:
         return None
     number = integer_of(properties[name])
     if number is None or not 0 <= number <= INT64_MAX:
-        raise semantic_error(
-            f"the property '{name}' must be an integer of at least 0, not {abbreviate(properties[name])}"
-        )
+        expected = "an integer of at least 0" + (" (ms), a duration such as 365d, or 'INF'" if name == "ttl" else "")
+        raise semantic_error(f"the property '{name}' must be {expected}, not {abbreviate(properties[name])}")
     return number
 
 
@@ -56,7 +55,8 @@ def _ttl(properties: Properties, default: int | None) -> int | None:
     """Return the TTL in ms, None for no limit, or `default` if it is missing or DEFAULT."""
     if properties.get("ttl") in ("inf", "'inf'"):
         return None
-    ttl_ms = _number(properties, "ttl")
+    text = properties.get("ttl", "default")
+    ttl_ms = ttl_of(text) if is_duration(text.strip("'")) else _number(properties, "ttl")
     return default if ttl_ms is None else None if ttl_ms == INT64_MAX else ttl_ms
 
 

@@ -266,6 +266,7 @@ class QueryExecutor:
         start: Callable[[QueryStepRunner], Awaitable[T]],
     ) -> tuple[QueryStepRunner, T]:
         """Start a query. It restarts if it must queue for memory, or if its data is moved or deleted."""
+        await self._services.node.confirm_clock()
         replans = shortages = 0
         while True:
             try:

@@ -13,6 +13,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.schema.series_creation import create_declared
+from iotdb_cluster.cluster.maintenance import freeze_before_drop
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.cluster.transport.messages import AWAIT_DELETE, AwaitDelete
@@ -89,9 +90,12 @@ class SchemaChanges:
 
     async def delete_databases(self, paths: Sequence[str], exact: bool, deadline: Deadline) -> None:
         """Drop databases and wait until they are gone. The drops continue even if the deadline passes."""
+        await self._node.meta.barrier(deadline)
         if exact:
-            await self._node.meta.barrier(deadline)
             paths = self._matching_databases(paths)
+        matches = [self._node.meta.state.databases(PathPattern.parse(path)) for path in paths]
+        if all(matches):  # otherwise the command is refused
+            await freeze_before_drop(self._node, [database for match in matches for database in match], deadline)
         result = await self._node.meta.propose(lambda request: commands.drop_databases(request, paths), deadline)
         pause_ms = 2.0
         while any(self._node.meta.state.database(database_id) is not None for database_id in result["ids"]):
@@ -133,6 +137,13 @@ class SchemaChanges:
             stored = mark_ttl_active(ttl_ms) if self._node.meta.state.has_legacy_time_units else ttl_ms
             await self._node.meta.propose(lambda request: commands.set_ttl(request, path, stored), deadline)
         await self._node.meta.settle(deadline)  # from now on no node proposes expiries based on the former TTL
+
+    async def set_first_ttl(self, path: str, ttl_ms: int, deadline: Deadline) -> None:
+        """Set the TTL of a database that was just created. It has no rows to hide, so there is no grace period."""
+        await self.set_ttl(path, ttl_ms, deadline)
+        meta, clock_ms = self._node.meta, self._node.clock.wall_ms()
+        if (database := meta.state.database_of(path)) is not None and database.id in meta.state.grace.holds:
+            await meta.propose(lambda request: commands.end_grace(request, [database.id], clock_ms), deadline)
 
     async def set_path_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
         """Set the TTL of a database, a device or everything below a path. With None, points never expire."""

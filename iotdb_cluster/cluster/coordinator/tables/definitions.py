@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec import structs
+
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_windows, without_erased_windows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.meta import commands
@@ -16,10 +19,42 @@ from iotdb_cluster.tables.errors import TableStatus, table_error
 
 async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline: Deadline) -> None:
     """Propose a change of the table catalog. The caller checks privileges. Raises CallerError if it is refused."""
+    await freeze_before_drop(node, _dropped_tables(node, change), deadline)
+    binds_source = _binds_source(node, change)
+    if binds_source and isinstance(change, changes.DefineRollup):
+        change = structs.replace(change, rollup=without_erased_windows(node, change.rollup))
     value = await node.meta.propose(partial(commands.change_tables, change=change), deadline)
     if "refused" in value:
         code, message = value["refused"]
         raise table_error(TableStatus(code), message)
+    if (
+        binds_source
+        and isinstance(change, changes.DefineRollup)
+        and (view := node.meta.state.tables.get(change.database, change.table))
+    ):
+        await freeze_erased_windows(node, view, deadline)
+
+
+def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:
+    """Return whether a change creates a materialized view, or gives one another source."""
+    if not isinstance(change, changes.DefineRollup):
+        return False
+    old = node.meta.state.tables.get(change.database, change.table)
+    return old is None or (old.rollup is not None and old.rollup.source_id != change.rollup.source_id)
+
+
+def _dropped_tables(node: NodeContext, change: changes.AnyChange) -> list[Table]:
+    catalog = node.meta.state.tables
+    if isinstance(change, changes.DropDatabase):
+        return catalog.tables(change.database)
+    if not isinstance(change, changes.DropTable | changes.CreateTable):
+        return []
+    if (table := catalog.get(change.database, change.table)) is None:
+        return []
+    is_tree_view = table.view is not None
+    if isinstance(change, changes.DropTable):
+        return [table] if is_tree_view or not change.only_view else []
+    return [table] if is_tree_view and change.replace else []
 
 
 def current_definition(node: NodeContext, table: Table) -> Table:

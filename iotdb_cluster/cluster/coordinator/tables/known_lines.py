@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.coordinator.write.joined_calls import rows_by_member
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, WriteSize
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.coordinator.write.ttl import oldest_accepted
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import span_of
@@ -168,7 +169,8 @@ class KnownLines:
         if len(groups) > 1 and not self._writes.destinations.share_shards(devices):
             raise ValueError("the devices are new, or in several shards")
         tails = list(chain.from_iterable([lines.tails for lines in groups]))
-        oldest = self._node.valid_from((clock.now_ns or 0) // 1_000_000, cached_table.table.ttl_ms)
+        table = cached_table.table
+        oldest = oldest_accepted(self._node, (clock.now_ns or 0) // 1_000_000, table, table.ttl_ms)
         rows, interval = cached_table.convert(devices, tails, clock, oldest), self._node.partition_interval
         if len(groups) > 1:
             bounds = {time for block in rows.blocks for time in span_of(block)}

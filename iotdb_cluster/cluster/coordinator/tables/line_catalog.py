@@ -9,6 +9,7 @@ from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.coordinator.write.ttl import oldest_accepted
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
@@ -71,7 +72,7 @@ class LineCatalog:
             table_id=0 if table is None else table.id,
             is_claimed=table is not None and table.line_source is not None,
             keeps_backslashes=not allows_legacy or table is None or table.keeps_backslashes,
-            oldest=node.valid_from(node.world.clock.wall_ms(), ttl_ms),
+            oldest=oldest_accepted(node, node.world.clock.wall_ms(), table, ttl_ms),
             imported_from="" if table is None else table.imported_from,
         )
         return target, table

@@ -14,10 +14,12 @@ from iotdb_cluster.auth.grouped_privileges import EVERYWHERE, detailed_code
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.cluster.coordinator.read.scheduler import JobScheduler
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables import results
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
@@ -125,6 +127,7 @@ class TableStatements:
         if kind != "update" and call.text.startswith(line_requests.PREFIX):
             return results.rows_result("Response", [(await self.influx.serve_import(call.session, call.text),)])
         node = self._node
+        await confirm_clock_for(node, call.text)
         now_ms, remainder_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, remainder_ns)
         parse = partial(parse_statement, call.text, context, call.session.database)
@@ -226,11 +229,12 @@ class TableStatements:
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             warning = await self._rollup_guard.before_table_change(call, before, change) or warning
         deadline = self._deadline()
+        notice = PendingTtlNotice(node)
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
         if isinstance(change, changes.DropColumn) and before and not before.view:
             await self.dropped_columns.purge(before, deadline)
-        return Completion(warning) if warning else None
+        return notice.completion(warning)
 
     async def _columns(
         self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define

@@ -14,6 +14,7 @@ from iotdb_cluster.common.columns import Int64Array, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.rpc.ingest.row_order import group_rows
+from iotdb_cluster.tables.catalog import Table
 
 
 class OutOfTtl(CallerError):
@@ -24,6 +25,14 @@ class OutOfTtl(CallerError):
         self.oldest = oldest
 
 
+def oldest_accepted(node: NodeContext, now_ms: int, table: Table | None, ttl_ms: int | None) -> int:
+    """Return the oldest time that a table with this TTL accepts. `table` is None if it is about to be created."""
+    if ttl_ms is None:
+        return INT64_MIN
+    storage = None if table is None else node.meta.state.table_storage(table.storage_path)
+    return node.valid_from(node.write_time_ms(now_ms, None if storage is None else storage.id), ttl_ms)
+
+
 def expired_rows(
     node: NodeContext, now_ms: int, database: DatabaseRef, block: Block, earliest: int
 ) -> list[tuple[Int64Array, CallerError]]:
@@ -31,6 +40,7 @@ def expired_rows(
     state = node.meta.state
     if not state.ttl_rules and earliest >= node.valid_from(now_ms, state.effective_ttl(database.ttl_ms)):
         return []
+    now_ms = node.write_time_ms(now_ms, database.id)
     if len(block.devices.names) == 1:
         limits = np.array([max(INT64_MIN, node.valid_from_by_device(now_ms, database)(block.device))], np.int64)
         if earliest >= limits[0]:

@@ -141,9 +141,10 @@ class UntypedRowsWriter:
                     database = databases[device] = await self._creation.ensure_database(
                         device, insert.measurements, options.user, deadline
                     )
+                time_ms = self._node.write_time_ms(now_ms, database.id)
                 # An expired message must neither decide the type of a new series nor wait for the right to create it.
                 if options.lenient and max(insert.times) < (
-                    oldest := self._node.valid_from_by_device(now_ms, database)(device)
+                    oldest := self._node.valid_from_by_device(time_ms, database)(device)
                 ):
                     raise OutOfTtl(max(insert.times), oldest)
                 batches.setdefault((database.id, options), (database, {}))[1][index] = insert

@@ -76,6 +76,8 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     if source.view is not None:  # its rows depend on all of its columns, and on the series that the reader may see
         readable = state.auth.readable(owner, schema=False)
         inputs += ids, None if readable is None else sorted(readable)
+        # A refresh skips the devices that a TTL hides, so their rows must be computed if they reappear.
+        inputs += filter(None, [state.grace.revealed.get(item.id) for item in source_databases(state, source)])
     return RollupBinding(
         view,
         rollup,

@@ -54,7 +54,7 @@ class RangeRecomputer(ViewRefresher):
             raise RefreshSuperseded
         self._expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
 
-    async def _apply(self, differences: RowDifferences) -> None:
+    async def _apply(self, differences: RowDifferences) -> int:
         if self._is_overriding:
             times, outcome = differences.reduced_times, self._outcome
             if len(frozen := times[times < self._stored.latest]):
@@ -62,7 +62,7 @@ class RangeRecomputer(ViewRefresher):
                 earlier = INT64_MIN if outcome.newest_kept is None else outcome.newest_kept
                 outcome.newest_kept = max(int(frozen.max()), earlier)
             differences = differences._replace(deletes={})
-        await super()._apply(differences)
+        return await super()._apply(differences)
 
     async def recompute(self, starts: Intervals) -> RecomputedRange:
         """Recompute the windows that start at these times. Raises CallerError or `RefreshSuperseded`."""

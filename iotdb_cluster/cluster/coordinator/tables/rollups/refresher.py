@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.cluster.coordinator.tables.rollups.trackers import TrackerClient
 from iotdb_cluster.cluster.coordinator.tables.steps import range_steps
+from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
@@ -212,8 +213,8 @@ class ViewRefresher:
                     keep_frozen_rows, self._plan, cutoffs, computed, stored, pool=Pool.LONG
                 )
             arguments = self.binding.view, computed, stored, low, high
-            await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
-        result.refreshed = unite([result.refreshed, ((low, high),)])
+            stored_from = await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
+        result.refreshed = unite([result.refreshed, intersect([((low, high),), ((stored_from, INT64_MAX),)])])
         self._counters["computed"] += sum(map(len, computed))
         return bool(computed or stored)
 
@@ -223,15 +224,21 @@ class ViewRefresher:
         load = max(size / size_max, duration_ms / SLICE_MS, 1 / SLICE_GROWTH)
         self._span = min(self._span_max, max(int(span / load), 1 if load > 1 else self._span))
 
-    async def _apply(self, differences: RowDifferences) -> None:
+    async def _apply(self, differences: RowDifferences) -> int:
+        """Store the differences. Return the time before which the view's own TTL may have rejected rows."""
         services = self._services
+        stored_from = INT64_MIN
         for tablet in differences.tablets:
             failures = await services.writes.write_table_rows([tablet], self._deadline(), compared=False)
             # A row can pass the view's own TTL between its computation and this write.
             if error := most_severe(item.error for item in failures if item.error.code is not Status.OUT_OF_TTL):
                 raise error
+            stored_from = max(
+                [stored_from, *(item.error.oldest for item in failures if isinstance(item.error, OutOfTtl))]
+            )
             self._counters["written"] += len(tablet)
         intents = range_steps(differences.deletes, self._node.partition_interval)
         while batch := list(islice(intents, DELETES_RUNNING_MAX)):
             storage = services.catalog.table_storage(self.binding.view.storage_path)
             await gather_all(services.schema.delete_in(storage, intent, self._deadline()) for intent in batch)
+        return stored_from

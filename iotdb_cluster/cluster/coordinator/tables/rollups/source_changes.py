@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from datetime import UTC
 
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
-from iotdb_cluster.cluster.coordinator.tables.rollups.waiting import refresh_order, wait_until_current
+from iotdb_cluster.cluster.coordinator.tables.rollups.waiting import lacks_disk_space, refresh_order, wait_until_current
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
@@ -73,10 +73,19 @@ class SourceChangeGuard:
         return warning
 
     async def _refresh(self, call: StatementCall, view: Table) -> str:
-        """Refresh a view before its source rows expire. Raises CallerError if that fails, unless it is stopped."""
+        """Refresh a view before its source rows expire.
+
+        Raises CallerError if that fails, unless the view is stopped or the disk is full.
+        """
         warning = ""
         for member in refresh_order(self._node, view):
             if (failure := await wait_until_current(self._node, self._executor, call, member)) is None:
+                continue
+            if lacks_disk_space(failure):  # the TTL may be the only way to free space
+                warning = (
+                    f"The disk is too full to refresh '{member.full_name}': it will lack the latest changes to rows "
+                    "that now expire."
+                )
                 continue
             text = f"the TTL was not changed, because the materialized view '{member.full_name}' has not read all rows"
             if not failure.is_lasting:

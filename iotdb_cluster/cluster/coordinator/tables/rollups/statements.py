@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import shor
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 from iotdb_cluster.runtime.world import Pool
@@ -84,7 +85,9 @@ class RollupStatements:
         if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
             cutoff = max(frozen_before(node, old), hidden_before(node, plan.source))
-            rollup = structs.replace(rollup, expired_before=cutoff)
+            trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
+            latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
+            rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
         may_add_fields = node.meta.state.features.view_repairs
         (database, name), deadline = statement.table, self._deadline()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, StatementCall
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import DISK_FULL_ADVICE, NodeContext
 from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh, Deadline, RefreshFailure
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.tables.catalog import Table
@@ -19,6 +19,10 @@ def refresh_order(node: NodeContext, view: Table) -> list[Table]:
     while (source := node.meta.state.tables.source_of(chain[0])) is not None and source.rollup is not None:
         chain.insert(0, source)
     return chain
+
+
+def lacks_disk_space(failure: RefreshFailure) -> bool:
+    return DISK_FULL_ADVICE in failure.message
 
 
 async def wait_until_current(
@@ -39,7 +43,7 @@ async def wait_until_current(
                 return None
             if outcome.failure is None:
                 retry_deadline = deadline()
-            elif outcome.failure.is_lasting or retry_deadline.passed:
+            elif outcome.failure.is_lasting or lacks_disk_space(outcome.failure) or retry_deadline.passed:
                 return outcome.failure
 
     return await executor.compute(replace(call, timeout_ms=call.timeout_ms or REFRESH_TIMEOUT_MS), wait)

@@ -1,0 +1,77 @@
+"""Records the cluster's time and running time in the meta state, which starts and ends the grace periods of expiry."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.durations import rounded_duration
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.grace import STEP_MS_MIN
+from iotdb_cluster.meta.grace_commands import depends_on_time
+
+logger = logging.getLogger(__name__)
+
+CHECK_MS = 1_000
+ADVANCE_MS = STEP_MS_MIN // 3  # short enough that a quick restart does not look like a step
+RAN_MS_MAX = 3 * ADVANCE_MS  # a longer gap was an outage, during which nobody could correct a mistake
+PROPOSAL_MS = 5_000
+
+
+class GraceTimer:
+    """Proposes `advance_grace` on the leader of the meta group, while the cluster has a TTL or a continuous query."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+
+    async def run(self) -> None:
+        """Check every second whether a command is due, until cancelled."""
+        node = self._node
+        while True:
+            await asyncio.sleep(CHECK_MS / 1000)
+            is_ready = node.meta.leads and node.meta.state.features.expiry_grace and node.clock.confirmed.is_set()
+            if is_ready and self._is_due():
+                try:
+                    await self._advance()
+                except CallerError as error:
+                    logger.debug("cannot record the cluster's time, will retry: %s", error)
+
+    def _is_due(self) -> bool:
+        node, grace = self._node, self._node.meta.state.grace
+        if (trusted_ms := node.clock.trusted_ms(grace)) is None:
+            return depends_on_time(node.meta.state)
+        elapsed_ms = node.clock.since_advance_ms(grace)
+        return (
+            elapsed_ms >= ADVANCE_MS
+            or abs(node.clock.wall_ms() - trusted_ms - self._recorded_lead_ms()) > STEP_MS_MIN
+            or grace.is_due(elapsed_ms, node.settings.ttl_grace_ms)
+        )
+
+    def _recorded_lead_ms(self) -> int:
+        steps = self._node.meta.state.grace.steps
+        return steps[-1].lead_ms if steps else 0
+
+    async def _advance(self) -> None:
+        node, grace, lead_ms = self._node, self._node.meta.state.grace, self._recorded_lead_ms()
+        elapsed_ms = int(node.clock.since_advance_ms(grace))
+        command = partial(
+            commands.advance_grace,
+            after=grace.sequence,
+            clock_ms=node.clock.wall_ms(),
+            elapsed_ms=elapsed_ms,
+            ran_ms=min(elapsed_ms, RAN_MS_MAX),
+            grace_ms=node.settings.ttl_grace_ms,
+            per_ms=PER_MS[node.settings.timestamp_precision],
+        )
+        await node.meta.propose(command, node.deadline(PROPOSAL_MS))
+        if (new_lead_ms := self._recorded_lead_ms()) > max(lead_ms, 0) + STEP_MS_MIN:
+            logger.warning(
+                "the clock is %s ahead of the running time, after a step or a stop of the cluster; points that "
+                "expired because of this are hidden, and are erased after %s",
+                rounded_duration(new_lead_ms),
+                rounded_duration(node.settings.ttl_grace_ms),
+            )

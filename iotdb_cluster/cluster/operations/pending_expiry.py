@@ -1,0 +1,115 @@
+"""Reports the points that are hidden but not erased because of the grace period, and erases them on request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.durations import rounded_duration
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.meta import DatabaseRecord, commands
+from iotdb_cluster.storage import ShardId
+
+ERASE_EXPIRED = "erase-expired"
+REPORTED_STEP_MS_MIN = 3_600_000  # every stop of the whole cluster looks like a step, so short ones are not reported
+NAMES_SHOWN_MAX = 5
+
+
+class Pending(NamedTuple):
+    """A jump in what has expired. `cause` is "ttl" or "clock", and `left_ms` the running time until erasure begins."""
+
+    cause: str
+    database: DatabaseRecord
+    left_ms: int
+
+
+class PendingExpiry:
+    """The warnings, the metric and the nodetool command of the grace period."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self.commands = {ERASE_EXPIRED: self._erase}
+
+    def _pending(self) -> Iterator[Pending]:
+        node, state = self._node, self._node.meta.state
+        grace, grace_ms = state.grace, node.settings.ttl_grace_ms
+        if not grace_ms:
+            return
+        for database_id, holds in grace.holds.items():
+            if (database := state.database(database_id)) is not None and not database.dropping:
+                yield Pending("ttl", database, max(0, grace_ms - holds[0].waited_ms))
+        if steps := [step for step in grace.steps if step.lead_ms >= REPORTED_STEP_MS_MIN]:
+            for database in state.databases(hidden=True):
+                if state.ttl_policy(database).shortest is not None:
+                    yield Pending("clock", database, max(0, grace_ms - steps[0].waited_ms))
+
+    def with_hidden_points(self) -> list[Pending]:
+        """Return the pending jumps that may hide points in this node's replicas."""
+        node, pending = self._node, list(self._pending())
+        now_ms = node.clock.wall_ms()
+        cutoffs = {
+            item.database.id: node.valid_from(now_ms, node.meta.state.ttl_policy(item.database).shortest)
+            for item in pending
+        }
+        affected: set[int] = set()
+        for machine in node.machines.values() if pending else ():
+            store = machine.data.store
+            for database_id, key in machine.data.shards():
+                if (cutoff := cutoffs.get(database_id)) is None or database_id in affected:
+                    continue
+                shard = ShardId(database_id, key)
+                if key_partition(key) * node.partition_interval < cutoff and (
+                    store.oldest_unflushed(shard) is not None
+                    or any(info.first_time < cutoff for info in store.files_of(shard))
+                ):
+                    affected.add(database_id)
+        return [item for item in pending if item.database.id in affected]
+
+    def _names(self) -> dict[str, str]:
+        """Return the names of the tables, by the paths of their hidden databases."""
+        return {table.storage_path: table.full_name for table in self._node.meta.state.tables.all_tables()}
+
+    def warnings(self) -> list[str]:
+        pending, warnings = self.with_hidden_points(), []
+        names = self._names() if pending else {}
+        for cause in sorted({item.cause for item in pending}):
+            items = [item for item in pending if item.cause == cause]
+            shown = sorted(names.get(item.database.path, item.database.path) for item in items)
+            more = f" and {len(shown) - NAMES_SHOWN_MAX} more" if len(shown) > NAMES_SHOWN_MAX else ""
+            reason, remedy = "a new or shorter TTL", "raise the TTL"
+            if cause == "clock":
+                lead = rounded_duration(self._node.meta.state.grace.steps[-1].lead_ms)
+                reason, remedy = f"a clock that moved {lead} ahead, or a stop of that length,", "correct the clock"
+            warnings.append(
+                f"{reason} hides rows of {', '.join(shown[:NAMES_SHOWN_MAX])}{more}, which will be erased in "
+                f"{rounded_duration(min(item.left_ms for item in items))}: if that is a mistake, {remedy}; "
+                f"to erase them now, run nodetool {ERASE_EXPIRED}"
+            )
+        return warnings
+
+    async def _erase(self, request: dict[str, Any]) -> dict[str, Any]:
+        """End the grace period of one database or table, or of everything including the clock's steps."""
+        node, path = self._node, request.get("path")
+        deadline = node.deadline(node.settings.write_timeout_ms)
+        await node.meta.barrier(deadline)
+        await node.confirm_clock()
+        state, names = node.meta.state, self._names()
+        pending, database_ids = list(self._pending()), None
+        if path is not None:
+            databases = state.databases(hidden=True)
+            database_ids = [item.id for item in databases if path in (item.path, names.get(item.path))]
+            if not database_ids:
+                text = f"{path} is neither a tree database nor a table: give root.NAME or DATABASE.TABLE"
+                raise CallerError(Status.ILLEGAL_PARAMETER, text)
+            pending = [item for item in pending if item.cause == "ttl" and item.database.id in database_ids]
+        rows = [
+            {"name": names.get(item.database.path, item.database.path), "cause": item.cause, "left_ms": item.left_ms}
+            for item in pending
+        ]
+        clock_ms = node.clock.wall_ms()
+        if state.features.expiry_grace and not request.get("dry_run"):
+            await node.meta.propose(partial(commands.end_grace, database_ids=database_ids, clock_ms=clock_ms), deadline)
+        return {"pending": rows, "clock_ms": clock_ms}
