@@ -27,6 +27,7 @@ CPU_S_PER_GIB_MAX = 15.0
 KEYS: dict[str, Any] = {
     "log_bytes_max": 64 << 30,
     "memtable_size_threshold": 16 << 30,
+    "node_memory_mb": 0,
     "memtable_memory_mb": 16 << 10,
 }
 

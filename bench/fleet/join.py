@@ -21,11 +21,10 @@ from bench.harness.report import print_result
 from bench.harness.resources import cpu_ms, memory_mb
 from bench.harness.thrift import DOUBLE, FIELD, STRING, TAG, THRIFT, Session
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.server.memory import MEMTABLE_DIVISOR
 
 MEMORY_MIB_MAX = 1_024
 SETTINGS: dict[str, Any] = {
-    "memtable_memory_mb": MEMORY_MIB_MAX // MEMTABLE_DIVISOR,
+    "node_memory_mb": MEMORY_MIB_MAX,
     # These give DuckDB 256 MiB. With the default of 192 MiB, it cannot partition two sides of 50 million rows.
     "query_memory_mb": 384,
     "node_query_memory_mb": 512,

@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any
 
-from iotdb_cluster.cluster.config import LoadedSettings, Settings, seed_addresses
+from iotdb_cluster.cluster.config import LoadedSettings, NodeMemory, Settings, seed_addresses
 from iotdb_cluster.cluster.coordinator import Coordinator
 from iotdb_cluster.cluster.log import DurableLog, Identity
 from iotdb_cluster.cluster.log.durable_log import LogOptions
@@ -79,6 +79,7 @@ class ClusterNode:
         self._clock = ClusterClock(world.clock)
         self._world = replace(world, clock=self._clock)
         self._settings = replace(settings)  # a copy, which LOAD CONFIGURATION changes
+        self.memory = NodeMemory(self._settings, world.usable_bytes)
         self._read_configuration = read_configuration or (lambda: LoadedSettings(settings, ()))
         self._stop: asyncio.Future[None] | None = None
         self._known_nodes = KnownNodes()
@@ -226,6 +227,7 @@ class ClusterNode:
             *self._resource_probes,
         )
         self.built = True
+        maintenance.memory_pressure.reconfigure()
         node.driver.start()
         self._meta_changed()
         for loop in (*maintenance.loops, *slot_moves.loops, *membership.loops, *self.coordinator.loops):
@@ -276,6 +278,7 @@ class ClusterNode:
             world=world,
             clock=self._clock,
             settings=settings,
+            memory=self.memory,
             log=log,
             driver=driver,
             machines=machines,
@@ -342,9 +345,10 @@ class ClusterNode:
             self.membership.reconcilers.wake()
 
     def _reconfigured(self) -> None:
-        """Apply reloaded timeout and security settings to the connections between nodes."""
+        """Apply reloaded settings to the connections between nodes and to the memory budget."""
         self._peers.set_connect_timeout(self._settings.connection_timeout_ms)
         self._ports.demand_security()
+        self.maintenance.memory_pressure.reconfigure()
 
     # --- peers --------------------------------------------------------------------------------------------------------
 

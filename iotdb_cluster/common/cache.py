@@ -2,6 +2,8 @@
 
 Use `Cache` for entries that are added or invalidated explicitly, and `@cached` for a pure function. Caches that share
 a name, such as one per replica, are reported as one. Never keep state here that must not be lost.
+
+The caches of a process share one account of the node's memory budget, which `ProcessCaches` enforces.
 """
 
 from __future__ import annotations
@@ -20,6 +22,8 @@ from iotdb_cluster.common.errors import check
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
+
+SHRINK_ENTRIES_MAX = 4_096  # evictions of one `shrink`, which runs on the event loop
 
 
 @dataclass(slots=True)
@@ -43,11 +47,21 @@ class Clearable(Protocol):
 
     def clear(self) -> None: ...
 
+    def shrink(self, bytes_max: int, /) -> None:
+        """Evict some entries, to get closer to `bytes_max`."""
+        ...
+
 
 _registry_lock = threading.Lock()
 _counters: defaultdict[str, CacheStatistics] = defaultdict(CacheStatistics)
 _caches: weakref.WeakValueDictionary[tuple[str, int], Clearable] = weakref.WeakValueDictionary()
 _functions: list[tuple[str, functools._lru_cache_wrapper[Any]]] = []
+_growth = 1
+
+
+def grown(bytes_max: int) -> int:
+    """Scale the size of a cache on a node of 1 GiB to the memory of this process."""
+    return bytes_max * _growth
 
 
 def register(name: str, cache: Clearable) -> CacheStatistics:
@@ -58,13 +72,19 @@ def register(name: str, cache: Clearable) -> CacheStatistics:
 
 
 class Cache(Generic[K, V]):
-    """A thread-safe LRU cache with a limit on its entries, its bytes or both. Values must not be None."""
+    """A thread-safe LRU cache with a limit on its entries, its bytes or both. Values must not be None.
 
-    __slots__ = ("__weakref__", "_bytes_max", "_counters", "_entries", "_entries_max", "_lock", "bytes")
+    If it `grows`, `bytes_max` is its limit on a node of 1 GiB, and a larger node raises it.
+    """
 
-    def __init__(self, name: str, *, entries_max: int = sys.maxsize, bytes_max: int = sys.maxsize) -> None:
+    __slots__ = ("__weakref__", "_bytes_max", "_counters", "_entries", "_entries_max", "_grows", "_lock", "bytes")
+
+    def __init__(
+        self, name: str, *, entries_max: int = sys.maxsize, bytes_max: int = sys.maxsize, grows: bool = False
+    ) -> None:
         check(min(entries_max, bytes_max) < sys.maxsize, "the cache %s has no limit", name)
         self._entries_max, self._bytes_max = entries_max, bytes_max
+        self._grows = grows
         self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
         self._lock = threading.Lock()
         self.bytes = 0
@@ -106,18 +126,27 @@ class Cache(Generic[K, V]):
 
         `evict_first` is for values read by a scan, which should not displace frequently used ones.
         """
+        bytes_max = self._bytes_max * _growth if self._grows else self._bytes_max
         with self._lock:
             entries = self._entries
             if (old := entries.pop(key, None)) is not None:
                 self.bytes -= old[1]
-            if size > self._bytes_max:
+            if size > bytes_max:
                 return
             entries[key] = (value, size)
             self.bytes += size
             if evict_first:
                 entries.move_to_end(key, last=False)
-            while len(entries) > self._entries_max or self.bytes > self._bytes_max:
+            while len(entries) > self._entries_max or self.bytes > bytes_max:
                 self.bytes -= entries.popitem(last=False)[1][1]
+                self._counters.evictions += 1
+
+    def shrink(self, bytes_max: int) -> None:
+        with self._lock:
+            for _ in range(SHRINK_ENTRIES_MAX):
+                if self.bytes <= bytes_max:
+                    return
+                self.bytes -= self._entries.popitem(last=False)[1][1]
                 self._counters.evictions += 1
 
     def pop(self, key: K) -> V | None:
@@ -177,6 +206,47 @@ def cache_statistics() -> dict[str, CacheStatistics]:
             _add_lookups(totals[name], info)
             totals[name].entries += info.currsize
     return dict(sorted(totals.items()))
+
+
+class NoCaches:
+    """The caches as a simulated node sees them. It shares the process with other nodes, and must not depend on them."""
+
+    def used_bytes(self) -> int:
+        return 0
+
+    def shrink(self, _bytes_max: int, /) -> int:
+        """Take one step towards a total size, and return the bytes evicted."""
+        return 0
+
+    def set_growth(self, _factor: int, /) -> None:
+        """Set the factor by which the limits of growing caches are multiplied."""
+
+
+class ProcessCaches(NoCaches):
+    """All registered caches of this process, for the node that owns it."""
+
+    def used_bytes(self) -> int:
+        return sum(cache.bytes for cache in _registered())
+
+    def shrink(self, bytes_max: int, /) -> int:
+        """Shrink the largest cache by at most half, so that small caches keep their entries. Return the bytes freed."""
+        caches = _registered()
+        excess = sum(cache.bytes for cache in caches) - bytes_max
+        if excess <= 0:
+            return 0
+        largest = max(caches, key=lambda cache: cache.bytes)
+        before = largest.bytes
+        largest.shrink(max(before // 2, before - excess))
+        return max(0, before - largest.bytes)
+
+    def set_growth(self, factor: int, /) -> None:
+        global _growth
+        _growth = factor
+
+
+def _registered() -> list[Clearable]:
+    with _registry_lock:
+        return list(_caches.values())
 
 
 def clear_caches() -> None:

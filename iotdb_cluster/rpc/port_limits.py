@@ -1,4 +1,4 @@
-"""Shares the connections and buffers of a port between its clients. Each object belongs to one event loop."""
+"""Shares the connections of a port between its clients. Each object belongs to one event loop."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ LOG_INTERVAL_S = 60
 FILE_LIMIT = "its share of the open file limit (ulimit -n)"  # logged instead of a key if this limit is lower
 RESERVED_CONNECTIONS = 64  # beyond the limit of a port
 PROGRESS_BYTES = 64 * KIB  # a transfer must advance by this much to count as moving; smaller buffers are not tracked
-STALL_S = 5
 SMALL_REQUEST_BYTES = 16 * KIB  # every connection of a port may hold this much at the same time
 EVICTION_CANDIDATES = 8  # among the clients with the same number of connections
 
@@ -166,36 +165,3 @@ class SessionLimit:
     def disconnect(self, connection: Evictable) -> None:
         self._anonymous.discard(connection)
         self.logged_in.discard(connection)
-
-
-class TransferBuffers:
-    """Limits the memory of incomplete requests and unread responses.
-
-    Above `soft_bytes`, stalled connections are closed. Above `hard_bytes`, so are those that advanced least recently.
-    """
-
-    def __init__(self, log: LimitLog, soft_bytes: int, hard_bytes: int, step_bytes: int = PROGRESS_BYTES) -> None:
-        self._step_bytes = step_bytes
-        self._log = log
-        self.soft_bytes = soft_bytes
-        self._hard_bytes = hard_bytes
-        self._transfers = OrderedDict[Evictable, tuple[int, float, str]]()  # size, time of the last progress, address
-        self.used_bytes = 0
-
-    def update(self, connection: Evictable, size: int, address: str) -> None:
-        """Record how many bytes a connection buffers now."""
-        size -= size % self._step_bytes
-        previous = self._transfers[connection][0] if connection in self._transfers else 0
-        if size != previous:
-            self.used_bytes += size - previous
-            self._transfers.pop(connection, None)
-            if size:
-                self._transfers[connection] = size, _now_s(), address
-        while self.used_bytes > self.soft_bytes and len(self._transfers) > 1:
-            victim, (size, advanced_s, address) = next(iter(self._transfers.items()))
-            if self.used_bytes <= self._hard_bytes and _now_s() - advanced_s < STALL_S:
-                return
-            self._log.reached("client_buffer_memory_mb", "closing stalled connections", address)
-            del self._transfers[victim]
-            self.used_bytes -= size
-            victim.evict()

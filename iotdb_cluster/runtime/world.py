@@ -20,13 +20,14 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from functools import cache, partial
 from typing import Any, Protocol, TypeVar
 
 from crc32c import crc32c
 
+from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.limits import (
     BACKUP_THREADS,
     CLIENT_DESCRIPTORS_SHARE,
@@ -184,6 +185,8 @@ class World:
     """Return the resident memory of the process, without pages of files; 0 if it is unknown."""
     usable_bytes: int = 0
     """The memory limit of the control group or the machine; 0 if it is unknown."""
+    caches: NoCaches = field(default_factory=NoCaches)
+    """The caches of the process, if the node has the process to itself."""
 
 
 def disk_is_full(error: BaseException | None) -> bool:
@@ -504,4 +507,4 @@ def _resident_bytes() -> int:
 def real_world(usable_bytes: int = 0) -> World:
     """Create the `World` of this machine, with cryptographically secure random numbers."""
     parts = _RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers()
-    return World(*parts, _release_memory, _resident_bytes, usable_bytes)
+    return World(*parts, _release_memory, _resident_bytes, usable_bytes, ProcessCaches())

@@ -6,12 +6,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings
+from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Settings
+from iotdb_cluster.cluster.config.memory import default_memtable_bytes, default_query_bytes, memory_limit
 from iotdb_cluster.cluster.config.property_files import FILES, PropertyFile, load
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import name_of, own_name
 from iotdb_cluster.server.credentials import permission_warnings, read_credentials
 from iotdb_cluster.server.homes import default_home, home_of
-from iotdb_cluster.server.memory import default_memtable_mb
+from iotdb_cluster.server.memory import usable_bytes
 
 USAGE = """usage: {name} [-s | -a [--replace NODE]] [printgc] [-c CONF_DIR] [-home DIR]
            [-cluster_rpc_ip HOST] [-internal_meta_port N] [-internal_data_port N] [-cluster_rpc_port N]
@@ -127,6 +129,16 @@ def read_property_files(conf: Path) -> list[PropertyFile]:
     return files
 
 
+def _memory_defaults(settings: Settings) -> PropertyFile:
+    """Return the defaults that follow from the node's memory, as a file that the real ones override."""
+    limit = memory_limit(settings.node_memory_bytes, usable_bytes())
+    lines = (
+        f"memtable_memory_mb={default_memtable_bytes(limit) // MIB}",
+        f"node_query_memory_mb={default_query_bytes(limit) // MIB}",
+    )
+    return PropertyFile(FILES[1], "memory of this node", "\n".join(lines))
+
+
 def read_settings(arguments: NodeArguments) -> LoadedSettings:
     """Build the settings from the property files and the command line. Raises BadConfiguration.
 
@@ -136,8 +148,9 @@ def read_settings(arguments: NodeArguments) -> LoadedSettings:
     files = read_property_files(conf)
     if arguments.conf is not None and not files:
         raise BadConfiguration(f"{conf} contains neither {FILES[0]} nor {FILES[1]}")
-    defaults = PropertyFile(FILES[1], "memory of this machine", f"memtable_memory_mb={default_memtable_mb()}")
-    loaded = load([defaults, *files], arguments.overrides, str(arguments.home.resolve()))
+    home = str(arguments.home.resolve())
+    defaults = _memory_defaults(load(files, arguments.overrides, home).settings)
+    loaded = load([defaults, *files], arguments.overrides, home)
     settings = replace(
         loaded.settings,
         accept_loss=arguments.accept_loss,

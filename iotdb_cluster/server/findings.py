@@ -111,7 +111,7 @@ def _machine_findings(nodes: Sequence[str], process_stats: Sequence[Mapping[str,
     total, free = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
     if free < FREE_MEMORY_FRACTION_MIN * total:
         description = f"{free / MIB:.0f} of {total / MIB:.0f} MiB of memory are available on its machine"
-        yield Finding(True, node, description, "lower memtable_memory_mb, or stop other programs on that machine")
+        yield Finding(True, node, description, "lower node_memory_mb, or stop other programs on that machine")
     if machine.get("backlog_max", BACKLOG_RECOMMENDED) < BACKLOG_RECOMMENDED:
         description = "bursts of connections may be refused"
         yield Finding(False, node, description, f"sysctl -w net.core.somaxconn={BACKLOG_RECOMMENDED}")

@@ -1,4 +1,4 @@
-"""Finds the memory and CPU limits of this process, and derives default settings from them."""
+"""Finds the memory and CPU limits of this process."""
 
 from __future__ import annotations
 
@@ -6,14 +6,10 @@ import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
-from iotdb_cluster.common.limits import MIB
-
 CGROUPS = "sys/fs/cgroup"
 LIMITS = ("memory.max", "memory.high")  # cgroup v2; above memory.high a process is throttled heavily
 LIMIT_V1 = "memory.limit_in_bytes"
 QUOTA, QUOTA_V1 = ("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")
-MEMTABLE_DIVISOR = 4  # the memtables get a quarter of the usable memory
-MEMTABLE_MB_MIN = 64
 
 
 def usable_bytes(root: Path = Path("/")) -> int:
@@ -59,8 +55,3 @@ def _control_groups(root: Path, controller: str) -> Iterator[tuple[Path, bool]]:
         relative = PurePosixPath(path.lstrip("/"))
         for group in (relative, *relative.parents) if ".." not in relative.parts else ():
             yield mount / group, bool(controllers)
-
-
-def default_memtable_mb(nodes: int = 1) -> int:
-    """Return the default `memtable_memory_mb` for each of `nodes` nodes on this machine."""
-    return max(MEMTABLE_MB_MIN, usable_bytes() // MEMTABLE_DIVISOR // nodes // MIB)

@@ -218,7 +218,7 @@ def _open_ports(
     from iotdb_cluster.server.mqtt.listener import start_mqtt
 
     try:
-        yield start_mqtt(network, settings, node, descriptors, tls)
+        yield start_mqtt(network, settings, node.memory.buffers, node, descriptors, tls)
     except OSError as error:
         logger.warning("MQTT port %d: %s; the node runs without it", settings.mqtt_port, error)
 

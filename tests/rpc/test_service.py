@@ -679,7 +679,7 @@ async def test_connection_over_limit_is_closed(served: RunningService) -> None:
 async def test_stalled_frame_is_evicted_when_active_client_needs_memory(
     served: RunningService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("iotdb_cluster.rpc.port_limits.STALL_S", 0)
+    monkeypatch.setattr("iotdb_cluster.rpc.transfer_buffers.STALL_S", 0)
     buffers = served.service.buffers
     buffers.soft_bytes = limits.MIB
     stalled, active = await served.connect(), await served.connect()

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.config import NodeAddress, Settings
+from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.clients.service import ClientService
@@ -37,13 +37,14 @@ class Node:
         self.settings = Settings(
             NodeAddress("n", 1, 2, 3), (), "", mqtt_port=self.mqtt_port, client_buffer_bytes=64 * KIB
         )
+        self.memory = NodeMemory(self.settings)
         self.bodies: list[bytes] = []
         self.released = asyncio.Event()
         node: Any = self
         self.clients, budget = ClientService(world, node, print), open_files.DescriptorBudget()
         self.ports = (
             start_web(world.network, ("127.0.0.1", self.web_port), node, budget),
-            start_mqtt(world.network, self.settings, node, budget),
+            start_mqtt(world.network, self.settings, self.memory.buffers, node, budget),
         )
 
     async def login(self, *_: str) -> UserAccount:

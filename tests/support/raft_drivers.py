@@ -11,7 +11,7 @@ from dataclasses import fields
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.cluster.config import NodeMemory, Settings
 from iotdb_cluster.cluster.log import DurableLog, InstallRecord
 from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.cluster.multiraft.driver import RaftDriver
@@ -351,6 +351,7 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
         state = MetaState()
         state.cluster.settings = parts["settings"].fixed_values()
         parts.setdefault("meta", SimpleNamespace(state=state))
+        parts.setdefault("memory", NodeMemory(parts["settings"]))
     defaults = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())

@@ -31,12 +31,14 @@ from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from iotdb_cluster.cluster.config.property_files import PropertyFile, parse_properties, shared_keys
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.homes import CHECKOUT, REMOVED_FILE, is_alive, permission_error, running_node
-from iotdb_cluster.server.memory import default_memtable_mb
+from iotdb_cluster.server.memory import usable_bytes
 from iotdb_cluster.server.ports import PAUSE_S, WAIT_S, HeldPorts, connection_on, port_taken
+from iotdb_cluster.server.processes.layout import PROCESS_MEMORY_BYTES
 from iotdb_cluster.server.signals import STOP_SIGNALS
 
 STATE_FILE = "cluster.json"
@@ -439,7 +441,7 @@ class LoopbackCluster:
             **self._addresses(member, seeds),
             "default_replica_num": self.replication,
             **({} if join_seeds or self.precision == "ms" else {"timestamp_precision": self.precision}),
-            "memtable_memory_mb": default_memtable_mb(len(self.members)),
+            "node_memory_mb": max(usable_bytes() // len(self.members), PROCESS_MEMORY_BYTES) // MIB,
             **self.keys,
         }
         file = member.conf / CLUSTER_FILE

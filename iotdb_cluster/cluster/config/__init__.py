@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.config.keys import RELOADABLE_SETTINGS
+from iotdb_cluster.cluster.config.memory import NodeMemory
 from iotdb_cluster.cluster.config.property_files import BadConfiguration, LoadedSettings
 from iotdb_cluster.cluster.config.settings import Settings, is_loopback, seed_addresses, seed_ids
 from iotdb_cluster.cluster.config.values import comparable_values, honoured_keys, value_of
@@ -13,6 +14,7 @@ __all__ = [
     "BadConfiguration",
     "LoadedSettings",
     "NodeAddress",
+    "NodeMemory",
     "Settings",
     "comparable_values",
     "honoured_keys",

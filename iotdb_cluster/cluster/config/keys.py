@@ -438,8 +438,7 @@ _ENGINE: list[ConfigKey] = [
        "memtables of a group are flushed"),
     _e("memtable_memory_mb", "", "memtable_bytes_max", "megabytes", "limit for all memtables of the node, including "
        "flushed ones that cursors still read; beyond it writes wait, then fail with 606 (0.12: 413); "
-       "default: a quarter of the "
-       "memory available to the process"),
+       "default: a quarter of node_memory_mb"),
     _e("unseq_memtable_flush_interval_in_ms", "3600000", "memtable_flush_age_ms", "positive", "memtables are flushed "
        "after this time"),
     _e("merge_write_throughput_mb_per_sec", "16", "compaction_bytes_per_s", "megabytes", "rate limit for compaction, "
@@ -453,10 +452,11 @@ _ENGINE: list[ConfigKey] = [
        "a query (see docs/limits.md)"),
     _e("query_memory_mb", "256", "query_memory_bytes", "megabytes", "memory limit of one query in MiB; a query that "
        "needs more is refused: docs/limits.md"),
-    _e("node_query_memory_mb", "384", "node_query_memory_bytes", "megabytes", "memory limit of all queries on this "
-       "node together, in MiB; the default suits a node with 1 GiB"),
-    _e("node_memory_mb", "0", "node_memory_bytes", "megabytes_or_zero", "memory of the whole node in MiB; queries are "
-       "cancelled before the process reaches it. 0: the limit of its container or service, or the machine's memory"),
+    _e("node_query_memory_mb", "", "node_query_memory_bytes", "megabytes", "memory limit of all queries on this "
+       "node together, in MiB; default: a quarter of node_memory_mb, and at least 384"),
+    _e("node_memory_mb", "0", "node_memory_bytes", "megabytes_or_zero", "memory of the whole node in MiB, which "
+       "queries, memtables, buffers and caches share. 0: the limit of its container or service, or the machine's "
+       "memory"),
     _e("table_query_pushdown", "true", "table_query_pushdown", "bool", "if false, table queries read all rows of their "
        "tables and do all filtering and aggregation on the coordinator; for diagnosis: docs/table-queries.md"),
     _e("slow_query_threshold", "5000", "slow_query_threshold_ms", "positive", "queries that take longer (ms) are "

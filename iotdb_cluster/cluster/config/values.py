@@ -18,7 +18,7 @@ _ADDRESS_GETTERS: dict[str, Callable[[Settings], Any]] = {
 _NODE_SPECIFIC_KINDS = frozenset(
     {"text", "host", "port", "listen", "directory", "directories", "file", "seeds", "addresses", "label"}
 )
-_NODE_SPECIFIC_SETTINGS = ("memtable_bytes_max", "processes")
+_NODE_SPECIFIC_SETTINGS = ("memtable_bytes_max", "node_memory_bytes", "node_query_memory_bytes", "processes")
 
 
 def value_of(settings: Settings, setting: str) -> Any:

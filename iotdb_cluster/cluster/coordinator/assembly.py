@@ -63,7 +63,6 @@ class Coordinator:
             writes.write_query_result,
         )
         self.queries = queries = QueryExecutor(node.world, services)
-        queries.memory_watch.memtable_bytes = checkpointer.memory_bytes
         node.query_budget.headroom = queries.memory_watch.headroom_bytes
         activity = ClusterActivity(node, queries.running, queries.kill, checkpointer.flush_tasks)
 

@@ -34,6 +34,7 @@ class ClientPort:
             first_query_id(node.id),
             audit.log_denial,
             settings.client_buffer_bytes,
+            node.memory.buffers,
         )
 
     def reconfigure(self) -> None:

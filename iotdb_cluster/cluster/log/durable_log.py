@@ -277,6 +277,14 @@ class DurableLog:
             log.forget_entries()
 
     # --- space --------------------------------------------------------------------------------------------------------
+    def memory_bytes(self) -> int:
+        """Return the size of the entries that are kept in memory. Safe on any thread."""
+        return self._cache.bytes_held
+
+    def shrink_cache(self, bytes_max: int) -> int:
+        """Evict some entries from memory to get closer to `bytes_max`, and return their size."""
+        return self._cache.shrink(bytes_max)
+
     def bytes_pinned(self) -> int:
         """Return the total size of the segments that cannot be recycled yet."""
         return sum(segment.size for segment in self._in_use)

@@ -33,6 +33,7 @@ from iotdb_cluster.raft import (
     Unavailable,
 )
 
+_SHRINK_RUNS = 2_048  # evictions of one `shrink`, which runs on the event loop
 _TRIM_RUNS = 1024  # number of compacted runs at the front before the arrays are trimmed
 _EVICTED_RUNS_MAX = 10_000  # runs evicted per call, which blocks the loop for a millisecond
 
@@ -100,6 +101,15 @@ class EntryCache:
         self.entries_held += len(entries.terms)
         while self.bytes_held > self._bytes_max or self.entries_held > self._entries_max:
             self.drop((next(iter(runs)),))
+
+    def shrink(self, bytes_max: int) -> int:
+        """Evict a limited number of the oldest runs to get closer to `bytes_max`, and return their size."""
+        before = self.bytes_held
+        for _ in range(_SHRINK_RUNS):
+            if self.bytes_held <= bytes_max:
+                break
+            self.drop((next(iter(self._runs)),))
+        return before - self.bytes_held
 
     def drop(self, positions: Iterable[Position]) -> None:
         pop = self._runs.pop

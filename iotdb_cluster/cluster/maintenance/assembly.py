@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.maintenance.compaction import Compaction
 from iotdb_cluster.cluster.maintenance.expiry import Expiry
 from iotdb_cluster.cluster.maintenance.freezing import stores_view
 from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
+from iotdb_cluster.cluster.maintenance.memory_pressure import MemoryPressure
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
     Bandwidth,
@@ -47,6 +48,7 @@ class Maintenance:
         CensusServing(node)
         self.cleanup = MetadataCleanup(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
+        self.memory_pressure = MemoryPressure(node, checkpointer.memory_bytes)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         links = self.links = Links(node)
         vitals = Vitals(node, links, checkpointer.disk_work.stalled_ms)
@@ -65,7 +67,7 @@ class Maintenance:
         receiver = SnapshotReceiver(node, bandwidth)
         node.exit_stack.push_async_callback(self.sender.close)
         admission = AdmissionControl(
-            node.settings, checkpointer.memory_bytes, node.id, gossip.free_bytes, partial(stores_view, node)
+            node.settings, node.memory.memtables, node.id, gossip.free_bytes, partial(stores_view, node)
         )
         self.compaction = Compaction(node, checkpointer, admission.lacks_space)
         ComparedInserts(node, WriteServing(node, admission))

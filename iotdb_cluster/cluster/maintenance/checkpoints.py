@@ -37,8 +37,8 @@ from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 200
-BUDGET_SHARE = 0.4  # The largest group is flushed if all memtables together exceed this share of `memtable_bytes_max`.
-# Cursors are closed if all memtables together exceed CURSOR_SHARE of `memtable_bytes_max`, and the flushed memtables
+BUDGET_SHARE = 0.4  # The largest group is flushed if all memtables together exceed this share of their allowance.
+# Cursors are closed if all memtables together exceed CURSOR_SHARE of that allowance, and the flushed memtables
 # that cursors pin exceed PINNED_SHARE of it.
 CURSOR_SHARE = 0.9
 PINNED_SHARE = 0.1
@@ -101,8 +101,8 @@ class Checkpointer:
         node.calls.serve(FLUSH, self._handle_flush)
 
     def memory_bytes(self) -> int:
-        """Return the total size of the node's memtables."""
-        return sum(machine.data.store.memory_bytes() for machine in self._node.machines.values())
+        """Return the total size of the node's memtables. Safe on any thread."""
+        return sum([machine.data.store.memory_bytes() for machine in tuple(self._node.machines.values())])
 
     def flush_tasks(self) -> FlushTasksInfo:
         """Return the numbers of sealed memtables: in total, being flushed, and waiting."""
@@ -181,7 +181,7 @@ class Checkpointer:
     def _free_pinned(self) -> None:
         """Close the oldest cursor if memory is low because cursors pin flushed memtables."""
         pinned = sum(machine.data.store.pinned_bytes() for machine in self._node.machines.values())
-        budget = self._node.settings.memtable_bytes_max
+        budget = self._node.memory.memtables.allowed_bytes
         if pinned > PINNED_SHARE * budget and self.memory_bytes() > CURSOR_SHARE * budget:
             logger.warning("cursors pin %d bytes of flushed memtables, closing the oldest cursor", pinned)
             self._cursors.end_oldest("its memory was needed for writes")
@@ -233,7 +233,7 @@ class Checkpointer:
         """
         sizes = {group_id: machine.data.store.memory_bytes() for group_id, machine in self._node.machines.items()}
         due = []
-        memory_is_low = sum(sizes.values()) > BUDGET_SHARE * self._node.settings.memtable_bytes_max
+        memory_is_low = sum(sizes.values()) > BUDGET_SHARE * self._node.memory.memtables.allowed_bytes
         log_full = (
             max(self._log_usage.values(), default=0.0) > 1
             or self._node.log.bytes_pinned() > self._node.settings.log_bytes_max

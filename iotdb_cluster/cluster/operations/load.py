@@ -118,6 +118,7 @@ class LoadReporter:
         writer, queries, calls = self._coordinator.writer, self._coordinator.queries, service.call_stats
         return {
             **self._usage(),
+            **{f"memory_{account.name}_bytes": account.measure() for account in node.memory.root.children},
             "uptime_seconds": round((node.world.clock.monotonic_ms() - self._began_ms) / 1000, 3),
             "points_written_total": writer.points,
             "rows_written_total": writer.rows,

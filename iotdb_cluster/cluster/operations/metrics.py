@@ -71,6 +71,7 @@ class MetricsCollector:
             self._storage_metrics,
             self._metadata_metrics,
             self._rollup_metrics,
+            self._memory_metrics,
             self._cache_metrics,
             self._peer_metrics,
             self._health_metrics,
@@ -218,7 +219,6 @@ class MetricsCollector:
         text = "Queries rejected by a memory limit, by configuration key"
         yield Metric("query_memory_refusals_total", text, refusals, ("setting",))
         watch = queries.memory_watch
-        yield _scalar("memory_limit_bytes", "Memory limit of the process", watch.limit_bytes)
         yield _scalar("queries_queued", "Queries that wait for memory or a worker", len(queries.queue.waiting))
         text = "Queries cancelled or restarted because of the resident memory"
         yield _scalar("query_memory_cancellations_total", text, watch.cancellations)
@@ -326,6 +326,16 @@ class MetricsCollector:
             "Snapshots being sent from this node to lagging replicas",
             len(self._maintenance.sender.progress()),
         )
+
+    def _memory_metrics(self) -> Iterator[Metric]:
+        memory = self._node.memory
+        yield _scalar("memory_limit_bytes", "Memory limit of the process", memory.limit_bytes)
+        budget = memory.root.limit() if memory.limit_bytes else 0
+        yield _scalar("memory_budget_bytes", "The part of the memory limit that the accounts share", budget)
+        used: list[Sample] = [((account.name,), account.measure()) for account in memory.root.leaves()]
+        yield Metric("memory_account_bytes", "Memory held by this account of the budget", used, ("account",))
+        text = "Bytes evicted from caches and the log's memory to stay within the budget"
+        yield _scalar("memory_reclaimed_bytes_total", text, self._maintenance.memory_pressure.reclaimed_bytes)
 
     def _cache_metrics(self) -> Iterator[Metric]:
         stores = [machine.data.store for machine in self._node.machines.values()]

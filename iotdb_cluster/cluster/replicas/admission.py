@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.data.entries import INSERTS, decode_header, has_points
@@ -72,14 +73,14 @@ class AdmissionControl:
     def __init__(
         self,
         settings: Settings,
-        memory_bytes: Callable[[], int],
+        memtables: BudgetAccount,
         local_node: int,
         free_bytes: Callable[[int], int | None],
         stores_view: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self._stores_view = stores_view
         self._settings = settings
-        self._memory_bytes = memory_bytes
+        self._memtables = memtables
         self._local_node = local_node
         self._free_bytes = free_bytes
 
@@ -116,12 +117,14 @@ class AdmissionControl:
         self._check_uncommitted(group)
 
     def _check_points(self, size: int, voters: Sequence[int], database_id: int | None = None) -> None:
-        used = self._memory_bytes()
-        if used + size > self._settings.memtable_bytes_max:
+        used = self._memtables.measure()
+        if not self._memtables.fits(used + size):
+            allowed = self._memtables.allowed_bytes
+            is_short = allowed < self._memtables.limit()
+            cause = "the node is near node_memory_mb" if is_short else "writes are faster than flushes"
             raise MemtablesFull(
                 Status.WRITE_PROCESS_REJECT,
-                f"memtables use {used // MIB} of {self._settings.memtable_bytes_max // MIB} MiB, because writes are "
-                "faster than flushes: try again",
+                f"memtables use {used // MIB} of {allowed // MIB} MiB, because {cause}: try again",
             )
         full_nodes = [node for node in voters if self.lacks_space(node)]
         if full_nodes and database_id is not None and self._stores_view(database_id):

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Protocol
 
-from iotdb_cluster.cluster.config import NodeAddress, Settings
+from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.cluster.multiraft import Channel, RaftDriver
 from iotdb_cluster.cluster.replicas.cluster_clock import ClusterClock
@@ -53,6 +53,7 @@ class NodeContext:
     world: World
     clock: ClusterClock  # the same as `world.clock`
     settings: Settings
+    memory: NodeMemory
     log: DurableLog
     driver: RaftDriver
     machines: Machines

@@ -45,7 +45,7 @@ class SchemaServing:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._sets = Cache[tuple[str, FindSets], tuple[ref[SchemaView], Raw]](
-            "selected_sets", entries_max=SETS_CACHE_ENTRIES, bytes_max=SETS_CACHE_BYTES
+            "selected_sets", entries_max=SETS_CACHE_ENTRIES, bytes_max=SETS_CACHE_BYTES, grows=True
         )
         node.calls.serve(READ_SCHEMA, self._serve)
 

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from iotdb_cluster.common.addresses import client_host
+from iotdb_cluster.common.budget_accounts import BudgetAccount, unlimited_account
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import (
     CALL_BYTES_MAX,
@@ -56,8 +57,9 @@ from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, 
 from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Session
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
-from iotdb_cluster.rpc.port_limits import LimitLog, SessionLimit, TransferBuffers
+from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog, SessionLimit
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
+from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
@@ -179,6 +181,10 @@ class _Connection(FramedConnection):
 
     def on_partial_frame(self) -> None:
         self._report_buffers()
+        if len(self._partial) >= PROGRESS_BYTES and not self.closed:
+            size = int.from_bytes(self._partial[:HEAD_BYTES])
+            if self._service.buffers.must_pause(self, size, self.resume):
+                self.pause()
 
     def _report_buffers(self) -> None:
         unsent = self.transport.get_write_buffer_size() if self.stalled else 0
@@ -190,6 +196,8 @@ class _Connection(FramedConnection):
             self._apply_cancellation(frame)
         self._waiting.append(frame)
         self._waiting_bytes += len(frame)
+        if len(frame) >= PROGRESS_BYTES and not self.closed:
+            self._service.buffers.add_request(self, len(frame))
         if len(self._waiting) >= PIPELINED_CALLS_MAX or self._waiting_bytes >= MIB:
             self.pause()
         self._wake()
@@ -256,11 +264,14 @@ class _Connection(FramedConnection):
                     await self._arrived
                     continue
                 frame = self._waiting.popleft()
-                self._waiting_bytes -= len(frame)
+                size = len(frame)
+                self._waiting_bytes -= size
                 if not self._waiting:
                     self.resume()
                 response = await self._service.respond(self, frame)
                 del frame
+                if size >= PROGRESS_BYTES:
+                    self._service.buffers.end_request(self, size)
                 self.send(response)
                 if self.stalled:
                     await self._drain_or_close()
@@ -269,6 +280,7 @@ class _Connection(FramedConnection):
         except Exception as error:
             self._service.report_unexpected(error, "responding to a client")
         finally:
+            self._service.buffers.forget(self)
             await self._service.on_disconnect(self)
 
     async def _drain_or_close(self) -> None:
@@ -315,8 +327,12 @@ class ClientService:
         first_query_id: int = 0,
         on_failure: Callable[[Session, str, CallerError], None] = lambda *_: None,
         buffer_bytes: int = RECEIVE_BYTES_MAX,
+        memory: BudgetAccount | None = None,
     ) -> None:
-        """Create the service. `on_failure(session, method, error)` is called when a call fails with CallerError."""
+        """Create the service. `on_failure(session, method, error)` is called when a call fails with CallerError.
+
+        Its buffers draw on `memory`.
+        """
         self.limits = ClientLimits(connections_max, frame_bytes_max)
         self._first_query_id = first_query_id
         self.world = world
@@ -324,7 +340,8 @@ class ClientService:
         self.budget = ReceiveBudget()
         log = LimitLog("client")
         self.session_limit = SessionLimit(log, "max_concurrent_client_num", REPLACEABLE_IDLE_S)
-        self.buffers = TransferBuffers(log, buffer_bytes, max(RECEIVE_BYTES_MAX, buffer_bytes))
+        account = (memory or unlimited_account()).add_port("thrift", max(RECEIVE_BYTES_MAX, buffer_bytes))
+        self.buffers = TransferBuffers(log, account, buffer_bytes)
         self.call_stats = CallStats((*HOT_CALLS, *METHODS))
         self.rejected_writes = RejectedWrites(world.clock.wall_ms)
         self.published = PublishedMessages()

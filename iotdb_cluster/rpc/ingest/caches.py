@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeAlias, TypeVar
 
-from iotdb_cluster.common.cache import register
+from iotdb_cluster.common.cache import grown, register
 from iotdb_cluster.rpc.codec.wire import Buffer
 
 K = TypeVar("K")
@@ -18,7 +18,10 @@ _BUCKET_MAX = 64
 
 
 class ComputedCache(dict[K, V]):
-    """A dict that computes missing values, so that `map(cache.__getitem__, keys)` runs no Python code for hits."""
+    """A dict that computes missing values, so that `map(cache.__getitem__, keys)` runs no Python code for hits.
+
+    `cost_max` is its size on a node of 1 GiB.
+    """
 
     def __init__(
         self, compute: Callable[[K], V], cost: Callable[[K], int], cost_max: int, name: str = "insert_names"
@@ -34,11 +37,14 @@ class ComputedCache(dict[K, V]):
         super().clear()
         self.bytes = 0
 
+    def shrink(self, _bytes_max: int, /) -> None:
+        self._counters.evictions += len(self)
+        self.clear()
+
     def __missing__(self, key: K) -> V:
         cost = self._cost_of(key)
-        if self.bytes + cost > self._cost_max:
-            self._counters.evictions += len(self)
-            self.clear()
+        if self.bytes + cost > self._cost_max and self.bytes + cost > grown(self._cost_max):
+            self.shrink(0)
         value = self._compute(key)
         if cost <= self._cost_max:
             self.bytes += cost
@@ -67,6 +73,10 @@ class PrefixCache:
         self._buckets.clear()
         self.bytes = 0
 
+    def shrink(self, _bytes_max: int, /) -> None:
+        self._counters.evictions += len(self)
+        self.clear()
+
     def wrap(self, tag: int, probe: int, section_bytes_max: int, read: Reader) -> Reader:
         """Return a caching version of the reader `read`. Callers must not modify the values that it returns."""
         buckets = self._buckets
@@ -87,8 +97,7 @@ class PrefixCache:
         cost = decoded_bytes(section)
         self.bytes += cost
         if self.bytes > self._bytes_max:
-            self._counters.evictions += len(self)
-            self.clear()
+            self.shrink(0)
             self.bytes = cost
         bucket = self._buckets.setdefault(key, [])
         if len(bucket) >= _BUCKET_MAX:

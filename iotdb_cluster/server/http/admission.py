@@ -12,6 +12,7 @@ from typing import TypeVar
 from aiohttp import web
 
 from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_LARGE_BODIES_MAX, WEB_SMALL_BODY_BYTES
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog
@@ -64,16 +65,18 @@ def _classify(route: HttpWorkload, body: bytes) -> HttpWorkload:
 
 
 class HttpAdmission:
-    """The request pools of one port."""
+    """The request pools of one port. Its accounts in `memory` are named after `port`."""
 
-    def __init__(self, settings: Settings, connections: HttpConnections, log: LimitLog) -> None:
+    def __init__(
+        self, settings: Settings, memory: BudgetAccount, port: str, connections: HttpConnections, log: LimitLog
+    ) -> None:
         self._connections = connections
         self._log = log
         self._pending_max = max(settings.web_connections_max // CONNECTIONS_PER_PENDING_REQUEST, PENDING_REQUESTS_MIN)
         self._pending = dict.fromkeys(HttpWorkload, 0)  # requests that run or wait
         self._pending_by_client: dict[tuple[HttpWorkload, str], int] = {}
-        self._write_bodies = TransferBudget(settings.client_buffer_bytes, log)
-        self._other_bodies = TransferBudget(settings.client_buffer_bytes // 4, log)
+        self._write_bodies = TransferBudget(memory.add_port(f"{port}_writes", settings.client_buffer_bytes), log)
+        self._other_bodies = TransferBudget(memory.add_port(f"{port}_requests", settings.client_buffer_bytes // 4), log)
         self._pools: dict[HttpWorkload, FairPool] = {}
         shares = {
             HttpWorkload.ADMINISTRATION: ADMINISTRATION_REQUESTS_MAX,

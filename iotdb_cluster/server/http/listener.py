@@ -19,7 +19,7 @@ from typing import Any, Protocol, TypeVar, cast
 from aiohttp import web
 
 import iotdb_cluster
-from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.cluster.config import NodeMemory, Settings
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
@@ -83,6 +83,9 @@ class WebNode(OverviewSource, Protocol):
     @property
     def settings(self) -> Settings: ...
 
+    @property
+    def memory(self) -> NodeMemory: ...
+
     async def unready_reason(self) -> str: ...
 
 
@@ -104,8 +107,10 @@ class _Site:
         self._zone = machine_zone()
         log = LimitLog("Influx" if is_influx else "web")
         self.connections = HttpConnections(node.settings.web_connections_max, descriptors, log)
-        self._admission = HttpAdmission(node.settings, self.connections, log)
-        self._responses = TransferBudget(node.settings.client_buffer_bytes, log)
+        port = "influx" if is_influx else "web"
+        memory = node.memory.buffers
+        self._admission = HttpAdmission(node.settings, memory, port, self.connections, log)
+        self._responses = TransferBudget(memory.add_port(f"{port}_responses", node.settings.client_buffer_bytes), log)
         self._large_json = ThreadPoolExecutor(1, "web-json")  # large JSON takes many times its size while converted
         self._resources = ResponseResources(self._responses, SpoolSpace(lambda: node.settings), self._large_json)
         self.application = web.Application(middlewares=[_error_middleware])

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
+from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_BODY_MS_MAX, WEB_SMALL_BODY_BYTES
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog
@@ -17,6 +18,7 @@ from iotdb_cluster.server.http.request_bodies import too_large
 from iotdb_cluster.server.http.rest import HttpError
 
 STALL_S = 2.0  # while others wait for memory, an upload must advance by PROGRESS_BYTES in this time
+RECHECK_S = 0.25  # other accounts free memory without notice
 _KEY = "client_buffer_memory_mb"
 
 
@@ -35,14 +37,16 @@ class TransferBudget:
     kind may exceed the budget, because partial uploads could otherwise wait for each other forever.
     """
 
-    def __init__(self, size: int, log: LimitLog) -> None:
-        self._size = size
+    def __init__(self, account: BudgetAccount, log: LimitLog) -> None:
+        self._account = account
         self._log = log
         self.used_bytes = 0
+        account.measure = lambda: self.used_bytes
         self._by_client = Counter[str]()
         self._overdrafts: dict[bool, Transfer] = {}  # by whether the body is large
         self._released = asyncio.Event()
         self._waiting = 0
+        self._timer: asyncio.TimerHandle | None = None
 
     @contextmanager
     def transfer(self, client: str) -> Iterator[Transfer]:
@@ -71,6 +75,8 @@ class TransferBudget:
         while not self.fits(transfer, size) and self._overdrafts.setdefault(is_large, transfer) is not transfer:
             self._log.reached(_KEY, "transfers wait for memory", transfer.client)
             self._waiting += 1
+            if self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(RECHECK_S, self._recheck)
             try:
                 await self._released.wait()
             finally:
@@ -85,10 +91,8 @@ class TransferBudget:
             return True
         more = size - transfer.reserved_bytes
         if size <= WEB_SMALL_BODY_BYTES:
-            return self.used_bytes + more <= self._size
-        return (
-            self.used_bytes + more <= self._size * 3 // 4 and self._by_client[transfer.client] + more <= self._size // 2
-        )
+            return self._account.fits(self.used_bytes + more)
+        return self._account.fits(max((self.used_bytes + more) * 4 // 3, (self._by_client[transfer.client] + more) * 2))
 
     def _resize(self, transfer: Transfer, size: int) -> None:
         self.used_bytes += size - transfer.reserved_bytes
@@ -102,13 +106,18 @@ class TransferBudget:
             del self._overdrafts[is_large]
             self._wake()
 
+    def _recheck(self) -> None:
+        self._timer = None
+        self._wake()
+
     def _wake(self) -> None:
         self._released.set()
         self._released.clear()
 
     def must_yield(self, stalled: Transfer, holds_scarce_disk: bool = False) -> bool:
         """Return whether a stalled transfer must end to free memory or disk for other requests; log it if so."""
-        if not (holds_scarce_disk or (self._waiting and stalled.reserved_bytes)):
+        holds_scarce_memory = stalled.reserved_bytes and (self._waiting or self._account.is_crowding)
+        if not (holds_scarce_disk or holds_scarce_memory):
             return False
         self._log.reached(_KEY, "ending stalled transfers", stalled.client)
         return True

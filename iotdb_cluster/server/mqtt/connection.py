@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from iotdb_cluster.common.addresses import client_host, format_host_ports
+from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import (
     CLIENT_OUTPUT_BYTES_MAX,
@@ -30,8 +31,8 @@ from iotdb_cluster.rpc.port_limits import (
     SMALL_REQUEST_BYTES,
     LimitLog,
     SessionLimit,
-    TransferBuffers,
 )
+from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.runtime.turns import next_turn
@@ -62,6 +63,7 @@ class MqttServer:
         ingest: Ingest,
         message_bytes_max: int,
         connections_max: int,
+        memory: BudgetAccount,
         buffer_bytes: int,
         allowance: Callable[[int], int],
     ) -> None:
@@ -73,8 +75,12 @@ class MqttServer:
         self.tasks: set[asyncio.Task[None]] = set()
         self.log = log = LimitLog("MQTT")
         self.limit = SessionLimit(log, _KEY, math.inf)  # devices may be silent for any time
-        self.buffers = TransferBuffers(log, buffer_bytes, 2 * buffer_bytes, SMALL_REQUEST_BYTES)
+        self.buffers = TransferBuffers(
+            log, memory.add_port("mqtt", 2 * buffer_bytes), buffer_bytes, SMALL_REQUEST_BYTES
+        )
         self.backlog_bytes = 0  # received by connections that are logging in or writing
+        self.backlog = memory.add_port("mqtt_backlog", 2 * buffer_bytes)
+        self.backlog.measure = lambda: self.backlog_bytes
         self.small_writes = FairPool(SMALL_WRITES_MAX * 5 // 4, SMALL_WRITES_MAX)
         self.other_writes = FairPool(OTHER_WRITES_MAX * 5 // 4, OTHER_WRITES_MAX)
 
@@ -157,9 +163,9 @@ class MqttConnection(asyncio.Protocol):
         others = server.backlog_bytes - self._backlog_bytes
         self._backlog_bytes += size
         server.backlog_bytes += size
-        if others > server.buffers.soft_bytes // 2:
+        if others and not server.backlog.fits(4 * others):
             self._pause()
-            if others > 2 * server.buffers.soft_bytes and self._backlog_bytes > SMALL_REQUEST_BYTES:
+            if self._backlog_bytes > SMALL_REQUEST_BYTES and not server.backlog.fits_briefly(others):
                 server.log.reached("client_buffer_memory_mb", "closing connections that have a backlog", self._address)
                 self._buffer.clear()
                 self._stop_reading(Reason.SERVER_BUSY)
@@ -291,7 +297,9 @@ class MqttConnection(asyncio.Protocol):
                     return None
                 if self._loop.time() >= deadline_s:
                     raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time")
-                if self._is_paused and not self._transport.is_closing():
+                if self._buffer and self._server.buffers.must_pause(self, len(self._buffer), self._wake):
+                    self._pause()
+                elif self._is_paused and not self._transport.is_closing():
                     self._is_paused = False
                     self._transport.resume_reading()
                 self._wake_by(deadline_s)
@@ -301,6 +309,7 @@ class MqttConnection(asyncio.Protocol):
             self._waiter = None
             if is_partial:
                 self._server.buffers.update(self, 0, self._address)
+                self._server.buffers.end_upload(self)
         self._add_backlog(len(self._buffer))
         return packets.take_packet(self._buffer, self._body_bytes_max)
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
@@ -18,7 +19,13 @@ class MqttPort(PortThread):
     """The thread that serves the MQTT port."""
 
     def __init__(
-        self, network: Network, settings: Settings, node: MqttNode, descriptors: DescriptorBudget, tls: Tls | None
+        self,
+        network: Network,
+        settings: Settings,
+        memory: BudgetAccount,
+        node: MqttNode,
+        descriptors: DescriptorBudget,
+        tls: Tls | None,
     ) -> None:
         super().__init__("mqtt")
         self._network = network
@@ -28,6 +35,7 @@ class MqttPort(PortThread):
             Ingest(node, self.node_loop.run),
             settings.mqtt_message_bytes_max,
             settings.mqtt_connections_max,
+            memory,
             settings.client_buffer_bytes,
             descriptors.allowance,
         )
@@ -45,9 +53,14 @@ class MqttPort(PortThread):
 
 
 def start_mqtt(
-    network: Network, settings: Settings, node: MqttNode, descriptors: DescriptorBudget, tls: Tls | None = None
+    network: Network,
+    settings: Settings,
+    memory: BudgetAccount,
+    node: MqttNode,
+    descriptors: DescriptorBudget,
+    tls: Tls | None = None,
 ) -> MqttPort:
     """Start the MQTT port from the node's loop. Raises OSError if the address is in use."""
-    port = MqttPort(network, settings, node, descriptors, tls)
+    port = MqttPort(network, settings, memory, node, descriptors, tls)
     port.start()
     return port

@@ -10,7 +10,7 @@ from typing import cast
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.limits import CLIENT_STALL_MS_MAX, KIB, MIB
-from iotdb_cluster.rpc.port_limits import TransferBuffers
+from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.server.postgres.errors import FatalError, SqlState
@@ -55,8 +55,13 @@ class ClientChannel(asyncio.Protocol):
         if len(self._input) >= self._needed_bytes:
             self._changed.set()
         if len(self._input) >= BUFFER_BYTES:
-            self._set_paused(len(self._input) >= self._needed_bytes)
             self._report_buffers()
+            is_complete = len(self._input) >= self._needed_bytes
+            self._set_paused(is_complete or self._buffers.must_pause(self, self._needed_bytes, self._resume_reading))
+
+    def _resume_reading(self) -> None:
+        if len(self._input) < self._needed_bytes:
+            self._set_paused(False)
 
     def eof_received(self) -> bool:
         """Keep the connection open briefly, because a client that has only stopped sending may read the responses."""
@@ -68,7 +73,7 @@ class ClientChannel(asyncio.Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         self._at_eof = self._is_lost = True
         self._changed.set()
-        self._report_buffers()
+        self._buffers.forget(self)
         self.on_lost()
 
     def resume_writing(self) -> None:
@@ -121,6 +126,8 @@ class ClientChannel(asyncio.Protocol):
         body = await self._read(size)
         self._set_paused(len(self._input) >= BUFFER_BYTES)  # only reading detects that the client has left
         self._report_buffers()
+        if size >= BUFFER_BYTES:
+            self._buffers.end_upload(self)
         return body
 
     async def read_message(self, kinds: bytes, bytes_max: int) -> tuple[bytes, bytes]:
@@ -150,8 +157,8 @@ class ClientChannel(asyncio.Protocol):
 
     async def drain(self, *, writes_ahead: bool = False) -> None:
         """Wait until the client has read most of the output. A port that lacks memory does not write ahead."""
-        has_memory = self._buffers.used_bytes < self._buffers.soft_bytes // 4
-        unsent_max, silent_ms = WRITE_AHEAD_BYTES if writes_ahead and has_memory else BUFFER_BYTES // 2, 0
+        unsent_max = WRITE_AHEAD_BYTES if writes_ahead and self._buffers.has_spare else BUFFER_BYTES // 2
+        silent_ms = 0
         if not self._transport.is_closing():
             self._transport.set_write_buffer_limits(unsent_max, unsent_max - 1)
         while not self._is_lost and (unsent := self._unsent_bytes()) > unsent_max:

@@ -19,7 +19,8 @@ from iotdb_cluster.common.postgres_queries import BackendActivity
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.clients.service import REPLACEABLE_IDLE_S, ClientService
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, LimitLog, SessionLimit, TransferBuffers
+from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, LimitLog, SessionLimit
+from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.rpc.zones import is_offset, zone_info
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import Pool
@@ -59,8 +60,8 @@ class PostgresServer:
         self.node = node
         self.zone = _default_zone()
         self.limit = SessionLimit(log, _KEY, REPLACEABLE_IDLE_S)
-        self.buffers = TransferBuffers(log, buffer_bytes, 4 * buffer_bytes)
-        self.resources = PortResources(buffer_bytes)
+        self.buffers = TransferBuffers(log, node.memory.buffers.add_port("postgres", 4 * buffer_bytes), buffer_bytes)
+        self.resources = PortResources(node.memory.buffers, buffer_bytes)
         self.tasks = Tasks(lambda error: logger.error("unexpected failure on the PostgreSQL port", exc_info=error))
         self._allowance = allowance
 

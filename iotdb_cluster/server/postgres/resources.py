@@ -7,6 +7,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import TypeVar
 
+from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.offload import Offloader, fits_inline
@@ -30,18 +31,20 @@ class PortMemory:
     be larger, so that a low limit does not rule out large messages.
     """
 
-    def __init__(self, bytes_max: int, subject: str, remedy: str) -> None:
-        self._free_bytes = bytes_max
+    def __init__(self, account: BudgetAccount, subject: str, remedy: str) -> None:
+        self._account = account
+        self._total_bytes = 0
+        account.measure = lambda: self._total_bytes
         self._used_bytes = Counter[str]()
         self._error_text = f"{subject} use too much memory: {remedy}, or raise client_buffer_memory_mb"
 
     def change(self, client: str, growth: int) -> None:
         """Add to a client's memory, or release some. Raises PostgresError if it may not grow."""
         used = self._used_bytes[client]
-        fits = used + growth <= self._free_bytes - growth if used else self._free_bytes > 0
-        if growth > 0 and not fits:
+        needed = self._total_bytes + (used + 2 * growth if used else 1)
+        if growth > 0 and not self._account.fits(needed):
             raise PostgresError(SqlState.OUT_OF_MEMORY, self._error_text)
-        self._free_bytes -= growth
+        self._total_bytes += growth
         self._used_bytes[client] += growth
         if not self._used_bytes[client]:
             del self._used_bytes[client]
@@ -85,9 +88,11 @@ class SessionMemory:
 class PortResources:
     """The pools of a port. Messages have their own memory, so that a session with too many objects can close them."""
 
-    def __init__(self, buffer_bytes: int) -> None:
-        self.objects = PortMemory(buffer_bytes, "prepared statements, cursors and savepoints", "close some")
-        self.messages = PortMemory(buffer_bytes, "the statements in progress", "send fewer large ones at a time")
+    def __init__(self, memory: BudgetAccount, buffer_bytes: int) -> None:
+        objects = memory.add_port("postgres_objects", buffer_bytes)
+        messages = memory.add_port("postgres_statements", buffer_bytes)
+        self.objects = PortMemory(objects, "prepared statements, cursors and savepoints", "close some")
+        self.messages = PortMemory(messages, "the statements in progress", "send fewer large ones at a time")
         self.decoders = FairPool(DECODERS_MAX, 1)
         self.listings = FairPool(LISTINGS_MAX, 1)
         self.steps = FairPool(STEPS_PER_TURN, CLIENT_STEPS_PER_TURN)

@@ -124,9 +124,9 @@ def _check_free(addresses: Sequence[tuple[str, int]]) -> None:
 
 
 def _log_advice(machine: Settings, count: int, inventory: ProcessInventory) -> None:
-    memtable_mib = layout.process_settings(machine, 1, count).memtable_bytes_max // MIB
-    logger.info("supervising %d processes, each with %d MiB for memtables", count, memtable_mib)
-    if (memory_bytes := usable_bytes() // count) < layout.PROCESS_MEMORY_BYTES:
+    memory_bytes = layout.process_settings(machine, 1, count).node_memory_bytes
+    logger.info("supervising %d processes, each with %d MiB of memory", count, memory_bytes // MIB)
+    if memory_bytes < layout.PROCESS_MEMORY_BYTES:
         logger.warning(
             "only %d MiB of memory per process; 1 GiB is recommended: run fewer processes", memory_bytes // MIB
         )

@@ -10,9 +10,10 @@ from dataclasses import replace
 from pathlib import PurePosixPath
 
 from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
+from iotdb_cluster.cluster.config.memory import MEMTABLE_BYTES_MIN, memory_limit
 from iotdb_cluster.cluster.config.property_files import DEFAULT_SEEDS
 from iotdb_cluster.common.limits import GIB, MIB
-from iotdb_cluster.server.memory import MEMTABLE_MB_MIN, usable_bytes
+from iotdb_cluster.server.memory import usable_bytes
 
 AUTO_PROCESSES_MAX = 32
 PROCESS_MEMORY_BYTES = GIB  # the default limits of a node assume this much
@@ -59,7 +60,7 @@ def process_settings(machine: Settings, number: int, count: int) -> Settings:
     """Return the settings of one of `count` processes."""
 
     def share(total: int, floor: int) -> int:
-        return max(total // count, min(total, floor))
+        return max(total // count // MIB * MIB, min(total, floor))
 
     query_floor = max(Settings.node_query_memory_bytes, machine.query_memory_bytes)
     return replace(
@@ -70,9 +71,9 @@ def process_settings(machine: Settings, number: int, count: int) -> Settings:
         log_directory=directory_of(machine, machine.wal_path, number),
         system_directory=directory_of(machine, machine.system_path, number),
         data_directories=tuple(directory_of(machine, path, number) for path in machine.data_paths),
-        memtable_bytes_max=share(machine.memtable_bytes_max, MEMTABLE_MB_MIN * MIB),
+        memtable_bytes_max=share(machine.memtable_bytes_max, MEMTABLE_BYTES_MIN),
         node_query_memory_bytes=share(machine.node_query_memory_bytes, query_floor),
-        node_memory_bytes=(machine.node_memory_bytes or usable_bytes()) // count,
+        node_memory_bytes=memory_limit(machine.node_memory_bytes, usable_bytes()) // count,
         log_memory_bytes=share(machine.log_memory_bytes, Settings.log_memory_bytes),
     )
 

@@ -22,7 +22,7 @@ class PageCache(cache.Cache[Hashable, Column]):
     """
 
     def __init__(self, bytes_max: int) -> None:
-        super().__init__("pages", bytes_max=bytes_max)
+        super().__init__("pages", bytes_max=bytes_max, grows=True)
         self._seen = cache.Cache[Hashable, bool]("pages_seen", entries_max=SEEN_PAGES_MAX)
 
     def record_use(self, key: Hashable) -> bool:
@@ -44,7 +44,7 @@ class FileCache:
 
     def __init__(self, bytes_max: int, pages_bytes_max: int = PAGE_CACHE_BYTES) -> None:
         self.pages = PageCache(pages_bytes_max)
-        self._sections = cache.Cache[Hashable, Any]("file_indexes", bytes_max=bytes_max)
+        self._sections = cache.Cache[Hashable, Any]("file_indexes", bytes_max=bytes_max, grows=True)
         self._size_max = max(1, bytes_max)
 
     def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, evict_first: bool = False) -> T:

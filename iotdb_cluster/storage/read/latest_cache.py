@@ -18,4 +18,4 @@ class LatestCache(Cache[Hashable, Any]):
     """Caches the latest points of series, of multi-device groups and of searches in older shards. Thread-safe."""
 
     def __init__(self, bytes_max: int = LATEST_CACHE_BYTES) -> None:
-        super().__init__("last_points", bytes_max=bytes_max)
+        super().__init__("last_points", bytes_max=bytes_max, grows=True)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.config import NodeAddress, Settings
+from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.cluster.replicas.admission import WAIT_MS_MAX, AdmissionControl, DiskSpace
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.common.blocks import Tablet, shape_of
@@ -52,7 +52,9 @@ class Fixture:
         self.free = {int(node[1:]): size for node, size in free.items()}
         self.raw = SimpleNamespace(last_index=10, commit=10)
         self.group = SimpleNamespace(id=7, leads=True, voter_nodes=lambda: [1, 2, 3], raw=self.raw)
-        self.guard = AdmissionControl(settings, lambda: self.used, ME, self.free_bytes)
+        memtables = NodeMemory(settings).memtables
+        memtables.measure = lambda: self.used
+        self.guard = AdmissionControl(settings, memtables, ME, self.free_bytes)
 
     def free_bytes(self, node: int) -> int | None:
         return self.free.get(node)

@@ -17,6 +17,7 @@ import numpy as np
 import pytest
 from aiohttp import test_utils, web
 
+from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
@@ -39,7 +40,10 @@ class Site:
 
     def __init__(self, directory: Path, executor: ThreadPoolExecutor) -> None:
         self.settings: Any = SimpleNamespace(system_path=str(directory), disk_free_min_bytes=0)
-        self.memory, self.disk = TransferBudget(MIB, LimitLog("web")), spool_files.SpoolSpace(lambda: self.settings)
+        self.memory, self.disk = (
+            TransferBudget(unlimited_account().add_port("web", MIB), LimitLog("web")),
+            spool_files.SpoolSpace(lambda: self.settings),
+        )
         self.resources = ResponseResources(self.memory, self.disk, executor)
         self.error: Exception | None = None  # raised after the last batch
         self.running = self.batches = self.peak_memory = self.peak_disk = self.released_permits = 0

@@ -19,7 +19,7 @@ from urllib.error import HTTPError
 import pytest
 
 from bench.harness.http import AUTHORIZATION
-from iotdb_cluster.cluster.config import NodeAddress, Settings
+from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.cluster.operations.metrics import Metric
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.runtime.tls import Tls
@@ -39,6 +39,7 @@ class Node:
         self.metrics = metrics
         self.logins = 0
         self.settings = Settings(NodeAddress("node", 1, 2, 3), (), "")
+        self.memory = NodeMemory(self.settings)
         self.handler = SimpleNamespace(login=self._login)
         self.clients: Any = self
 

@@ -17,6 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.cli.doctor import doctor
+from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.rpc.call_stats import PublishedMessages
@@ -276,7 +277,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
     async def login(*_: object) -> None:
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
-    server = MqttServer(SimpleNamespace(login=login), 1_000, 10, 10_000, lambda _: 10)
+    server = MqttServer(SimpleNamespace(login=login), 1_000, 10, unlimited_account(), 10_000, lambda _: 10)
     async with await asyncio.get_running_loop().create_server(lambda: MqttConnection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
         writer.write(connect())

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.connection import PostgresConnection, PostgresServer
 from tests.server.postgres.raw_client import startup
@@ -22,7 +23,7 @@ from tests.server.postgres.raw_client import startup
 async def test_remote_login_needs_tls(host: str, has_tls: bool, allows_plain: bool, response: bytes) -> None:
     settings = Mock(Settings, client_buffer_bytes=1, postgres_connections_max=1, web_plain_passwords=allows_plain)
     settings.credentials = Mock()
-    server = PostgresServer(Mock(settings=settings), lambda _: 1)
+    server = PostgresServer(Mock(settings=settings, memory=Mock(buffers=unlimited_account())), lambda _: 1)
     channel = ClientChannel(server.buffers, lambda _: None)
     facts = {"peername": (host, 1), "sslcontext": Mock() if has_tls else None}
     transport = Mock(get_extra_info=facts.get, is_closing=lambda: False, close=channel.evict)

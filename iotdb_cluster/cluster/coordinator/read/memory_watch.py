@@ -5,25 +5,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections import Counter
-from collections.abc import Callable, Collection
+from collections import Counter, deque
+from collections.abc import Collection
 
+from iotdb_cluster.cluster.config.memory import default_query_bytes
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import GIB, MIB, NODE_QUERY_MEMORY_BYTES
+from iotdb_cluster.common.limits import MIB, NODE_QUERY_MEMORY_BYTES
 from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, MemoryShortage
 
 logger = logging.getLogger(__name__)
 
 CHECK_EVERY_MS = 25
-# a fifth of the limit is kept for libraries, writes and growth between checks
-MARGIN_DIVISOR, MARGIN_BYTES_MAX = 5, GIB
 UNREAD_IDLE_MS = 2_000  # under pressure, a result is closed after this long without its first fetch, ...
 READ_IDLE_MS = 10_000  # ... or without another fetch
 SHORTAGE_MS = 1_000  # pressure lasts this long after a refused reservation
 SETTLE_MS = 300  # time for a cancelled query's memory to return to the system
+RETURN_CHECKS = 20  # memory that other accounts free stays resident for up to this many checks
 GROWTH_BYTES = 32 * MIB  # smaller growth of the process is not attributed to a running query
 
 
@@ -32,23 +32,28 @@ class MemoryWatch:
 
     def __init__(self, node: NodeContext, queue: QueryQueue, queries: Collection[ActiveQuery]) -> None:
         self._node, self._queue, self._queries = node, queue, queries
-        self.memtable_bytes: Callable[[], int] = lambda: 0
         self.cancellations = self.closed_results = 0
         self._timer: asyncio.TimerHandle | None = None
         self._baselines: dict[tuple[ActiveQuery, int], int] = {}  # the lowest size of the process during each call
+        self._other_accounts = deque[int](maxlen=RETURN_CHECKS)  # their total at the latest checks
         self._shortages = 0
         self._shortage_ms = self._cancelled_ms = -math.inf
         self._cancelled_at_bytes = self._trimmed_bytes = 0
 
-    @property
-    def limit_bytes(self) -> int:
-        """The memory limit of the process; 0 if it has none."""
-        return min(filter(None, (self._node.settings.node_memory_bytes, self._node.world.usable_bytes)), default=0)
-
     def headroom_bytes(self) -> float:
-        """Return how much the process may grow before queries are cancelled. Safe on any thread."""
-        limit = self.limit_bytes or math.inf
-        return limit - min(limit / MARGIN_DIVISOR, MARGIN_BYTES_MAX) - self._node.world.resident_bytes()
+        """Return how much more the node can give to queries, if it shrinks its caches. Safe on any thread."""
+        memory = self._node.memory
+        in_budget = memory.queries.allowed_bytes - self._node.query_budget.reserved_bytes
+        return min(in_budget, self._resident_headroom_bytes())
+
+    def _resident_headroom_bytes(self) -> float:
+        """Return how much the process may grow before queries are cancelled.
+
+        Memory that caches are about to give up counts as free, up to half of the margin.
+        """
+        memory = self._node.memory
+        margin = memory.margin_bytes - min(memory.reclaimable_bytes, memory.margin_bytes // 2)
+        return (memory.limit_bytes or math.inf) - margin - self._node.world.resident_bytes()
 
     def start(self) -> None:
         if self._timer is None and self._queries:
@@ -57,11 +62,15 @@ class MemoryWatch:
     def _check(self) -> None:
         self._timer = None
         self.start()
+        if not self._queries:
+            self._other_accounts.clear()
         now_ms = self._node.world.clock.monotonic_ms()
         self._queue.dispatch()
         self._check_idle_results(now_ms)
         if resident := self._node.world.resident_bytes():
-            self._check_process(resident - self.memtable_bytes(), now_ms)
+            memory = self._node.memory
+            self._other_accounts.append(memory.root.measure() - memory.queries.measure())
+            self._check_process(resident - self._other_accounts[-1], now_ms)
 
     def _check_idle_results(self, now_ms: float) -> None:
         budget = self._node.query_budget
@@ -93,7 +102,7 @@ class MemoryWatch:
     def _check_process(self, size: int, now_ms: float) -> None:
         """Cancel the largest query if the process is near its memory limit or has outgrown the query budget.
 
-        `size` is the resident memory in bytes without the memtables, which have their own limit.
+        `size` is the resident memory in bytes without the other accounts, which have their own limits.
         """
         previous = self._baselines
         self._baselines = {
@@ -107,12 +116,11 @@ class MemoryWatch:
             self._node.query_budget.on_drop()
         if now_ms - self._cancelled_ms < SETTLE_MS and size < self._cancelled_at_bytes + GROWTH_BYTES:
             return
-        growth = {query: size - baseline for (query, _), baseline in self._baselines.items()}
-        # Estimates miss some allocations, so the budget is also enforced on what the process really gains.
-        growth_max = max(self._node.settings.node_query_memory_bytes, NODE_QUERY_MEMORY_BYTES) * 5 // 4
-        if self.headroom_bytes() < 0:
+        unreturned = max(self._other_accounts) - self._other_accounts[-1]
+        growth = {query: size - unreturned - baseline for (query, _), baseline in self._baselines.items()}
+        if self._resident_headroom_bytes() < 0:
             key, candidates = PROCESS_KEY, self._queries
-        elif max(growth.values(), default=0) > growth_max:
+        elif max(growth.values(), default=0) > self._growth_bytes_max(len(growth)):
             key, candidates = NODE_KEY, growth.keys()
         else:
             return
@@ -124,6 +132,14 @@ class MemoryWatch:
         if running := [query for query in large if query.failure is None]:
             largest = max(running, key=lambda query: max(query.used_bytes, growth.get(query, 0)) + query.used_bytes)
             self._cancel(largest, key, is_cause=len(large) == 1 and growth.get(largest, 0) > GROWTH_BYTES)
+
+    def _growth_bytes_max(self, calls: int) -> int:
+        """Return how much the process may gain during a call, which catches allocations that the estimates miss."""
+        settings = self._node.settings
+        limit = settings.node_query_memory_bytes
+        if limit == default_query_bytes(self._node.memory.limit_bytes):  # a large node is no license for one query
+            limit = min(limit, max(calls * settings.query_memory_bytes, self._node.query_budget.reserved_bytes))
+        return max(limit, NODE_QUERY_MEMORY_BYTES) * 5 // 4
 
     def _cancel(self, query: ActiveQuery, key: str, *, is_cause: bool) -> None:
         """Cancel a query to free memory. Unless it is the only possible cause, it restarts with fewer competitors."""

@@ -122,20 +122,24 @@ class QueryQueue:
         for grant in grants:
             sizes.setdefault(grant.query.client, []).append(grant.size)
         pool, budget = self.pool_bytes, self._node.settings.node_query_memory_bytes
-        ungranted = pool - sum(grant.size for grant in grants)
+        granted = sum(grant.size for grant in grants)
+        ungranted = pool - granted
         held = self._node.query_budget.reserved_bytes - sum(query.used_bytes for query in self._granted)
-        free = ungranted - max(0, held - budget // 16)
+        free = min(ungranted - max(0, held - budget // 16), self._node.memory.queries.allowed_bytes - granted - held)
 
         def priority(query: ActiveQuery) -> tuple[bool, int, int]:
             return query.is_restartable, sum(sizes.get(query.client, ())), query.info.id
 
+        held_back: set[tuple[str, str]] = set()  # clients whose newer queries must not starve an older, larger one
         for query in sorted(self.waiting, key=priority):
             grant, client_grants = self.waiting[query], sizes.get(query.client, ())
             share = pool * 5 // 6 - sum(client_grants) if client_grants else pool
             size = min(pool, grant.standard_bytes)
-            if size > share or len(client_grants) >= CLIENT_GRANTS:
-                continue
             waited_ms = self._node.world.clock.monotonic_ms() - grant.since_ms
+            if size > share or len(client_grants) >= CLIENT_GRANTS or query.client in held_back:
+                if waited_ms >= OVERCOMMIT_AFTER_MS:
+                    held_back.add(query.client)
+                continue
             # Results that are being read may never all end, and must not exclude a large query for good.
             is_overdue = not grants and held <= budget // 2 and waited_ms >= OVERCOMMIT_AFTER_MS
             # A fetch already holds its memory, and frees it only by continuing.

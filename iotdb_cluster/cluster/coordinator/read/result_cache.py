@@ -42,7 +42,7 @@ class ResultCache(Cache[Hashable, CachedResult]):
     """A cache of small query results. The caller must validate a result's dependencies, and evict it if stale."""
 
     def __init__(self, bytes_max: int = RESULT_CACHE_BYTES) -> None:
-        super().__init__("query_results", bytes_max=bytes_max)
+        super().__init__("query_results", bytes_max=bytes_max, grows=True)
 
     def add(
         self, key: Hashable, statement: Statement, dependencies: Dependencies, header: ResultHeader, rows: RowBatch

@@ -65,7 +65,7 @@ class ReadServices:
     write: Callable[[Write, Deadline], Awaitable[None]]
     table_listings: Cache[tuple[int, tuple[str, ...], str], TableListing] = field(
         default_factory=lambda: Cache(
-            "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX
+            "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX, grows=True
         )
     )
 

@@ -68,7 +68,7 @@ class AttributeWriter:
     def __init__(self, catalog: SchemaCatalog, changes: SchemaChanges) -> None:
         self._catalog = catalog
         self._changes = changes
-        self._cache = Cache[int, _CachedAttributes]("table_attributes", bytes_max=CACHE_BYTES_MAX)
+        self._cache = Cache[int, _CachedAttributes]("table_attributes", bytes_max=CACHE_BYTES_MAX, grows=True)
 
     async def write(self, storage: DatabaseRef, values: dict[str, dict[str, bytes]], deadline: Deadline) -> None:
         """Set the attributes that came with some rows. If none changes, this takes one small read and no log entry."""

@@ -123,9 +123,7 @@ class SeriesCache:
         self._put({device: profile for device, key in zip(devices, keys, strict=True) if (profile := merged[key])})
         self._sweep(filter(None, merged.values()), len(devices))
         while len(self.profiles) > DEVICES_MAX or self._chars > NAME_CHARS_MAX:
-            oldest = list(islice(self.profiles, max(0, len(self.profiles) - DEVICES_MAX) + _EVICTION_BATCH))
-            self._counters.evictions += len(oldest)
-            self.evict(oldest)
+            self._evict_oldest(max(0, len(self.profiles) - DEVICES_MAX) + _EVICTION_BATCH)
         if self._columns > 2 * SERIES_CACHE_MAX:
             self._columns = sum(len(profile.columns) for profile in self._shared.values())
             if self._columns > SERIES_CACHE_MAX:
@@ -188,6 +186,14 @@ class SeriesCache:
         for device in devices:
             if self.profiles.pop(device, None) is not None:
                 self._chars -= len(device)
+
+    def _evict_oldest(self, count: int) -> None:
+        oldest = list(islice(self.profiles, count))
+        self._counters.evictions += len(oldest)
+        self.evict(oldest)
+
+    def shrink(self, _bytes_max: int, /) -> None:
+        self._evict_oldest(_EVICTION_BATCH)
 
     def clear(self) -> None:
         self.profiles.clear()

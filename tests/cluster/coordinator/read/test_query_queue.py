@@ -4,6 +4,9 @@ import asyncio
 from functools import wraps
 from types import SimpleNamespace
 
+import pytest
+
+from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
@@ -18,14 +21,14 @@ from iotdb_cluster.simulation.world import Simulation
 class Node:
     """A node with the default budgets and 1 GiB."""
 
-    def __init__(self):
+    def __init__(self, usable_bytes=GIB):
         self.resident_mb, self.queries, self.requests = 200, [], {}
         clock = SimpleNamespace(monotonic_ms=lambda: asyncio.get_running_loop().time() * 1000)
-        self.world = SimpleNamespace(clock=clock, usable_bytes=GIB, resident_bytes=lambda: self.resident_mb * MIB)
-        self.settings = SimpleNamespace(
-            query_memory_bytes=256 * MIB, node_query_memory_bytes=384 * MIB, node_memory_bytes=0
-        )
+        self.world = SimpleNamespace(clock=clock, resident_bytes=lambda: self.resident_mb * MIB)
+        self.settings = Settings(NodeAddress("n", 1, 2, 3), (), "")
         self.query_budget = NodeBudget()
+        self.memory = NodeMemory(self.settings, usable_bytes)
+        self.memory.queries.measure = lambda: self.query_budget.reserved_bytes
         self.queue = QueryQueue(self)
         self.watch = MemoryWatch(self, self.queue, self.queries)
 
@@ -129,11 +132,46 @@ async def test_small_queries_run_on_a_node_that_is_full_for_other_reasons():
 
 
 @simulated
-async def test_memory_watch_limits_unreserved_growth_excluding_memtables():
+async def test_a_query_waits_while_other_accounts_hold_the_budget():
     node = Node()
-    node.world.usable_bytes = 64 * GIB
+    node.memory.memtables.measure = lambda: 500 * MIB
+    await node.start(minimum_mb=150)
+    assert await node.granted_mb() == [None]
+    node.memory.memtables.measure = lambda: 0
+    assert await node.granted_mb() == [150]
+
+
+@simulated
+async def test_a_large_query_is_not_starved_by_later_ones_of_its_client():
+    node = Node()
+    first = await node.start()
+    large = await node.start(minimum_mb=256)
+    await asyncio.sleep(3)
+    await node.start(minimum_mb=40)
+    assert await node.granted_mb() == [192, None, None]
+    node.queue.release(first)
+    assert await node.granted_mb() == [192, 256, None]
+    node.queue.release(large)
+    assert await node.granted_mb() == [192, 256, 192]
+
+
+@simulated
+async def test_caches_give_way_before_a_query_is_cancelled():
+    node = Node()
+    node.resident_mb = 700
+    node.memory.reclaimable_bytes = 300 * MIB
+    query = await node.start(used_mb=100)
+    assert await node.grow_to(900) == []
+    assert await node.grow_to(930) == [query]
+
+
+@simulated
+@pytest.mark.parametrize("node_query_mb", [384, 16_384])
+async def test_memory_watch_limits_unreserved_growth_excluding_memtables(node_query_mb):
+    node = Node(64 * GIB)
+    node.settings.node_query_memory_bytes = node_query_mb * MIB
     query = await node.start()
-    node.watch.memtable_bytes = lambda: 1_000 * MIB
+    node.memory.memtables.measure = lambda: 1_000 * MIB
     assert await node.grow_to(1_500) == []
     assert await node.grow_to(1_700) == [query]
     assert query.failure.code is Status.QUERY_PROCESS_ERROR

@@ -24,6 +24,13 @@ function disk({ figures, node }, lasting) {
   return [meter, make("small", {}, `${bytes(used)} used, ${bytes(free)} free`), text && make("small", {}, text)];
 }
 
+function memoryAccounts(figures) {
+  return ["queries", "memtables", "buffers", "caches", "log"]
+    .filter((name) => `memory_${name}_bytes` in figures) // older nodes do not report them
+    .map((name) => `${name} ${bytes(figures[`memory_${name}_bytes`])}`)
+    .join(", ");
+}
+
 const DENSE_ABOVE = 8; // with more nodes, each gets a single line
 
 export function showNodes(parent, { nodes, lasting }) {
@@ -48,7 +55,7 @@ export function showNodes(parent, { nodes, lasting }) {
       rates.cpu === null ? "–" : `${Math.round(rates.cpu * 100)} %`,
       figures.memory_bytes
         ? [
-            bytes(figures.memory_bytes),
+            make("span", { title: memoryAccounts(figures) }, bytes(figures.memory_bytes)),
             figures.machine_memory_free_bytes > 0 &&
               make("small", {}, `${bytes(figures.machine_memory_free_bytes)} free`),
           ]

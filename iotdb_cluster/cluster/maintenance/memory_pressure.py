@@ -1,0 +1,101 @@
+"""Keeps a node within its memory budget by shrinking what can be read again. See docs/design/memory.md."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.budget_accounts import UNLIMITED
+from iotdb_cluster.common.limits import GIB, MIB
+
+logger = logging.getLogger(__name__)
+
+CHECK_EVERY_MS = 100
+CHECK_AGAIN_MS = 5  # while caches are being shrunk, which is done in steps
+# An account gives way when the resident memory is this many margins below the limit. Queries are cancelled at 1.
+CACHE_MARGINS = 1.5
+BUFFER_MARGINS = 1.25
+MEMTABLE_MARGINS = 0.75
+SHRINK_BUDGET_SHARE = 15 / 16  # the rest absorbs the growth between two checks
+CACHE_GROWTH_MAX = 8  # growing caches get a multiple of their size for each GiB of the node, up to this
+RELEASE_BYTES = 32 * MIB  # free memory is returned to the system once caches and buffers have shrunk by this much, ...
+RELEASE_EVERY_MS = 1_000  # ... and at this interval while the process is large
+
+
+class MemoryPressure:
+    """Compares the accounts and the resident memory with the node's limit, periodically if it has one."""
+
+    def __init__(self, node: NodeContext, memtable_bytes: Callable[[], int]) -> None:
+        self._node = node
+        node.memory.memtables.measure = memtable_bytes
+        node.memory.queries.measure = lambda: node.query_budget.reserved_bytes
+        node.memory.caches.measure = node.world.caches.used_bytes
+        node.memory.log.measure = node.log.memory_bytes
+        node.exit_stack.callback(self.stop)
+        self._timer: asyncio.TimerHandle | None = None
+        self._warning = ""
+        self._high_bytes = 0  # the most that caches and buffers have held since memory was last returned
+        self._released_ms = -math.inf
+        self.reclaimed_bytes = 0
+
+    def reconfigure(self) -> None:
+        """Apply the current memory keys. Call this at the start, and after each change of the settings."""
+        memory = self._node.memory
+        warning = memory.overcommitment()
+        if warning and warning != self._warning:
+            logger.warning(warning)
+        self._warning = warning
+        self._node.world.caches.set_growth(max(1, min(memory.limit_bytes // GIB, CACHE_GROWTH_MAX)))
+        self.stop()
+        if memory.limit_bytes:
+            self._check()
+        else:
+            memory.buffers.ceiling_bytes = memory.memtables.ceiling_bytes = UNLIMITED
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self) -> None:
+        memory = self._node.memory
+        resident = self._node.world.resident_bytes()
+
+        def room_bytes(margins: float) -> int:
+            return memory.limit_bytes - int(margins * memory.margin_bytes) - resident
+
+        over_budget = memory.root.measure() - int(memory.root.limit() * SHRINK_BUDGET_SHARE)
+        freed = self._reclaim(max(over_budget, -room_bytes(CACHE_MARGINS)))
+        self.reclaimed_bytes += freed
+        reclaimable = memory.caches, memory.log
+        memory.reclaimable_bytes = sum(max(0, each.measure() - each.guaranteed_bytes) for each in reclaimable)
+        for account, margins in ((memory.buffers, BUFFER_MARGINS), (memory.memtables, MEMTABLE_MARGINS)):
+            account.ceiling_bytes = account.measure() + room_bytes(margins) + memory.reclaimable_bytes + freed
+        memory.root.expire_approvals()
+        self._release(is_large=room_bytes(CACHE_MARGINS) < 0)
+        delay_ms = CHECK_AGAIN_MS if freed else CHECK_EVERY_MS
+        self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check)
+
+    def _release(self, *, is_large: bool) -> None:
+        """Return freed memory to the system if that is due. The allocator would keep it for the same thread."""
+        memory, now_ms = self._node.memory, self._node.world.clock.monotonic_ms()
+        held = memory.caches.measure() + memory.buffers.measure()
+        self._high_bytes = max(self._high_bytes, held)
+        if self._high_bytes - held >= RELEASE_BYTES or (is_large and now_ms - self._released_ms >= RELEASE_EVERY_MS):
+            self._high_bytes = held
+            self._released_ms = now_ms
+            self._node.query_budget.on_drop()
+
+    def _reclaim(self, excess: int) -> int:
+        """Evict up to `excess` bytes from the caches, or else from the log's memory. Return the bytes evicted."""
+        caches, log = self._node.memory.caches, self._node.memory.log
+        cached = caches.measure()
+        target = min(caches.limit(), max(caches.guaranteed_bytes, cached - excess))
+        if cached > target:
+            return self._node.world.caches.shrink(target)
+        if excess > 0:
+            return self._node.log.shrink_cache(max(log.guaranteed_bytes, log.measure() - excess))
+        return 0
