@@ -1,7 +1,8 @@
-"""Three nodes of 1 GiB each serve well-behaved and misbehaving clients at the same time.
+"""Three nodes of 1 GiB each serve well-behaved and misbehaving clients on all ports at the same time.
 
 Prints a line per minute and a line of JSON. Exits with 1 if a valid request failed, a result was wrong, a node logged
-an error or passed its memory limit, or memory or metadata was clearly higher in the last third than in the second.
+an error or passed its memory limit, its memory accounts stayed above their budget or were not released at the end, a
+port was never busy, or memory or metadata was clearly higher in the last third than in the second.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import random
+import resource
 import statistics
 import sys
 import tempfile
@@ -17,7 +19,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,24 +30,40 @@ from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import MIB_PER_MB, memory_mb, open_files
 from bench.soak import mixed_clients as clients
+from bench.soak import mixed_ports
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
+from iotdb_cluster.common.limits import MIB
 
 NODES, COLLECTORS, CONCURRENT_QUERIES = 3, 9, 20
 LIMIT_MIB = 1_024
-SETTINGS: dict[str, Any] = {"node_memory_mb": LIMIT_MIB, "memtable_memory_mb": LIMIT_MIB // 4, "partition_interval": 10}
-SAMPLE_S = 5
+SETTINGS: dict[str, Any] = {"node_memory_mb": LIMIT_MIB, "partition_interval": 10}
+BUDGET_MIB = 768
+OPEN_FILES = 4_096  # for the clients' connections
+SAMPLE_S = 2
+OVER_BUDGET_SAMPLES = 2  # in a row; a single one may be taken just before the node shrinks its caches
+RELEASE_S_MAX = 90  # after the last client has left
+LASTING_ACCOUNTS = ("memtables", "caches", "log")
+ACCOUNT_METRIC = 'iotdb_memory_account_bytes{account="'
 FAILURES_MAX = 30  # the run ends early after this many
 GROWTH_MAX = 0.15
-# What each measurement may grow by in addition.
-ALLOWANCES = {"memory_mib": 0, "devices": 5_000, "shards": 5, "directories": 5, "open_files": 10, "tasks": 10}
+# What each measurement may grow by in addition. Directories come and go with each flush; a leak adds hundreds.
+ALLOWANCES = {"other_mib": 25, "devices": 5_000, "shards": 5, "directories": 100, "open_files": 20, "tasks": 20}
 METRICS = {"devices": "iotdb_devices", "shards": "iotdb_listed_shards", "tasks": "iotdb_event_loop_tasks"}
 
 Start = Callable[[], clients.Client]
 
 
-def workload(cluster: Processes, seed: int) -> Iterator[tuple[str, Start]]:
+def accounts_of(values: dict[str, float]) -> dict[str, float]:
+    """Return the MiB of each memory account in a node's metrics."""
+    names = (name for name in values if name.startswith(ACCOUNT_METRIC))
+    return {name.removeprefix(ACCOUNT_METRIC).removesuffix('"}'): values[name] / MIB for name in names}
+
+
+def workload(ports: list[mixed_ports.NodePorts], seed: int) -> Iterator[tuple[str, Start]]:
     """Yield the kind of each client and a function that starts it."""
-    nodes, seeds = cluster.members, random.Random(seed)
+    nodes = [each.node for each in ports]
+    seeds = random.Random(seed)
     expected = clients.prepare(nodes[0], seed)
     for number in range(COLLECTORS):
         collector = clients.Collector(f"c{number}", random.Random(seeds.random()))
@@ -58,6 +76,20 @@ def workload(cluster: Processes, seed: int) -> Iterator[tuple[str, Start]]:
     for node in nodes:
         for client in (clients.tree_writes, clients.stalled_uploads, clients.abandoned_results, clients.probes):
             yield client.__name__, partial(client, node)
+    for each in ports:
+        writers = (
+            mixed_ports.thrift_tablets,
+            mixed_ports.rest_tablets,
+            mixed_ports.influx_batches,
+            mixed_ports.mqtt_devices,
+        )
+        for writer in writers:
+            yield writer.__name__, partial(writer, each, random.Random(seeds.random()))
+        yield "postgres_queries", partial(mixed_ports.postgres_queries, each, expected, random.Random(seeds.random()))
+        for protocol in mixed_ports.PROTOCOLS:
+            yield f"stalled_{protocol.account}", partial(mixed_ports.stalled_requests, each, protocol)
+        for client in (mixed_ports.oversized_requests, mixed_ports.postgres_hoarding):
+            yield client.__name__, partial(client, each)
 
 
 class MixedSoak:
@@ -69,9 +101,12 @@ class MixedSoak:
         self._failures: list[str] = []
         self._durations: dict[str, list[float]] = defaultdict(list)
         self._samples: list[dict[str, float]] = []
+        self._quiet_samples: list[dict[str, float]] = []  # without stalled clients; these show growth
+        self._account_peaks: dict[str, float] = defaultdict(float)  # in MiB, over all nodes
+        self._over_budget: dict[int, int] = defaultdict(int)  # consecutive samples, by node
 
-    def run(self, minutes: float, seed: int) -> None:
-        starts = list(workload(self._cluster, seed))
+    def run(self, ports: list[mixed_ports.NodePorts], minutes: float, seed: int) -> None:
+        starts = list(workload(ports, seed))
         with ThreadPoolExecutor(len(starts)) as pool:
             futures = [pool.submit(self._drive, kind, start) for kind, start in starts]
             try:
@@ -82,6 +117,39 @@ class MixedSoak:
                 self._stopped.set()
         for future in futures:
             future.result()
+        if not self._failures:
+            self._check_busy({kind for kind, _ in starts})
+            self._check_released()
+
+    def _check_busy(self, kinds: set[str]) -> None:
+        """Check that every kind of client has run, and that the node has counted the uploads of every port."""
+        if idle := sorted(kinds - self._durations.keys()):
+            self._fail(f"clients that completed no step: {idle}")
+        if unused := [each.account for each in mixed_ports.PROTOCOLS if not self._account_peaks[each.account]]:
+            self._fail(f"memory accounts that were never used: {unused}")
+
+    def _check_released(self) -> None:
+        """Check that the accounts of ports and queries are empty once the clients have left."""
+        end_s = time.monotonic() + RELEASE_S_MAX
+        for member in self._cluster.members:
+            while held := self._held_for_clients(member):
+                if time.monotonic() > end_s:
+                    self._fail(f"node {member.number} still holds these MiB without clients: {held}")
+                    break
+                time.sleep(1)
+
+    @staticmethod
+    def _held_for_clients(member: LoopbackNode) -> dict[str, float]:
+        accounts = accounts_of(metrics(member))
+        return {name: size for name, size in accounts.items() if size and name not in LASTING_ACCOUNTS}
+
+    def _check_accounts(self, member: LoopbackNode, accounts: dict[str, float]) -> None:
+        for name, size in accounts.items():
+            self._account_peaks[name] = max(self._account_peaks[name], size)
+        is_over = sum(accounts.values()) > BUDGET_MIB
+        self._over_budget[member.number] = self._over_budget[member.number] + 1 if is_over else 0
+        if self._over_budget[member.number] >= OVER_BUDGET_SAMPLES or min(accounts.values()) < 0:
+            self._fail(f"the accounts of node {member.number} are outside its budget of {BUDGET_MIB} MiB: {accounts}")
 
     def _fail(self, text: str) -> None:
         print(f"FAILED at {time.strftime('%X')}: {text}", flush=True)
@@ -107,6 +175,8 @@ class MixedSoak:
         began, printed_minutes = time.monotonic(), 0
         while time.monotonic() - began < seconds and not self._stopped.wait(SAMPLE_S):
             self._samples.append(sample := self._sample())
+            if mixed_ports.is_quiet():
+                self._quiet_samples.append(sample)
             if sample["peak_mib"] > LIMIT_MIB:
                 self._fail(f"a node used {sample['peak_mib']:.0f} MiB")
                 return
@@ -119,10 +189,15 @@ class MixedSoak:
         nodes = []
         for member, pid in zip(self._cluster.members, self._pids, strict=True):
             values = metrics(member)
+            accounts = accounts_of(values)
+            self._check_accounts(member, accounts)
             nodes.append(
                 {
                     "memory_mib": memory_mb(pid) * MIB_PER_MB,
                     "peak_mib": memory_mb(pid, peak=True) * MIB_PER_MB,
+                    # Memtables and caches fill up and empty again, and the budget limits them.
+                    "other_mib": memory_mb(pid) * MIB_PER_MB - sum(accounts[name] for name in LASTING_ACCOUNTS),
+                    "accounts_mib": sum(accounts.values()),
                     **{name: values[metric] for name, metric in METRICS.items()},
                     "directories": sum(1 for _ in os.walk(member.directory / "data" / "data")),
                     "open_files": open_files(pid),
@@ -131,8 +206,8 @@ class MixedSoak:
         return {name: max(node[name] for node in nodes) for name in nodes[0]}
 
     def report(self) -> dict[str, Any]:
-        third = len(self._samples) // 3
-        parts = self._samples[third : 2 * third], self._samples[2 * third :]
+        third = len(self._quiet_samples) // 3
+        parts = self._quiet_samples[third : 2 * third], self._quiet_samples[2 * third :]
         medians = {
             name: [round(statistics.median(sample[name] for sample in part)) for part in parts]
             for name in (ALLOWANCES if third else ())
@@ -144,6 +219,8 @@ class MixedSoak:
             "grown": grown,
             "second_and_last_third": medians,
             "peak_mib": round(max((sample["peak_mib"] for sample in self._samples), default=0)),
+            "accounts_peak_mib": round(max((sample["accounts_mib"] for sample in self._samples), default=0)),
+            "account_peaks_mib": {name: round(size) for name, size in self._account_peaks.items()},
             "steps": {
                 kind: {
                     "count": len(times),
@@ -163,9 +240,13 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep data and logs even if the run passes")
     options, began = parser.parse_args(), time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="iotdb-mixed-"))
-    with Processes(directory, NODES, **SHIPPED_SETTINGS, **SETTINGS) as cluster:
-        soak = MixedSoak(cluster)
-        soak.run(options.minutes, options.seed)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, OPEN_FILES), hard))
+    with ExitStack() as stack:
+        cluster = Processes(directory, NODES, **SHIPPED_SETTINGS, **SETTINGS)
+        ports = [mixed_ports.configure_ports(member, stack) for member in cluster.members]
+        soak = MixedSoak(stack.enter_context(cluster))
+        soak.run(ports, options.minutes, options.seed)
     return finish_run("soak-mixed", directory, soak.report(), seed=options.seed, began=began, keep=options.keep)
 
 

@@ -49,10 +49,10 @@ def expect(what: str, actual: object, expected: object) -> None:
 
 
 class Web(HttpClient):
-    """A connection to a node's web port. Its calls are never retried, because the soak counts every failure."""
+    """A connection to a node's web port, or to `port`. Calls are never retried: the soak counts every failure."""
 
-    def __init__(self, node: LoopbackNode) -> None:
-        super().__init__(node.web_port, TIMEOUT_S)
+    def __init__(self, node: LoopbackNode, port: int = 0) -> None:
+        super().__init__(port or node.web_port, TIMEOUT_S)
 
     def send(self, path: str, body: str | None = None) -> None:
         self.connection.request("GET" if body is None else "POST", path, body, HEADERS)
@@ -81,6 +81,8 @@ def prepare(node: LoopbackNode, seed: int) -> dict[str, list[list[Any]]]:
             f"CREATE DATABASE {DATABASE} WITH (TTL={TTL_MS})",
             "CREATE TABLE readings (meter TAG, v INT64) WITH (TTL='INF')",
             "CREATE TABLE cpu (collector TAG, host TAG, v INT64)",
+            "CREATE TABLE bulk (sender TAG, host TAG, v INT64)",
+            "CREATE TABLE published (sender TAG, id TAG, v INT64)",
             f"CREATE TABLE requests (v INT64) WITH (TTL={CHURN_TTL_MS})",
         ):
             web.sql(statement, "/rest/table/v1/nonQuery")

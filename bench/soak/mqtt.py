@@ -36,7 +36,6 @@ NODES = 3
 LIMIT_MIB = 1_024
 SETTINGS: dict[str, Any] = {
     "node_memory_mb": LIMIT_MIB,
-    "memtable_memory_mb": LIMIT_MIB // 4,
     "enable_mqtt_service": "true",
 }
 P99_MS_MAX, RECOVERY_S_MAX = 250, 30
