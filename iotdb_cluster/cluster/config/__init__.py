@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.config.keys import RELOADABLE_SETTINGS
-from iotdb_cluster.cluster.config.memory import NodeMemory
+from iotdb_cluster.cluster.config.memory import NodeMemory, default_query_bytes
 from iotdb_cluster.cluster.config.property_files import BadConfiguration, LoadedSettings
 from iotdb_cluster.cluster.config.settings import Settings, is_loopback, seed_addresses, seed_ids
 from iotdb_cluster.cluster.config.values import comparable_values, honoured_keys, value_of
@@ -17,6 +17,7 @@ __all__ = [
     "NodeMemory",
     "Settings",
     "comparable_values",
+    "default_query_bytes",
     "honoured_keys",
     "is_loopback",
     "seed_addresses",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -26,9 +27,10 @@ SETTINGS = Settings(NodeAddress("n", 1, 2, 3), (), "", memtable_bytes_max=256 * 
 
 
 @pytest.fixture(autouse=True)
-def _private_caches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cache, "_caches", {})
-    monkeypatch.setattr(cache, "_growth", 1)
+def _empty_caches() -> Iterator[None]:
+    cache.clear_caches()
+    yield
+    cache.ProcessCaches().set_growth(1)
 
 
 @pytest.mark.parametrize("node_mb", [512, 1_024, 16_384])

@@ -8,7 +8,7 @@ import math
 from collections import Counter, deque
 from collections.abc import Collection
 
-from iotdb_cluster.cluster.config.memory import default_query_bytes
+from iotdb_cluster.cluster.config import default_query_bytes
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.cluster.replicas import NodeContext
