@@ -281,6 +281,22 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
     )
 
 
+def test_clock_that_is_corrected_within_the_grace_period_leaves_no_gap() -> None:
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK, ttl_grace_ms=DAY) as trial:
+        now = start_of_next_hour(trial)
+        sql = create_meters(trial)
+        sql(f"ALTER TABLE meters SET PROPERTIES TTL={WEEK}")
+        sql(CREATE_SUMS)
+        assert state(sql) == "CURRENT"
+        trial.simulation.run_until(10_000)
+        insert(sql, [(now, "a", 1)])
+        advance_clocks(trial, 1_800 * DAY)
+        assert state(sql) == "INCOMPLETE"
+        trial.simulation.run_until(10_000)
+        advance_clocks(trial, -1_800 * DAY)
+        assert (state(sql), stored(sql)) == ("CURRENT", [(now, "a", 1)])
+
+
 def test_view_with_a_cutoff_in_the_future_is_stuck_until_it_is_recomputed(trial: Trial, sql: SqlSession) -> None:
     now = start_of_next_hour(trial)
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={WEEK}")
