@@ -56,7 +56,7 @@ class NodeClient:
 
     def __init__(self, lab: Lab, node: int) -> None:
         self._connection = http.client.HTTPConnection(lab.client_host(node), WEB_PORT, timeout=15)
-        self._device = f"d{node}"
+        self.device = f"d{node}"
         self._times = itertools.count(int(time.time() * 1000))
         self.acknowledged: set[int] = set()
 
@@ -81,7 +81,7 @@ class NodeClient:
 
     def write(self) -> None:
         timestamp = next(self._times)
-        lines = [f"t{table},device={self._device} v=1.5 {timestamp}" for table in range(TABLES)]
+        lines = [f"t{table},device={self.device} v=1.5 {timestamp}" for table in range(TABLES)]
         self.request("/write?db=plant&precision=ms", "\n".join(lines))
         self.acknowledged.add(timestamp)
 
@@ -90,7 +90,7 @@ class NodeClient:
 
     def count_lost(self, writer: NodeClient) -> int:
         """Return how many of a writer's acknowledged rows are missing."""
-        queries = (f"SELECT time FROM t{table} WHERE device = '{writer._device}'" for table in range(TABLES))
+        queries = (f"SELECT time FROM t{table} WHERE device = '{writer.device}'" for table in range(TABLES))
         return sum(len(writer.acknowledged - {row[0] for row in self.query(sql)}) for sql in queries)
 
 

@@ -199,6 +199,7 @@ class RaftCluster:
         self.machines: dict[int, RecordingMachine] = {}
         self.every: dict[int, dict[int, RaftGroup]] = {}
         self.logs: dict[int, DurableLog] = {}
+        self.workers: dict[int, SimulatedWorkers] = {}
         self.delivered: Counter[str] = Counter()
         self.leader_changed: Callable[[int, RaftGroup], None] = lambda *_: None
         self.delivered_in: dict[int, NodeRun] = {}  # for nodes whose message delivery can be paused
@@ -231,6 +232,8 @@ class RaftCluster:
         log = DurableLog.open(world.files, "/log", world.random, options, workers=world.workers, on_fault=fault)
         self._tasks.append(asyncio.get_running_loop().create_task(log.run()))
         outbox = self.outboxes[node] = Outbox(self, node)
+        assert isinstance(world.workers, SimulatedWorkers)
+        self.workers[node] = world.workers
         assert isinstance(world.clock, SimulatedClock)
         world.clock.rate = 1 + random.Random(self._seed + node).uniform(-self._drift, self._drift)
         driver = RaftDriver(world, log, outbox, node, TICK_MS, fault)

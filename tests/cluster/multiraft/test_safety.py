@@ -204,11 +204,11 @@ def test_a_hung_disk_does_not_let_the_log_queue_grow_without_limit(monkeypatch: 
         cluster, leader = await start_cluster(13)
         follower = next(node for node in cluster.groups if node != leader)
         log = cluster.logs[follower]
-        log._workers.work_ms = (20_000, 20_000)  # type: ignore[union-attr]
+        cluster.workers[follower].work_ms = (20_000, 20_000)
         await asyncio.gather(*cluster.drivers[leader].propose(cluster.groups[leader], [b"stuck"]))
         await asyncio.sleep(15)
         assert 20 <= len(log.queue) <= 22
-        log._workers.work_ms = (1, 1)  # type: ignore[union-attr]
+        cluster.workers[follower].work_ms = (1, 1)
         await cluster.settle()
         assert cluster.machines[follower].applied == [b"stuck"]
         await cluster.close()
