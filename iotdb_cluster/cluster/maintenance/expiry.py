@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.freezing import unrecorded_expiry
 from iotdb_cluster.cluster.maintenance.path_expiry import PathExpiry
 from iotdb_cluster.cluster.multiraft import RaftGroup
-from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, NodeContext
+from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, Health, NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import EntryHeader, Expire, ExpirePaths, encode
@@ -33,13 +33,15 @@ EXPIRY_MS = 5_000  # interval between rounds
 PROPOSAL_MS = 5_000
 UNFLUSHED_MS_MIN = 20_000  # minimum wait before a shard is flushed because its rows have expired
 ENTRIES_MAX = 100  # entries proposed per group and round
-READ_TTL_MS = SETTLE_MS / 2  # longest time from reading the TTLs to proposing entries based on them
+READ_TTL_MS = SETTLE_MS / 2  # longest time from reading the TTLs to proposing entries based on them, ...
+READ_TTL_ROUND_TRIPS = 2  # ... plus this many of a majority's round trips; `MetaAccess.settle` allows for more
 
 
 class Expiry:
     """Proposes the expiry of points in the groups that this node leads."""
 
-    def __init__(self, node: NodeContext, gossip: Gossip, checkpointer: Checkpointer) -> None:
+    def __init__(self, node: NodeContext, gossip: Gossip, health: Health, checkpointer: Checkpointer) -> None:
+        self._health = health
         self._checkpointer = checkpointer
         # By group: when each shard was first seen with possibly expired rows in memory. The key includes the log index
         # of the shard's oldest unflushed write.
@@ -171,11 +173,13 @@ class Expiry:
 
         The entries are neither forwarded nor retried: if the TTL were changed or unset in the meantime, a late entry
         would delete points that were written under the new TTL. A statement that changes a TTL waits for this node for
-        longer than `READ_TTL_MS`, so that no entry with the former TTL follows its acknowledgement.
+        longer than the barrier may take, so that no entry with the former TTL follows its acknowledgement.
         """
         began_ms = self._node.world.clock.monotonic_ms()
-        await self._node.meta.barrier(self._node.deadline(READ_TTL_MS))
-        if self._node.world.clock.monotonic_ms() - began_ms > READ_TTL_MS or not group.leads_applied:
+        round_trip_ms = min(self._health.diagnosis.network_ms, self._node.calls.round_trip_ms)
+        limit_ms = READ_TTL_MS + READ_TTL_ROUND_TRIPS * round_trip_ms
+        await self._node.meta.barrier(self._node.deadline(limit_ms))
+        if self._node.world.clock.monotonic_ms() - began_ms > limit_ms or not group.leads_applied:
             return
         due = self._due_entries(group, clock_ms)
         if any(unrecorded_expiry(self._node, {database.id for database, _ in due}, clock_ms)):

@@ -122,7 +122,8 @@ class MetaAccess:
         """Wait until every reachable node's meta state is as new as this node's."""
         others = [node.id for node in self.state.nodes if node.registered and node.id != self._calls.node]
         request = messages.MetaIndex(self._machine.index)
-        await self._calls.collect_responses(others, messages.META_APPLIED, request, deadline.within(SETTLE_MS))
+        limit = deadline.within(self._calls.patience_ms(SETTLE_MS))
+        await self._calls.collect_responses(others, messages.META_APPLIED, request, limit)
 
     async def _handle_applied(self, request: messages.MetaIndex, deadline: Deadline) -> None:
         try:

@@ -195,6 +195,17 @@ def test_a_cluster_that_is_slow_everywhere_works_and_keeps_its_leaders(
         trial.latencies_ms([number for number in trial.numbers if number != victim], 1)
 
 
+def test_expired_points_are_erased_over_a_slow_network(caplog: pytest.LogCaptureFixture) -> None:
+    """With five nodes, a barrier on a follower of the meta group takes two round trips."""
+    caplog.set_level("INFO", "iotdb_cluster.cluster.maintenance.expiry")
+    with Observed(5, 5, ttl_grace_ms=0) as trial:
+        trial.execute("FLUSH")
+        trial.simulation.network.round_trip_ms = 400
+        for name in DATABASES:
+            trial.execute(f"SET TTL TO {name} 1000")
+        trial.until(lambda: all(f"deleted expired points of {name}" in caplog.text for name in DATABASES), 20_000)
+
+
 def test_nodes_start_join_and_move_slots_over_a_slow_network() -> None:
     with Observed(3) as trial:
         trial.simulation.network.round_trip_ms = 400
