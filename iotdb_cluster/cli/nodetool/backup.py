@@ -50,6 +50,7 @@ def _require_one_location(options: dict[str, Any]) -> None:
 @click.command()
 @click.argument("directory", required=False)
 @_repository_option()
+@click.option("--local-replicas", is_flag=True, help="Copy the connected node's replicas instead of the leaders'.")
 @click.pass_obj
 def backup(client: NodetoolClient, /, **options: Any) -> None:
     """Add a snapshot to a repository, or back up to a new directory on the connected node"""
@@ -62,6 +63,11 @@ def _backup_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[st
     location = arguments.get("repository") or result["directory"]
     lines = [f"created a new repository in {location}"] if result.get("created") else []
     lines.append(f"backup of {groups}, {format_size(result['bytes'])}, in {location}")
+    if arguments.get("local_replicas"):
+        if "replicas_of" not in result:
+            click.echo("error: the node has copied the leaders' replicas: upgrade it for --local-replicas", err=True)
+            sys.exit(REFUSED)
+        lines.append(f"it has the metadata and the replicas of node {result['replicas_of']}")
     if "snapshot" in result:
         lines.append(f"snapshot {result['snapshot']} added {format_size(result['added_bytes'])}")
     return lines + _warning_lines(result)

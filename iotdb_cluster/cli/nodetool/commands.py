@@ -150,12 +150,16 @@ def snapshots(client: NodetoolClient) -> None:
 
 
 @main.command()
+@click.option("--meta", is_flag=True, help="Compare the meta group instead of the data groups.")
 @click.pass_obj
-def digest(client: NodetoolClient) -> None:
+def digest(client: NodetoolClient, meta: bool) -> None:
     """Compare the content digests of each group's replicas"""
-    response = client("digest", timeout_s=DIGEST_TIMEOUT_S)
+    response = client("meta-digest" if meta else "digest", timeout_s=DIGEST_TIMEOUT_S)
     lines = [f"{'Group':<8}{'Applied':>12}  {'Replicas':>8}  {'Equal':>6}  Digest"]
-    lines += [_digest_line(row) for row in response.get("groups", [])]
+    rows = response.get("groups", [])
+    lines += map(_digest_line, rows)
+    for row in (row for row in rows if not row["equal"]):
+        lines += [f"group {row['group']} on {node}: {value}" for node, value in row["digests"].items()]
     client.show(response, lines)
     if not response.get("forming") and not all(row["equal"] for row in response["groups"]):
         sys.exit(UNREACHABLE)

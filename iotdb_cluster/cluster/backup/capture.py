@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import pending_slot_decisions
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, local_replica, wait_until_current
 from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
@@ -120,14 +120,19 @@ class Capturer:
         node.calls.serve(BACKUP_OPEN, self._open)
 
     @asynccontextmanager
-    async def capture(self, job: Job) -> AsyncIterator[Capture]:
-        """Keep a capture of the cluster pinned during the block. A corrupt file is reported to its node."""
+    async def capture(self, job: Job, *, local_replicas: bool = False) -> AsyncIterator[Capture]:
+        """Keep a capture of the cluster pinned during the block. A corrupt file is reported to its node.
+
+        With `local_replicas`, the groups of which this node has a replica are copied from it, not from their leaders.
+        """
         node, taken_ms = self._node, self._node.world.clock.wall_ms()
         state = await self._state_at_rest()
         dump, slots, groups = state.dump(), state.table.dump(), state.groups
         job.begin_phase("flushing", len(groups), "groups")
         async with AsyncExitStack() as pinned:
-            copies = await gather_all(self._pin(group.id, pinned, job) for group in groups)
+            copies = await gather_all(
+                self._pin(group.id, pinned, job, is_local=local_replicas and node.id in group.nodes) for group in groups
+            )
             meta = await blocking(node.world, MetaState.load, dump)
             state = await self._state_at_rest()
             if state.table.dump() != slots:
@@ -150,7 +155,7 @@ class Capturer:
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         return state
 
-    async def _pin(self, group: int, pinned: AsyncExitStack, job: Job) -> PinnedCopy:
+    async def _pin(self, group: int, pinned: AsyncExitStack, job: Job, *, is_local: bool) -> PinnedCopy:
         node = self._node
 
         async def attempt(leader: int, deadline: Deadline) -> PinnedCopy:
@@ -158,18 +163,27 @@ class Capturer:
                 group, leader, await node.calls.call(leader, BACKUP_OPEN, OpenBackup(group, node.id), deadline)
             )
 
-        copy = await node.leaders.run(group, attempt, node.deadline(OPEN_MS), repeatable=False, search_ms=BARRIER_MS)
+        deadline = node.deadline(OPEN_MS)
+        if is_local:
+            listing = await self._open(OpenBackup(group, node.id), deadline, leader_only=False)
+            copy = PinnedCopy(group, node.id, listing)
+        else:
+            copy = await node.leaders.run(group, attempt, deadline, repeatable=False, search_ms=BARRIER_MS)
         pinned.push_async_callback(self._fetcher.end, copy.node, copy.listing.copy)
         job.done += 1
         return copy
 
-    async def _open(self, request: OpenBackup, deadline: Deadline) -> BackedUpGroup:
-        """Pin and share a copy of a group that this node leads, with all writes acknowledged before the call."""
+    async def _open(self, request: OpenBackup, deadline: Deadline, *, leader_only: bool = True) -> BackedUpGroup:
+        """Pin and share a copy of this node's replica of a group, with all writes acknowledged before the call."""
         await self._node.meta.barrier(deadline)
-        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        if leader_only:
+            await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        else:
+            await wait_until_current(self._node.driver, [request.group], deadline.within(BARRIER_MS))
+        group = local_replica(self._node.driver, request.group)
         while pending_slot_decisions(self._node.meta.state, self._node.meta.index, self._node.machines[group.id].data):
             # Until these are applied, slots that have moved would be in two copies or in none.
-            if not group.leads:
+            if leader_only and not group.leads:
                 raise group.not_leader()
             deadline.check(f"group {group.id} applied the latest moves of its slots")
             await asyncio.sleep(POLL_MS / 1000)

@@ -127,12 +127,16 @@ class BackupCommands:
         return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
 
     async def _backup(self, request: _Json, job: Job) -> _Json:
+        local_replicas = bool(request.get("local_replicas"))
         if "repository" not in request:
             full_copy = FullCopyWriter(self._node, request["directory"], job)
             await blocking(self._world, full_copy.prepare)
-            backup, groups = await self._write_capture(full_copy, job)
+            backup, groups = await self._write_capture(full_copy, job, local_replicas=local_replicas)
             await self._record(backup)
-            return {"directory": backup.location, "groups": groups, "bytes": backup.bytes}
+            source = {"replicas_of": self._node.id} if local_replicas else {}
+            return {"directory": backup.location, "groups": groups, "bytes": backup.bytes, **source}
+        if local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
+            raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
         repository = await self._open(request, job, create=True)
         warnings = []
         if repository.is_new and any(
@@ -171,7 +175,9 @@ class BackupCommands:
         except CallerError as error:
             logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
 
-    async def _write_capture(self, writer: FullCopyWriter | SnapshotWriter, job: Job) -> tuple[CompletedBackup, int]:
+    async def _write_capture(
+        self, writer: FullCopyWriter | SnapshotWriter, job: Job, *, local_replicas: bool = False
+    ) -> tuple[CompletedBackup, int]:
         """Capture the cluster and write it. Return the backup and its number of groups.
 
         If another node fails, or a replica is corrupt and there are others, capture the cluster again.
@@ -179,7 +185,7 @@ class BackupCommands:
         node_failures = replica_failures = 0
         while True:
             try:
-                async with self._capturer.capture(job) as capture:
+                async with self._capturer.capture(job, local_replicas=local_replicas) as capture:
                     return await writer.write(capture), len(capture.copies)
             except (CallerError, CorruptPinnedFile) as error:
                 if isinstance(error, CorruptPinnedFile) or error.code in _REPLICA_FAILURES:

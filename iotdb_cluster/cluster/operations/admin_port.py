@@ -56,6 +56,7 @@ class _Request(TypedDict, total=False):
     target: _Number | str
     to_now: bool
     without_ttl: bool
+    local_replicas: bool
 
 
 _REQUESTS = msgspec.json.Decoder(_Request, strict=False)

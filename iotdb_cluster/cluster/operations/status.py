@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
@@ -19,7 +20,7 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.meta import GroupRecord, NodeState
+from iotdb_cluster.meta import META_GROUP, GroupRecord, NodeState
 from iotdb_cluster.partition.slots import partition_bounds
 
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
@@ -79,6 +80,7 @@ class StatusCommands:
             "partition": self._partition,
             "groups": self._groups,
             "digest": self._digest,
+            "meta-digest": self._meta_digest,
             "snapshots": self._snapshots,
         }
         node.calls.serve(messages.STATE, self._serve_state)
@@ -277,6 +279,15 @@ class StatusCommands:
         del request
         return {"groups": [await self._digest_of(group) for group in self._node.meta.state.groups]}
 
+    async def _meta_digest(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Compare the meta states of all nodes at a common applied index."""
+        del request
+        state = self._node.meta.state
+        group = state.group(META_GROUP)
+        if group is None or not state.features.meta_digests:
+            raise CallerError(Status.UNSUPPORTED_OPERATION, "finish the upgrade of all nodes before using --meta")
+        return {"groups": [await self._digest_of(group)]}
+
     async def _digest_of(self, group: GroupRecord) -> dict[str, Any]:
         deadline = self._node.deadline(DIGEST_MS)
         index = 0
@@ -315,6 +326,9 @@ class StatusCommands:
         """Return the applied index and digest of this node's replica, once it has applied the requested index."""
         group = local_replica(self._node.driver, request.group)
         await wait_until_applied(self._node.driver, group, request.index, deadline)
+        if group.id == META_GROUP:
+            state = self._node.meta.state
+            return state.applied, hashlib.sha256(state.dump()).hexdigest()
         data = self._node.machines[group.id].data
         try:
             digest, index = data.digester(), data.applied

@@ -15,8 +15,8 @@ from tests.support.simulated_cluster import Trial
 
 COMMANDS = [
     "backup", "checkup", "content", "digest", "force-group", "force-meta", "groups", "header", "health", "host",
-    "hottest", "job", "load", "migration", "partition", "pause", "placement", "rebalance", "remove-node", "restore",
-    "resume", "ring", "set-replication", "snapshots", "status",
+    "hottest", "job", "load", "meta-digest", "migration", "partition", "pause", "placement", "rebalance",
+    "remove-node", "restore", "resume", "ring", "set-replication", "snapshots", "status",
 ]  # fmt: skip
 ARGUMENTS = [
     "accept_loss", "all", "by", "directory", "dry_run", "end", "group", "metadata", "path", "replication", "start",
