@@ -13,6 +13,7 @@ from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode, StartError
 from tests.released.fleet_load import FleetLoad
 from tests.released.table_load import TableLoad
 from tests.released.test_rolling_upgrade import (
+    PREVIOUS_RELEASE,
     ROOT,
     TIMEOUT_S,
     assert_equal_replicas,
@@ -20,13 +21,17 @@ from tests.released.test_rolling_upgrade import (
 )
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=25)
+pytestmark = pytest.mark.slow(seconds=35)
 
 
-@pytest.mark.parametrize("release", ["d08a80a", "51cbfc0"])
+@pytest.mark.parametrize(
+    ("release", "later_release"),
+    [("d08a80a", None), ("51cbfc0", None), pytest.param("742e3cc2", PREVIOUS_RELEASE, id="unfinished-upgrade")],
+)
 def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
     new_cluster: Callable[..., Processes],
     release: str,
+    later_release: str | None,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -54,8 +59,15 @@ def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
     monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", previous_tree)
     cluster.loopback.start()
     append(first, 1)
+    behind = "node 1 .*node 2 .*node 3"
+    if later_release:  # the third node keeps the cluster at the old level
+        previous_tree = extract(later_release, tmp_path)
+        behind = "node 3"
+        cluster.loopback.stop([first, second], quietly=True)
+        start(previous_tree, first, second)
     cluster.loopback.stop([first], quietly=True)
-    with pytest.raises(StartError, match=r"too old for a rolling upgrade.*node 2 .*node 3 .*stop all nodes.*742e3cc2"):
+    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.4\.0 has not been started on {behind} .*stop all"
+    with pytest.raises(StartError, match=refusal):
         start(ROOT, first)
     start(previous_tree, first)
     append(first, 2)
@@ -67,7 +79,7 @@ def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
     fleet.write(first.client_port)
     table.write(second.web_port)
 
-    # The dead member returns with its old release. It must not receive the entries that it cannot apply.
+    # The dead member returns with an older release. It must not receive the entries that it cannot apply.
     launch(previous_tree, third)
     deadline = time.monotonic() + TIMEOUT_S
     while not (has_logged(first, "ignoring node 3") or has_logged(third, "upgrade it")):

@@ -1,6 +1,8 @@
-"""A rolling upgrade of three real nodes from the previous release, under writes and queries."""
+"""A rolling upgrade of three real nodes from the previous release, under writes, queries, views and backups."""
 
 import io
+import json
+import os
 import subprocess
 import tarfile
 import threading
@@ -9,18 +11,19 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.released import fixed_reads
-from tests.released.fleet_load import FleetLoad, chunk_versions, compact
-from tests.released.table_load import TableLoad
+from tests.released.fleet_load import FleetLoad, compact
+from tests.released.table_load import TableLoad, ViewLoad, execute
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=35)
 
 ROOT = Path(__file__).parents[2]
-PREVIOUS_RELEASE, PREVIOUS_CHUNK_VERSION = "742e3cc2", 3
+PREVIOUS_RELEASE = "70a8ba32"  # 0.4.0
 TIMEOUT_S = 90
 
 
@@ -29,7 +32,8 @@ def extract(release: str, parent: Path) -> Path:
     command = ["git", "archive", release, ":!tests"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this checkout does not have commit {release}")
+        give_up = pytest.fail if os.environ.get("CI") else pytest.skip
+        give_up(f"this checkout does not have commit {release}: run git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         opened.extractall(parent / release)
@@ -75,10 +79,11 @@ class Traffic:
 
 
 class TableTraffic(Traffic):
-    """Also writes and reads a table."""
+    """Also writes and reads tables, with pushed filters and a materialized view."""
 
     def __init__(self, cluster: Processes) -> None:
         super().__init__(cluster.ports)
+        self.views = ViewLoad()
         self._table = TableLoad()
         self._web_ports = {member.client_port: member.web_port for member in cluster.members}
 
@@ -86,13 +91,40 @@ class TableTraffic(Traffic):
         super().step(writer, reader)
         self._table.write(self._web_ports[writer])
         self._table.check(self._web_ports[reader])
+        self.views.write(self._web_ports[writer])
+        self.views.check(self._web_ports[reader])
 
 
-def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_end(
+class Backups:
+    """Snapshots that nodes of both releases add to one repository."""
+
+    def __init__(self, cluster: Processes, traffic: TableTraffic, repository: Path) -> None:
+        self._cluster = cluster
+        self._traffic = traffic
+        self._repository = repository
+        self._copies = 0
+
+    def run(self, node: int, *words: str) -> Any:
+        run = self._cluster.nodetool("--json", *words, "--repository", str(self._repository), node=node)
+        assert run.returncode == 0, run.stdout + run.stderr
+        return json.loads(run.stdout)
+
+    def check_round_trip(self, writer: int, reader: int) -> None:
+        """Back up through one node, and restore the database of the materialized view through another."""
+        self._copies += 1
+        copy = f"copy{self._copies}"
+        with self._traffic.lock:
+            self.run(writer, "backup")
+            self.run(reader, "restore", "--database", "farm", "--as", copy)
+            self._traffic.views.check(self._cluster.member(reader).web_port, copy)
+
+
+def test_a_rolling_upgrade_serves_all_requests_and_can_be_rolled_back_until_the_end(
     new_cluster: Callable[..., Processes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = new_cluster(nodes=3)
     previous_tree, traffic = extract(PREVIOUS_RELEASE, tmp_path), TableTraffic(cluster)
+    backups = Backups(cluster, traffic, tmp_path / "repository")
 
     def start(tree: Path) -> None:
         monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", tree)
@@ -123,21 +155,27 @@ def test_a_rolling_upgrade_serves_all_requests_and_changes_formats_only_at_the_e
             wait_for_reads()
             fixed_reads.fill(cluster.member(1))
             expected = fixed_reads.read(cluster.member(1))
+            assert "Pushed row filter" in str(execute(cluster.member(1).web_port, f"EXPLAIN {ViewLoad.FILTERED}"))
+            backups.run(1, "backup")
             # Node 1 is rolled back once: the previous release must be able to read everything that it has stored.
-            for number, tree in ((1, ROOT), (1, previous_tree), (2, ROOT), (1, ROOT)):
-                restart(number, tree)
-                compact(cluster.ports)
-                assert chunk_versions(cluster.directory) == {PREVIOUS_CHUNK_VERSION}
+            restart(1, ROOT)
+            compact(cluster.ports)
+            backups.check_round_trip(writer=1, reader=2)
+            restart(1, previous_tree)
+            restart(2, ROOT)
+            backups.run(2, "backup")
+            restart(1, ROOT)
+            backups.check_round_trip(writer=3, reader=1)
             with traffic.lock:
                 assert_equal_replicas(cluster)
             restart(3, ROOT)
-            compact(cluster.ports)
             wait_for_reads()
         finally:
             traffic.stopped.set()
         client.result()
     for member in cluster.members:
-        assert max(chunk_versions(member.directory)) > PREVIOUS_CHUNK_VERSION
         traffic.fleet.check(member.client_port)
+    assert backups.run(1, "verify")["snapshots"] == 4
     assert_equal_replicas(cluster)
+    assert cluster.nodetool("digest", "--meta").returncode == 0  # also shows that the level has risen
     assert not cluster.complaints()

@@ -19,9 +19,14 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-READERS["742e3cc2"] = READERS["51cbfc0"]
+READERS["742e3cc2"] = READERS["70a8ba32"] = READERS["51cbfc0"]
 # By release: a database with files in the first time partition, and the newest version of its chunk files.
-FILES = {"d08a80a": ("root.plant", 2), "51cbfc0": ("root.alpha", 2), "742e3cc2": ("root.alpha", 3)}
+FILES = {
+    "d08a80a": ("root.plant", 2),
+    "51cbfc0": ("root.alpha", 2),
+    "742e3cc2": ("root.alpha", 3),
+    "70a8ba32": ("root.alpha", 4),
+}
 
 
 def extract(archive: Path, directory: Path) -> None:
@@ -64,9 +69,10 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
             "-u", "viewer", "-pw", "secret22", "-e", "SELECT LAST * FROM root.now.** ORDER BY TIMESERIES"
         )
         assert last == (release / "viewer.csv").read_text()
-    if (release / "tables.sql").exists():
-        rows = current_dialect("--database", "works", "-f", release / "tables.sql")
-        assert cells(rows) == cells((release / "tables.csv").read_text())
+    for name, database in (("tables", "works"), ("views", "farm")):
+        if (release / f"{name}.sql").exists():
+            rows = current_dialect("--database", database, "-f", release / f"{name}.sql")
+            assert cells(rows) == cells((release / f"{name}.csv").read_text())
     assert not cluster.complaints()
 
 
@@ -96,15 +102,21 @@ def test_data_of_earlier_releases_opens_with_identical_query_results(archive: Pa
         assert run.returncode == 0, run.stdout
         groups = len(cluster.loopback.current_members)
         assert [line.split()[2:4] for line in run.stdout.splitlines()[1:]] == [["3", "yes"]] * groups
+        assert cluster.nodetool("digest", "--meta").returncode == 0
         assert not cluster.complaints()
 
 
 @pytest.mark.slow(seconds=8)
-@pytest.mark.parametrize("archive", sorted(HERE.glob("*/backup.tar.xz")), ids=lambda path: path.parent.name)
+@pytest.mark.parametrize(
+    "archive",
+    [*sorted(HERE.glob("*/backup.tar.xz")), *sorted(HERE.glob("*/repository.tar.xz"))],
+    ids=lambda path: f"{path.parent.name}-{path.name}",
+)
 def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path) -> None:
     extract(archive, tmp_path)
     with Processes(tmp_path / "cluster", nodes=1) as cluster:
-        run = cluster.nodetool("restore", str(tmp_path / "backup"))
+        repository = tmp_path / "repository"
+        run = cluster.nodetool("restore", f"--repository={repository}" if repository.exists() else f"{tmp_path}/backup")
         assert run.returncode == 0, run.stderr
         assert "content matches the backup: yes" in run.stdout
         check_content(archive.parent, tmp_path / "questions.sql", cluster)

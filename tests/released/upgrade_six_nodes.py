@@ -1,4 +1,4 @@
-"""`make upgrade`: a rolling upgrade of six real nodes from 51cbfc0 through the previous release, under load."""
+"""`make upgrade`: a rolling upgrade of six real nodes through every release from 51cbfc0 on, under load."""
 
 import json
 import time
@@ -18,6 +18,7 @@ from tests.released.test_rolling_upgrade import (
     PREVIOUS_RELEASE,
     ROOT,
     TIMEOUT_S,
+    Backups,
     TableTraffic,
     Traffic,
     assert_equal_replicas,
@@ -45,9 +46,10 @@ class MixedTraffic(Traffic):
         assert execute_as_0_12(reader, "SELECT t FROM root.fleet.*.*") == len({timestamp for _, timestamp in rows})
 
 
-def upgrade_from_previous_release(cluster: Processes, fleet: FleetLoad) -> None:
-    """Restart the nodes one by one, under traffic to the sharded fleet and to a table."""
+def upgrade_from_previous_release(cluster: Processes, fleet: FleetLoad, repository: Path) -> None:
+    """Restart the nodes one by one, under backups and traffic to the sharded fleet, tables and a materialized view."""
     traffic = TableTraffic(cluster)
+    backups = Backups(cluster, traffic, repository)
     traffic.fleet = fleet
     traffic.step(*cluster.ports[:2])
     fixed_reads.fill(cluster.member(1))
@@ -62,6 +64,8 @@ def upgrade_from_previous_release(cluster: Processes, fleet: FleetLoad) -> None:
                 traffic.use(cluster.ports)
                 for reader in cluster.members:
                     assert fixed_reads.read(reader) == expected
+                backups.run(member.number, "backup")
+                backups.check_round_trip(writer=member.number, reader=member.number % NODES + 1)
         finally:
             traffic.stopped.set()
         client.result()
@@ -98,7 +102,7 @@ def test_six_node_upgrade_fails_no_request_and_moves_no_replica_until_rebalance(
 
     monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract("51cbfc0", tmp_path))
     cluster.loopback.start()
-    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract(PREVIOUS_RELEASE, tmp_path))
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract("742e3cc2", tmp_path))
     placement = nodetool("host", "--all")["groups"]
     with ThreadPoolExecutor(1) as pool:
         client = pool.submit(traffic.run)
@@ -122,7 +126,11 @@ def test_six_node_upgrade_fails_no_request_and_moves_no_replica_until_rebalance(
         finally:
             traffic.stopped.set()
         client.result()
+    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract(PREVIOUS_RELEASE, tmp_path))
+    for member in cluster.members:
+        cluster.loopback.stop([member], quietly=True)
+        cluster.loopback.start()
     monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", ROOT)
-    upgrade_from_previous_release(cluster, traffic.fleet)
+    upgrade_from_previous_release(cluster, traffic.fleet, tmp_path / "repository")
     assert_equal_replicas(cluster)
     assert not cluster.complaints()
