@@ -27,6 +27,11 @@ def possibly_outdated(state: MetaState) -> list[NodeRecord]:
     return [node for node in state.nodes if node.registered and node.level < state.level]
 
 
+def with_highest_level(*states: MetaState) -> MetaState:
+    """Return the first of the states that has the highest cluster level."""
+    return max(states, key=lambda state: state.level)
+
+
 def is_outdated(reported_level: int, state: MetaState, *, guards_upgrades: bool) -> bool:
     """Return whether a member's release, as it reports it, is too old to work with this node in the cluster."""
     level = reported_level or (FIRST_GUARDED_LEVEL if guards_upgrades else 0)

@@ -118,7 +118,7 @@ def replayed_meta_digest(archive: Path, directory: Path) -> str:
 
 def operation_names() -> dict[str, list[str]]:
     """Return the names that the SQL of a fragment can pass to the engine's Python functions."""
-    return {"convert_bytes": sorted(BYTE_CODECS), "exact_numeric": sorted(decimals._OPERATIONS)}
+    return {"convert_bytes": sorted(BYTE_CODECS), "exact_numeric": sorted(decimals.NUMERIC_OPERATIONS)}
 
 
 def record(samples: Path) -> Iterator[tuple[str, object]]:

@@ -80,7 +80,7 @@ def test_diverged_replicas_are_found_saved_and_replaced() -> None:
         with missed_by(trial, 2):
             for name in followed:
                 trial.execute(f"INSERT INTO root.{name}.d(timestamp, v) VALUES (2, 2.5)")
-            trial.execute("CREATE DATABASE root.late")
+            trial.execute("SET STORAGE GROUP TO root.late")
         complete = common | {(name, 2) for name in followed}, databases | {"root.late"}
 
         assert odd_nodes(trial, "digest") == odd_nodes(trial, "meta-digest") == {node_address(node_name(2)).text}

@@ -11,6 +11,7 @@ import pytest
 import zstandard
 
 from iotdb_cluster.cluster.backup.repository.layout import SNAPSHOTS, Repository
+from iotdb_cluster.cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.query import codec
 from iotdb_cluster.tables.fragments import Fragment, FragmentResponse, deserialize_table
@@ -93,9 +94,11 @@ def released_files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]
 def test_a_repository_is_written_with_the_released_names_and_bytes(released_files: dict[str, bytes]) -> None:
     with target_with(released_files) as trial:
         world = trial.nodes[1].context.world
-        released, copy = Repository(world, "/repository"), Repository(world, "/copy", create=True)
+        released = Repository(world, "/repository", RetryPolicy())
+        copy = Repository(world, "/copy", RetryPolicy(), create=True)
         (snapshot,), _ = released.snapshots()
-        for name in released.objects_of(snapshot):
+        files = [snapshot.meta, *snapshot.indexes, *released.index(snapshot.indexes).files()]
+        for name in (name for file in files for name in file.parts):
             copy.put_object(released.get_object(name), released.generation(), ())
         copy.put_snapshot(SNAPSHOTS, snapshot)
         written = {path.replace("/copy", "/repository"): data for path, data in files_below(trial.disk(1), "/copy")}

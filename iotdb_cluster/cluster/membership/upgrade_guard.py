@@ -11,7 +11,13 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
 from iotdb_cluster.cluster.transport.messages import NODE_INFO
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.compat.upgrades import is_outdated, needs_full_restart, possibly_outdated, rolling_upgrade_refusal
+from iotdb_cluster.compat.upgrades import (
+    is_outdated,
+    needs_full_restart,
+    possibly_outdated,
+    rolling_upgrade_refusal,
+    with_highest_level,
+)
 from iotdb_cluster.meta import MetaState, NodeRecord
 
 logger = logging.getLogger(__name__)
@@ -74,7 +80,7 @@ class UpgradeGuard:
 
     def _latest_state(self) -> MetaState:
         """Return the node's meta state, or the checked one while a replay has not reached its level."""
-        return max(self._node.meta.state, self._checked_state, key=lambda state: state.level)
+        return with_highest_level(self._node.meta.state, self._checked_state)
 
     async def _watch(self, member: NodeRecord) -> None:
         has_warned = False

@@ -54,7 +54,7 @@ def calculate(operation: str, left: Decimal, right: Decimal = _ZERO) -> Decimal:
     """Apply an operator or function; those with one argument ignore `right`. Raises CallerError."""
     if operation != "power" and (left.is_nan() or right.is_nan()):
         return _NAN
-    return checked_decimal(_OPERATIONS[operation](left, right))
+    return checked_decimal(NUMERIC_OPERATIONS[operation](left, right))
 
 
 def calculate_text(operation: str, left: str, right: str) -> str:
@@ -165,7 +165,7 @@ def _power(base: Decimal, exponent: Decimal) -> Decimal:
     return _round(_context(magnitude, scale).power(base, exponent) if exponent else _ONE, scale)
 
 
-_OPERATIONS: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
+NUMERIC_OPERATIONS: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
     "+": _EXACT.add,
     "-": _EXACT.subtract,
     "*": _EXACT.multiply,
