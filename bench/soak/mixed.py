@@ -47,8 +47,9 @@ LASTING_ACCOUNTS = ("memtables", "caches", "log")
 ACCOUNT_METRIC = 'iotdb_memory_account_bytes{account="'
 FAILURES_MAX = 30  # the run ends early after this many
 GROWTH_MAX = 0.15
-# What each measurement may grow by in addition. Directories come and go with each flush; a leak adds hundreds.
-ALLOWANCES = {"other_mib": 25, "devices": 5_000, "shards": 5, "directories": 100, "open_files": 20, "tasks": 20}
+# What each measurement may grow by in addition. Devices are removed about once a minute, and directories come and go
+# with each flush; in a third of 20 minutes, a leak would add 200,000 devices or hundreds of directories.
+ALLOWANCES = {"other_mib": 25, "devices": 25_000, "shards": 5, "directories": 100, "open_files": 20, "tasks": 20}
 METRICS = {"devices": "iotdb_devices", "shards": "iotdb_listed_shards", "tasks": "iotdb_event_loop_tasks"}
 
 Start = Callable[[], clients.Client]

@@ -31,8 +31,8 @@ class BudgetAccount:
         self.measure: Callable[[], int] = lambda: sum(child.measure() for child in self.children)
         self.is_reclaimable = False
         self.ceiling_bytes = UNLIMITED  # a further limit while the process is large, which the guarantee overrides
-        self._parent: BudgetAccount | None = None
         self.children: tuple[BudgetAccount, ...] = ()  # replaced as a whole, because other threads iterate over it
+        self._parent: BudgetAccount | None = None
         self._guarantee: Callable[[], int] = limit
         self._approved_bytes = 0
 

@@ -62,8 +62,6 @@ class MemoryWatch:
     def _check(self) -> None:
         self._timer = None
         self.start()
-        if not self._queries:
-            self._other_accounts.clear()
         now_ms = self._node.world.clock.monotonic_ms()
         self._queue.dispatch()
         self._check_idle_results(now_ms)
@@ -71,6 +69,8 @@ class MemoryWatch:
             memory = self._node.memory
             self._other_accounts.append(memory.root.measure() - memory.queries.measure())
             self._check_process(resident - self._other_accounts[-1], now_ms)
+        if self._timer is None:
+            self._other_accounts.clear()
 
     def _check_idle_results(self, now_ms: float) -> None:
         budget = self._node.query_budget
@@ -137,7 +137,7 @@ class MemoryWatch:
         """Return how much the process may gain during a call, which catches allocations that the estimates miss."""
         settings = self._node.settings
         limit = settings.node_query_memory_bytes
-        if limit == default_query_bytes(self._node.memory.limit_bytes):  # a large node is no license for one query
+        if limit == default_query_bytes(self._node.memory.limit_bytes):  # a large default must not hide a runaway query
             limit = min(limit, max(calls * settings.query_memory_bytes, self._node.query_budget.reserved_bytes))
         return max(limit, NODE_QUERY_MEMORY_BYTES) * 5 // 4
 
