@@ -65,7 +65,7 @@ class Traffic:
             self._ports = ports
 
     def run(self) -> None:
-        while not self.stopped.wait(0.3):
+        while not self.stopped.wait(0.1):
             with self.lock:
                 writer, reader = (self._ports[(self.fleet.ticks + step) % len(self._ports)] for step in (0, 1))
                 self.step(writer, reader)
@@ -145,8 +145,8 @@ def test_a_rolling_upgrade_serves_all_requests_and_can_be_rolled_back_until_the_
         assert f"PYTHONPATH={tree}\0".encode() in Path(f"/proc/{cluster.pid(number)}/environ").read_bytes()
         traffic.use(cluster.ports)
         wait_for_reads()
-        for member in (cluster.member(1), cluster.member(3)) if tree == ROOT else ():
-            assert fixed_reads.read(member) == expected
+        if tree == ROOT:  # node 3 is upgraded last, so the reads alternate between the releases
+            assert fixed_reads.read(cluster.member(1 if number == 1 else 3)) == expected
 
     start(previous_tree)
     with ThreadPoolExecutor(1) as pool:
