@@ -358,3 +358,20 @@ def test_new_view_covers_a_backfill_if_nothing_was_erased(plant: Plant) -> None:
     plant.sql("ALTER TABLE m SET PROPERTIES TTL=1y")
     plant.write_line(plant.today - 100 * DAY)
     assert refreshed(plant.sql, "v") == [(plant.today - 100 * DAY, 1), *plant.days()]
+
+
+@pytest.mark.parametrize("mistake", ["ttl", "clock"])
+def test_view_catches_up_with_a_device_that_a_mistake_has_hidden(plant: Plant, mistake: str) -> None:
+    plant.tree("SET TTL TO root.grid.a 30d")
+    plant.sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
+    plant.tree(f"INSERT INTO root.grid.b (time, kw) VALUES ({plant.today}, 1.0)")
+    plant.sql("CREATE MATERIALIZED VIEW v AS SELECT date_bin(1d, time), meter, count(*) n FROM grid GROUP BY ALL")
+    plant.tree(f"SET TTL TO root.grid.a {30 if mistake == 'ttl' else '30d'}")
+    advance_clocks(plant, YEARS_5 if mistake == "clock" else 0)
+    plant.wait(2_000)
+    plant.tree(f"INSERT INTO root.grid.a (time, kw) VALUES ({plant.now()}, 1.0)")
+    assert refreshed(plant.sql, "v") == [(plant.today, "b", 1)]
+    plant.tree("SET TTL TO root.grid.a 30d")
+    advance_clocks(plant, -YEARS_5 if mistake == "clock" else 0)
+    plant.wait(2_000)
+    assert refreshed(plant.sql, "v") == [(plant.today, "a", 1), (plant.today, "b", 1)]
