@@ -53,13 +53,13 @@ from iotdb_cluster.simulation.parameters import (
     ClusterShape,
     FaultPlan,
 )
-from iotdb_cluster.simulation.progress import LONG_TIMEOUT_MS, ProgressChecker
+from iotdb_cluster.simulation.progress import LONG_TIMEOUT_MS, PROGRESS_MS, ProgressChecker
 from iotdb_cluster.simulation.sent_messages import watch_sent_messages
 from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
 from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import Register, RegisterClients, RegisterWorkload, registers
-from iotdb_cluster.simulation.world import Simulation, SimulationTimeout
+from iotdb_cluster.simulation.world import Simulation
 
 FORMED_MS = 60_000
 RUN_MIN_MS = 60_000  # minimum duration of a run
@@ -352,16 +352,24 @@ class Swarm:
             self._tasks.append(simulation.spawn(client))
 
     def _check_leaders_elected(self, simulation: Simulation, names: Sequence[str]) -> None:
-        """Check that every group of the healed nodes elects a leader among them within a few election timeouts."""
-        limit_ms = ELECTIONS_MAX * self._settings(names[0]).election_timeout_ms + STARTED_MS
+        """Check that every group of the healed nodes elects a leader among them within a few election timeouts.
+
+        Those timeouts are still stretched if the nodes have just measured slow syncs or links.
+        """
+        settings, began_ms = self._settings(names[0]), simulation.now_ms
+        delay_ticks = 0
 
         def led() -> bool:
-            return all(has_leaders(self.running[name], [self.running[other] for other in names]) for name in names)
+            nonlocal delay_ticks
+            nodes = [self.running[name] for name in names]
+            delay_ticks = max([delay_ticks, *(group.raw.delay_ticks for node in nodes for group in node.replicas())])
+            timeout_ms = settings.election_timeout_ms + 2 * delay_ticks * settings.heartbeat_interval_ms
+            limit_ms = min(ELECTIONS_MAX * timeout_ms + STARTED_MS, PROGRESS_MS)
+            if simulation.now_ms - began_ms > limit_ms:
+                raise AssertionError(f"no leaders {limit_ms:.0f} ms after a majority was healed")
+            return all(has_leaders(node, nodes) for node in nodes)
 
-        try:
-            simulation.run_until(led, limit_ms)
-        except SimulationTimeout:
-            raise AssertionError(f"no leaders {limit_ms:.0f} ms after a majority was healed") from None
+        simulation.run_until(led)
 
     async def _read_all(self, world: World, names: Sequence[str]) -> None:
         rng = random.Random(0)
