@@ -161,7 +161,8 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     _run_job(client, "restore", options)
 
 
-def _restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
+def restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
+    """Return the lines that describe the result of a restore."""
     database = arguments.get("new_database") or arguments.get("database")
     databases = result.get("databases", result.get("storage_groups"))  # older nodes report only the latter
     subject = ", ".join(result.get("restored", ())) or database or f"{databases} databases"
@@ -224,7 +225,7 @@ def job(client: NodetoolClient, cancel: bool) -> None:
 
 
 COMMANDS = (backup, backups, verify, prune, restore, job, content)
-_REPORTS = {"backup": _backup_report, "verify": _verify_report, "prune": _prune_report, "restore": _restore_report}
+_REPORTS = {"backup": _backup_report, "verify": _verify_report, "prune": _prune_report, "restore": restore_report}
 
 
 def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.cluster.backup.repository.stores import DirectoryStore
+from iotdb_cluster.runtime.world import replace_file
 from tests.support.simulated_backups import files_below, run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -18,8 +19,8 @@ REPOSITORY = "/repository"
 
 
 class Plant(Trial):
-    def __init__(self, nodes: int = 1, replication: int = 1) -> None:
-        super().__init__(1, nodes, replication=replication, partition_interval_ms=WEEK_MS)
+    def __init__(self, nodes: int = 1, replication: int = 1, seed: int = 1, **settings: Any) -> None:
+        super().__init__(seed, nodes, replication=replication, partition_interval_ms=WEEK_MS, **settings)
         self.sql, self.tree = SqlSession(self), SqlSession(self, tables=False)
         self.model: dict[tuple[int, str], float] = {}
         self.sql("CREATE DATABASE plant")
@@ -54,6 +55,14 @@ class Plant(Trial):
 
     def files(self, folder: str) -> dict[str, bytes]:
         return dict(files_below(self.disk(1), f"{REPOSITORY}/{folder}"))
+
+    def put_files(self, files: dict[str, bytes]) -> None:
+        for path, data in files.items():
+            self.disk(1).make_directories(path.rpartition("/")[0])
+            replace_file(self.disk(1), path, data)
+
+    def chunk_objects(self) -> dict[str, bytes]:
+        return {path: data for path, data in self.files("objects").items() if data.startswith(b"ITSCHUNK")}
 
     def shared_mount(self) -> Any:
         """Return a context in which all nodes see the repository on the disk of node 1."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 from datetime import UTC, datetime
 from itertools import count
@@ -16,6 +17,7 @@ from iotdb_cluster.cluster.backup.repository import locks
 from iotdb_cluster.cluster.backup.repository.pruning import Pruning, Retention
 from iotdb_cluster.cluster.backup.repository.stores import DirectoryStore
 from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter
+from iotdb_cluster.cluster.backup.workers import blocking
 from iotdb_cluster.cluster.coordinator import DatabaseLoader
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.world import replace_file
@@ -24,7 +26,7 @@ from tests.support.simulated_backups import files_below, run_job, target_with, w
 
 
 def chunks(plant: Plant) -> set[str]:
-    return {path for path, data in plant.files("objects").items() if data.startswith(b"ITSCHUNK")}
+    return set(plant.chunk_objects())
 
 
 def flip_bit(plant: Plant, path: str, data: bytes) -> None:
@@ -90,9 +92,7 @@ def test_a_copy_of_a_cluster_shares_no_shard_that_only_has_the_same_log_position
     with Plant() as twin:  # the same seed gives the same identity and positions
         twin.random.seed(2)
         twin.write([0])
-        for path, data in files.items():
-            twin.disk(1).make_directories(path.rpartition("/")[0])
-            replace_file(twin.disk(1), path, data)
+        twin.put_files(files)
         twin.simulation.run_until(1_000)
         twin.job("backup")
         assert twin.restored_rows() == twin.model != original.model
@@ -192,6 +192,27 @@ def test_overlapping_and_stalled_jobs_of_two_nodes_corrupt_no_snapshot() -> None
             assert "was lost" in wait_for_job(plant, 2)["failure"]
         assert (plant.job("verify")["ok"], len(plant.snapshots()), plant.files("locks")) == (True, 2, {})
         assert plant.restored_rows() == plant.model
+
+
+def test_a_lock_does_not_become_stale_while_no_job_can_write_a_heartbeat() -> None:
+    async def wait_for_store(world: Any, work: Any, *arguments: Any) -> Any:
+        if arguments[:1] == (locks.HEARTBEATS,):
+            await recovered.wait()
+        return await blocking(world, work, *arguments)
+
+    recovered = asyncio.Event()
+    with (
+        Plant(2) as plant,
+        plant.shared_mount(),
+        patch.multiple(locks, HEARTBEAT_S=1, STALE_S=3, blocking=wait_for_store),
+    ):
+        plant.write([0])
+        with plant.stalled((SnapshotWriter, "_store"), "backup", 2):
+            plant.start("prune")
+            plant.simulation.run_until(10_000)
+            recovered.set()
+            assert "a backup is using" in wait_for_job(plant)["failure"]
+        assert not wait_for_job(plant, 2)["failure"]
 
 
 @pytest.mark.slow(seconds=2)
