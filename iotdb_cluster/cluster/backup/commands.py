@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -11,8 +9,9 @@ from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.backup.archive import Archive
-from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capturer, CorruptPinnedFile
-from iotdb_cluster.cluster.backup.full_copy import FullCopy, FullCopyWriter
+from iotdb_cluster.cluster.backup.capture import BARRIER_MS, Capturer
+from iotdb_cluster.cluster.backup.creation import BackupCreation
+from iotdb_cluster.cluster.backup.full_copy import FullCopy
 from iotdb_cluster.cluster.backup.jobs import Job, JobRunner
 from iotdb_cluster.cluster.backup.repository.layout import Repository
 from iotdb_cluster.cluster.backup.repository.locks import locked
@@ -21,7 +20,7 @@ from iotdb_cluster.cluster.backup.repository.reader import SnapshotArchive, choo
 from iotdb_cluster.cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
 from iotdb_cluster.cluster.backup.repository.uploads import Uploader
 from iotdb_cluster.cluster.backup.repository.verification import RepositoryVerification
-from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
+from iotdb_cluster.cluster.backup.repository.writer import cluster_id_of
 from iotdb_cluster.cluster.backup.restore.checksums import StoredChecksums
 from iotdb_cluster.cluster.backup.restore.data import DataRestore, RestoreOptions
 from iotdb_cluster.cluster.backup.restore.full import restore_cluster
@@ -34,20 +33,13 @@ from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
-from iotdb_cluster.meta import MetaState, commands
-from iotdb_cluster.meta.backups import CompletedBackup
-
-logger = logging.getLogger(__name__)
+from iotdb_cluster.meta import MetaState
 
 T = TypeVar("T")
 _Json: TypeAlias = dict[str, Any]
 _LISTED_FIELDS = ("id", "taken_ms", "cluster_id", "bytes", "added_bytes")
-BACKUP_ATTEMPTS_MAX, BACKUP_RETRY_PAUSE_S = 3, 2.0
-REPAIR_ATTEMPTS_MAX = 15  # of a backup, while a leader with a corrupt file hands over to another replica
 LISTING_RETRY_S = 5  # `backups` is not a job, so it can neither show an outage nor be cancelled
 DAMAGED_REPOSITORIES_MAX = 16
-_REPLICA_FAILURES = (Status.INTERNAL_SERVER_ERROR, Status.WRITE_PROCESS_REJECT)  # it is corrupt, or being repaired
-_NODE_FAILURES = (Status.NO_CONNECTION, Status.TIME_OUT, Status.PARTITION_NOT_READY)  # a restart releases pinned files
 
 
 class BackupCommands:
@@ -127,77 +119,13 @@ class BackupCommands:
         return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
 
     async def _backup(self, request: _Json, job: Job) -> _Json:
+        creation = BackupCreation(self._node, self._capturer, job)
         local_replicas = bool(request.get("local_replicas"))
         if "repository" not in request:
-            full_copy = FullCopyWriter(self._node, request["directory"], job)
-            await blocking(self._world, full_copy.prepare)
-            backup, groups = await self._write_capture(full_copy, job, local_replicas=local_replicas)
-            await self._record(backup)
-            source = {"replicas_of": self._node.id} if local_replicas else {}
-            return {"directory": backup.location, "groups": groups, "bytes": backup.bytes, **source}
+            return await creation.write_full_copy(request["directory"], local_replicas=local_replicas)
         if local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
-        repository = await self._open(request, job, create=True)
-        warnings = []
-        if repository.is_new and any(
-            old.location == repository.location for old in self._node.meta.state.backups.completed
-        ):
-            warnings.append(
-                f"this cluster has written backups to {repository.location} before, but they are not there: "
-                "check that the volume is mounted, and that this is the same node"
-            )
-            logger.warning("%s", warnings[-1])
-        async with locked(repository, self._holder, job) as lock:
-            writer = await SnapshotWriter.prepare(self._node, repository, lock, job)
-            backup, groups = await self._write_capture(writer, job)
-        await self._record(backup)
-        if writer.archived_count:
-            warnings.append(
-                f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` and "
-                "`verify` fail until they are retrieved: remove the lifecycle rule that moves them"
-            )
-            logger.warning("%s", warnings[-1])
-        return {
-            "repository": backup.location,
-            "created": repository.is_new,
-            "snapshot": backup.snapshot,
-            "groups": groups,
-            "bytes": backup.bytes,
-            "added_bytes": backup.added_bytes,
-            "warnings": warnings,
-        }
-
-    async def _record(self, backup: CompletedBackup) -> None:
-        node = self._node
-        record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
-        try:
-            await node.meta.propose(record, node.deadline(BARRIER_MS))
-        except CallerError as error:
-            logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
-
-    async def _write_capture(
-        self, writer: FullCopyWriter | SnapshotWriter, job: Job, *, local_replicas: bool = False
-    ) -> tuple[CompletedBackup, int]:
-        """Capture the cluster and write it. Return the backup and its number of groups.
-
-        If another node fails, or a replica is corrupt and there are others, capture the cluster again.
-        """
-        node_failures = replica_failures = 0
-        while True:
-            try:
-                async with self._capturer.capture(job, local_replicas=local_replicas) as capture:
-                    return await writer.write(capture), len(capture.copies)
-            except (CallerError, CorruptPinnedFile) as error:
-                if isinstance(error, CorruptPinnedFile) or error.code in _REPLICA_FAILURES:
-                    replica_failures += 1
-                    may_retry = self._node.meta.state.replication > 1 and replica_failures < REPAIR_ATTEMPTS_MAX
-                else:
-                    node_failures += 1
-                    may_retry = error.code in _NODE_FAILURES and node_failures < BACKUP_ATTEMPTS_MAX
-                if not may_retry:
-                    raise
-                logger.warning("retrying the backup: %s", error)
-            await asyncio.sleep(BACKUP_RETRY_PAUSE_S)
+        return await creation.add_snapshot(await self._open(request, job, create=True), self._holder)
 
     async def _restore(self, request: _Json, job: Job) -> _Json:
         node, world, selection = self._node, self._world, _selection(request)

@@ -3,7 +3,7 @@
 DIR/backup.json          lists the files; it is written last, so a directory without it is not a backup
 DIR/meta                 the meta state
 DIR/group-<id>/...       as in a replica's directory
-DIR/*.spare              second copies of the first two, from release 0.5.0 on; only a salvage reads them
+DIR/*.spare              second copies of the first two, from release 0.5.0 on; a salvage falls back on them
 """
 
 from __future__ import annotations
@@ -141,12 +141,14 @@ class FullCopy:
         self._is_salvage = is_salvage
         self.index = ArchiveIndex()
         self.damage = ArchiveDamage()
-        spare = self._spare_description() if is_salvage else None
+        spare = self._spare_description()
         self._is_list_trusted = spare is not None
         try:
-            description = json.loads(spare or self._description())
+            description = json.loads(spare if spare and is_salvage else self._description())
             if (version := description.get("version")) != BACKUP_VERSION:
                 raise CorruptData(f"the backup has version {version}, this release supports {BACKUP_VERSION}")
+            if spare and json.loads(spare) != description:
+                raise CorruptData(f"{directory}/{BACKUP_FILE} differs from its spare copy: try --salvage")
             self.meta = self._read_meta(description["meta"]["bytes"], description["meta"]["crc32c"])
             for group in description["groups"]:
                 self._add_group(group)

@@ -129,6 +129,8 @@ def test_salvage_of_each_file_of_a_plain_backup_restores_what_it_does_not_report
             assert not job["failure"], path
             holds_data = "/units/" in path or "/schema-" in path
             assert len({item["name"] for item in job["result"]["missing"]}) == holds_data, path
+        with damaged(plant, files, "/backup/backup.json", lambda data: data.replace(b"schema-", b"schema-9", 1)):
+            assert "differs from its spare" in run_job(plant, "restore")["failure"]
 
 
 def test_salvage_without_spares_reports_what_lost_metadata_takes_with_it(source: tuple[Files, Rows]) -> None:
