@@ -14,6 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from botocore import handlers
 
 from bench.backup.repositories import BucketFiles
 from bench.harness.s3 import BUCKET, INSTALL_HINT, s3_server, weed_program
@@ -124,14 +125,13 @@ def test_advice_fits_the_error_and_only_transient_errors_are_retried(proxy: Faul
 
 
 def test_a_listing_has_all_pages(proxy: FaultyS3) -> None:
-    store = new_store()
+    small_pages = "provide-client-params.s3.ListObjectsV2", lambda params, **_: params.update(MaxKeys=2)
+    with patch.object(handlers, "BUILTIN_HANDLERS", [*handlers.BUILTIN_HANDLERS, small_pages]):
+        store = new_store()
     for name in "abcde":
         store.put("f", name, b"")
     pages: list[str] = []
     proxy.fault = lambda _method, path, forward: pages.append(path) or forward()
-    store._client.meta.events.register(
-        "provide-client-params.s3.ListObjectsV2", lambda params, **_: params.update(MaxKeys=2)
-    )
     assert (list(store.names("f")), len(pages)) == (list("abcde"), 3)
 
 
