@@ -148,7 +148,8 @@ class FullCopy:
             if (version := description.get("version")) != BACKUP_VERSION:
                 raise CorruptData(f"the backup has version {version}, this release supports {BACKUP_VERSION}")
             if spare and json.loads(spare) != description:
-                raise CorruptData(f"{directory}/{BACKUP_FILE} differs from its spare copy: try --salvage")
+                reason = f"{BACKUP_FILE} differs from its spare copy"
+                raise CorruptData(f"the backup in {directory} cannot be read ({reason}): try --salvage")
             self.meta = self._read_meta(description["meta"]["bytes"], description["meta"]["crc32c"])
             for group in description["groups"]:
                 self._add_group(group)

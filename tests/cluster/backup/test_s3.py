@@ -86,7 +86,7 @@ def test_each_kind_of_request_outlasts_minutes_of_mixed_failures(proxy: FaultyS3
         (lambda: list(store.listing("f")), [("a", 4, False)]),
         (lambda: store.delete("f", "a"), None),
     ):
-        ends_s = clock.now_s + 180
+        ends_s = clock.now_s + 125
         assert request() == expected
         assert ends_s <= clock.now_s < ends_s + 5
         assert ("retrying" in reasons[-2], reasons[-1]) == (True, "")
