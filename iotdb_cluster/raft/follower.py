@@ -59,7 +59,8 @@ def _handle_leader_message(core: RaftCore, message: Message) -> None:
         promise_ms = 0
         if message.context and core.config.promise_ms:
             promise_ms = core.config.promise_ms
-            core.promised_ticks = max(core.promised_ticks, core.config.election_tick)
+            # The promise is based on the configured timeout. A stretched one would outlast the delay that caused it.
+            core.promised_ticks = max(core.promised_ticks, core.config.election_tick - 2 * core.delay_ticks)
         core.send(Message(MessageType.HEARTBEAT_RESP, message.source, index=promise_ms, context=message.context))
     else:
         _handle_snapshot(core, message)

@@ -356,17 +356,19 @@ class Swarm:
 
         Those timeouts are still stretched if the nodes have just measured slow syncs or links.
         """
-        settings, began_ms = self._settings(names[0]), simulation.now_ms
-        delay_ticks = 0
+        settings = self._settings(names[0])
+        checked_ms = began_ms = simulation.now_ms
+        timeouts_passed = -STARTED_MS / settings.election_timeout_ms
 
         def led() -> bool:
-            nonlocal delay_ticks
+            nonlocal checked_ms, timeouts_passed
             nodes = [self.running[name] for name in names]
-            delay_ticks = max([delay_ticks, *(group.raw.delay_ticks for node in nodes for group in node.replicas())])
+            delay_ticks = max((group.raw.delay_ticks for node in nodes for group in node.replicas()), default=0)
             timeout_ms = settings.election_timeout_ms + 2 * delay_ticks * settings.heartbeat_interval_ms
-            limit_ms = min(ELECTIONS_MAX * timeout_ms + STARTED_MS, PROGRESS_MS)
-            if simulation.now_ms - began_ms > limit_ms:
-                raise AssertionError(f"no leaders {limit_ms:.0f} ms after a majority was healed")
+            timeouts_passed += (simulation.now_ms - checked_ms) / timeout_ms
+            checked_ms = simulation.now_ms
+            if timeouts_passed > ELECTIONS_MAX or checked_ms - began_ms > PROGRESS_MS:
+                raise AssertionError(f"no leaders {checked_ms - began_ms:.0f} ms after a majority was healed")
             return all(has_leaders(node, nodes) for node in nodes)
 
         simulation.run_until(led)

@@ -83,6 +83,21 @@ def test_propose_returns_the_term_and_index_of_the_entry() -> None:
         group.nodes[2].propose([b"x"])
 
 
+@pytest.mark.parametrize(("ticks", "can_vote"), [(9, False), (10, True)])
+def test_promise_lasts_the_configured_timeout_even_if_that_was_stretched(ticks: int, can_vote: bool) -> None:
+    group = Group(3, election_tick=10, promise_ms=800)
+    leader = group.elect()
+    follower = group.nodes[2]
+    follower.allow_for_delay(100)
+    leader.read_index(b"read")
+    group.settle()
+    follower.allow_for_delay(0)
+    follower.tick(ticks)
+    follower.forget_leader()
+    follower.step(Message(MessageType.VOTE, 2, 3, term=2, log_term=1, index=leader.last_index))
+    assert (follower.vote == 3) is can_vote
+
+
 def test_follower_forwards_a_proposal_to_the_leader() -> None:
     group = Group(3)
     group.elect()
