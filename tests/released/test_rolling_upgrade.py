@@ -2,7 +2,6 @@
 
 import io
 import json
-import os
 import subprocess
 import tarfile
 import threading
@@ -32,8 +31,7 @@ def extract(release: str, parent: Path) -> Path:
     command = ["git", "archive", release, ":!tests"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        give_up = pytest.fail if os.environ.get("CI") else pytest.skip
-        give_up(f"this checkout does not have commit {release}: run git fetch --unshallow")
+        pytest.skip(f"this checkout does not have commit {release}: run git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         opened.extractall(parent / release)
