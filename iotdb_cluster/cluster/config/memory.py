@@ -12,6 +12,8 @@ MEMTABLE_BYTES_MIN = 64 * MIB  # the lowest default of memtable_memory_mb
 MARGIN_DIVISOR = 5  # a fifth of the limit is kept for libraries, writes and growth between checks, ...
 MARGIN_BYTES_MAX = GIB  # ... but no more than this
 GUARANTEE_BYTES_MIN = 16 * MIB  # several log entries, so that a node with very little memory still accepts writes
+NODE_BYTES_MIN = 256 * MIB  # an idle node needs most of this
+USABLE_SHARE_MIN = 0.9  # of node_memory_mb; the kernel keeps a part of a machine's nominal memory
 
 
 def memory_limit(configured_bytes: int, usable_bytes: int) -> int:
@@ -67,7 +69,23 @@ class NodeMemory:
     def _buffer_bytes(self) -> int:
         return max(self._budget_bytes() // 4, self._settings.client_buffer_bytes * 3 // 2)
 
-    def overcommitment(self) -> str:
+    def warnings(self) -> list[str]:
+        """Return a warning, with its remedy, for each memory key that is probably a mistake."""
+        configured = self._settings.node_memory_bytes
+        warnings = [text] if (text := self._overcommitment()) else []
+        if 0 < configured < NODE_BYTES_MIN:
+            warnings.append(
+                f"node_memory_mb leaves this node only {configured // MIB} MiB, so queries and writes may be refused: "
+                "the unit is MiB, and each process should have 1024"
+            )
+        elif 0 < self._usable_bytes < configured * USABLE_SHARE_MIN:
+            warnings.append(
+                f"node_memory_mb is {configured // MIB}, but the machine, container or service has only "
+                f"{self._usable_bytes // MIB} MiB, which applies instead: lower the key, or raise that limit"
+            )
+        return warnings
+
+    def _overcommitment(self) -> str:
         """Return a warning if keys were raised so far that they cannot all be honoured at once, or else ""."""
         settings, limit = self._settings, self.limit_bytes
         keys = {

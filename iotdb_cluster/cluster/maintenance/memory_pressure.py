@@ -36,7 +36,7 @@ class MemoryPressure:
         node.memory.log.measure = node.log.memory_bytes
         node.exit_stack.callback(self.stop)
         self._timer: asyncio.TimerHandle | None = None
-        self._warning = ""
+        self._warnings: list[str] = []
         self._high_bytes = 0  # the most that caches and buffers have held since memory was last returned
         self._released_ms = -math.inf
         self.reclaimed_bytes = 0
@@ -44,10 +44,11 @@ class MemoryPressure:
     def reconfigure(self) -> None:
         """Apply the current memory keys. Call this at the start, and after each change of the settings."""
         memory = self._node.memory
-        warning = memory.overcommitment()
-        if warning and warning != self._warning:
-            logger.warning(warning)
-        self._warning = warning
+        warnings = memory.warnings()
+        for warning in warnings:
+            if warning not in self._warnings:
+                logger.warning(warning)
+        self._warnings = warnings
         self._node.world.caches.set_growth(max(1, min(memory.limit_bytes // GIB, CACHE_GROWTH_MAX)))
         self.stop()
         if memory.limit_bytes:

@@ -132,7 +132,9 @@ def test_only_growing_caches_get_more_on_a_large_node() -> None:
         (256, "", 64, 384, ""),
         (16_384, "", 4_096, 4_096, ""),
         (16_384, "node_memory_mb=2048", 512, 512, ""),
-        (1_024, "node_memory_mb=16384", 256, 384, ""),
+        (1_024, "node_memory_mb=16384", 256, 384, "has only 1024 MiB, which applies instead"),
+        (16_000, "node_memory_mb=16384", 4_000, 4_000, ""),
+        (16_384, "node_memory_mb=4", 64, 384, "only 4 MiB, so queries and writes may be refused: the unit is MiB"),
         (16_384, "node_query_memory_mb=384\nmemtable_memory_mb=100", 100, 384, ""),
         (1_024, "node_query_memory_mb=512", 256, 512, ""),
         (1_024, "memtable_memory_mb=600", 600, 384, "add up to 984 MiB (memtable_memory_mb: 600 MiB, node_query"),
@@ -153,5 +155,5 @@ def test_defaults_follow_the_memory_and_excessive_keys_are_reported(
     given: Any = SimpleNamespace(conf=tmp_path, home=tmp_path, overrides={}, accept_loss=False, joins=False, replaces=0)
     settings = arguments.read_settings(given).settings
     assert (settings.memtable_bytes_max, settings.node_query_memory_bytes) == (memtable_mb * MIB, query_mb * MIB)
-    text = NodeMemory(settings, usable_mb * MIB).overcommitment()
+    text = "\n".join(NodeMemory(settings, usable_mb * MIB).warnings())
     assert warning in text if warning else not text
