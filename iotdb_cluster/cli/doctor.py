@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, send_admin_request
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
@@ -56,6 +56,8 @@ def doctor(host: str, port: int, as_json: bool) -> int:
         responses = [
             send_admin_request(host, port, {"command": command}, TIMEOUT_S, tls) for command in ("checkup", "groups")
         ]
+    except AdminTlsRefused as error:
+        raise CommandFailed(f"{error}. This command also works without --ca and --tls", BAD_ARGUMENTS) from None
     except AdminUnreachable as error:
         raise _unreachable_error(str(error)) from None
     for response in responses:

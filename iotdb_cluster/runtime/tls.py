@@ -20,6 +20,11 @@ logger = logging.getLogger(__name__)
 HANDSHAKE = b"\x16"  # the first byte of TLS; frames of Thrift and lines of JSON begin otherwise
 PAUSE_S = 1.0  # pause after `accept` fails for lack of file descriptors
 FAILURE_LOG_INTERVAL_S = 60.0  # minimum interval between log lines about failed handshakes
+_VALIDITY_ERRORS = (9, 10)  # OpenSSL's codes for a certificate that is not valid yet, and for one that has expired
+
+
+class TlsRefused(OSError):
+    """A port accepted the connection, but the TLS handshake failed."""
 
 
 @dataclass(slots=True)
@@ -48,18 +53,19 @@ def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
 
 
 def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
-    """Wrap a client socket in TLS, unless `context` is None. Raises OSError with advice for the user."""
+    """Wrap a client socket in TLS, unless `context` is None. Raises TlsRefused with advice for the user."""
     if context is None:
         return plain
     try:
         return context.wrap_socket(plain, server_hostname=host)
     except ssl.SSLCertVerificationError as error:
         reason = error.verify_message.rstrip(".")
-        raise OSError(
-            f"its certificate is not accepted: {reason} (--ca FILE specifies the certificate authority)"
-        ) from None
+        advice = "--ca FILE specifies the certificate authority"
+        if error.verify_code in _VALIDITY_ERRORS:
+            advice = "check this machine's clock, or renew it: docs/security.md, Renewing certificates"
+        raise TlsRefused(f"its certificate is not accepted: {reason} ({advice})") from None
     except ssl.SSLError as error:
-        raise OSError(f"this port does not use TLS; connect without --ca and --tls: {error.reason}") from None
+        raise TlsRefused(f"this port does not use TLS; connect without --ca and --tls: {error.reason}") from None
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:

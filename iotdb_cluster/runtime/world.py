@@ -141,7 +141,7 @@ class Pool(Enum):
     FRAGMENT = "fragment"  # the parts of table queries that data groups run in DuckDB
     LOG = "log"  # the durable log's writes, one after another
     BACKUP = "backup"  # I/O of backups and restores, whose storage may stall
-    SYNC = "sync"  # syncs of files that were received from other nodes
+    SYNC = "sync"  # syncs of received files, and other brief file access that must not queue behind flushes
     PASSWORD = "password"  # password hashing, which is deliberately slow
 
 

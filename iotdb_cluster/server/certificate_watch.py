@@ -11,7 +11,7 @@ import logging
 
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.credentials import Credentials, LoadedTls, describe_renewal
-from iotdb_cluster.runtime.world import World
+from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.server.credentials import current_digests, load_again
 
 logger = logging.getLogger("iotdb_cluster.node")
@@ -39,7 +39,7 @@ class CertificateWatch:
         """Load the files that have changed but are the same as at the previous check, and log new warnings."""
         for tls in self._credentials.configured_tls:
             files = tls.files
-            digests = await self._world.workers.run(current_digests, files)
+            digests = await self._world.workers.run(current_digests, files, pool=Pool.SYNC)
             if digests == [file.digest for file in files]:
                 tls.renewal_failure = ""
             elif digests == self._previous_digests.get(tls.setting):  # otherwise they may still be being written
@@ -50,7 +50,7 @@ class CertificateWatch:
     async def _renew(self, tls: LoadedTls, digests: list[bytes]) -> None:
         files = tls.files
         try:
-            new = await self._world.workers.run(load_again, tls)
+            new = await self._world.workers.run(load_again, tls, pool=Pool.SYNC)
             tls.check_renewal(new)
         except (BadConfiguration, ValueError) as error:
             tls.renewal_failure = str(error)

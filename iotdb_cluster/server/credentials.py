@@ -17,6 +17,7 @@ from iotdb_cluster.runtime.tls import create_context
 SECRET_BYTES_MIN = 16
 SECRET_BYTES_MAX = 4_096
 HANDSHAKE_ROUNDS = 3  # enough for both ends of any TLS version to verify each other
+KEY_MISMATCHES = ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # the second is for a key of another type
 GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_hex(32))'"
 
 
@@ -168,6 +169,8 @@ def _load_certificate(context: ssl.SSLContext, certificate: str, key: str, name:
         context.load_cert_chain(certificate, key or None, password="")  # do not prompt for a password
     except OSError as error:
         reason = error.strerror
-        if isinstance(error, ssl.SSLError):
+        if isinstance(error, ssl.SSLError) and error.reason in KEY_MISMATCHES:
+            reason = "the private key does not belong to the certificate; install both files of the same pair"
+        elif isinstance(error, ssl.SSLError):
             reason = "expected a certificate and its private key, in PEM format and without a password"
         raise BadConfiguration(f"{name}={certificate}{key and f', key {key}'}: {reason}") from None

@@ -1,5 +1,6 @@
 """Certificates that expire or are renewed while a node runs, and reloads that need neither TLS nor a quorum."""
 
+import asyncio
 import json
 import os
 import shutil
@@ -7,15 +8,19 @@ import signal
 import socket
 import ssl
 import subprocess
+import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.config.credentials import DAY_S, Credentials
+from iotdb_cluster.common.limits import MAINTENANCE_THREADS
 from iotdb_cluster.runtime.certificates import parse_certificates
 from iotdb_cluster.runtime.world import World, real_world
 from iotdb_cluster.server.certificate_watch import CertificateWatch
@@ -107,7 +112,8 @@ def test_warnings_begin_30_days_before_a_certificate_or_its_authority_expires(tm
         ("half of the chain", "a certificate is incomplete"),
         ("empty", "no certificates in PEM format"),
         ("missing", "No such file"),
-        ("old key", "expected a certificate and its private key"),
+        ("old key", "the private key does not belong to the certificate"),
+        ("half of the key", "expected a certificate and its private key"),
         ("expired", "the certificate expired on"),
         ("other authority", "not accepted with internal_tls_ca"),
     ],
@@ -125,6 +131,8 @@ async def test_unusable_files_are_reported_and_the_previous_certificate_stays(
         (broken / "node.pem").write_bytes(b"")
     elif fault == "missing":
         (broken / "node.key").unlink()
+    elif fault == "half of the key":
+        (broken / "node.key").write_bytes((broken / "node.key").read_bytes()[:100])
     elif fault == "old key":
         shutil.copy(old / "node.key", broken)
     point(live := tmp_path / "live", old)
@@ -160,6 +168,47 @@ async def test_the_watch_follows_the_paths_of_a_reload(tmp_path: Path, world: Wo
     for _ in range(2):
         await watch.check()
     assert expiries(credentials) == [expiry_by_openssl(second / "node.pem")] * 2
+
+
+async def test_a_renewal_does_not_wait_for_flushes_and_compaction(tmp_path: Path, world: World) -> None:
+    credentials = credentials_of(issue(tmp_path, 100))
+    make_certificate(tmp_path, days=300)
+    watch = CertificateWatch(world, credentials)
+    released = threading.Event()
+    jobs = asyncio.gather(*(world.workers.run(released.wait, 30) for _ in range(MAINTENANCE_THREADS)))
+    await asyncio.sleep(0)
+    for _ in range(2):
+        await watch.check()
+    released.set()
+    assert all(await jobs), "the checks waited until a job had timed out"
+    assert expiries(credentials) == [expiry_by_openssl(tmp_path / "node.pem")] * 2
+
+
+def test_a_new_authority_is_not_reported_as_a_new_certificate(tmp_path: Path) -> None:
+    credentials = credentials_of(issue(tmp_path, 100))
+    with (tmp_path / "ca.pem").open("ab") as file:
+        file.write(make_authority(tmp_path / "next").read_bytes())
+    internal, client = credentials.renew_certificates(credentials_of(tmp_path))
+    assert internal.startswith("internal_tls_certificate unchanged")
+    assert internal.endswith("; internal_tls_ca renewed")
+    assert "renewed" not in client
+
+
+def test_doctor_does_not_mistake_an_expired_certificate_for_a_stopped_node(tmp_path: Path) -> None:
+    context = credentials_of(issue(tmp_path, -1)).client_tls.server_context
+
+    def serve() -> None:
+        with suppress(OSError), listener.accept()[0] as connection:
+            context.wrap_socket(connection, server_side=True)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+        listener.settimeout(60)
+        pool.submit(serve)
+        result = run_iotdb("doctor", "-p", listener.getsockname()[1], "--ca", tmp_path / "ca.pem")
+    assert result.returncode == 1
+    assert "certificate has expired (check this machine's clock, or renew it" in result.stderr
+    assert "also works without --ca" in result.stderr
+    assert "Start a node" not in result.stderr
 
 
 def presented(port: int, files: Path) -> bytes:

@@ -14,7 +14,7 @@ from iotdb_cluster.cli.client.port_hints import with_port_hint
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.runtime import sockets
-from iotdb_cluster.runtime.tls import wrap_client_socket
+from iotdb_cluster.runtime.tls import TlsRefused, wrap_client_socket
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, REFUSED, UNREACHABLE
 
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
@@ -22,6 +22,10 @@ RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 
 class AdminUnreachable(Exception):
     """The nodetool port returned no valid response. The message gives the reason."""
+
+
+class AdminTlsRefused(AdminUnreachable):
+    """The nodetool port is open, but the TLS handshake failed."""
 
 
 def send_admin_request(
@@ -40,9 +44,8 @@ def send_admin_request(
                 received += chunk
         response = json.loads(received)
     except (OSError, ValueError) as error:
-        raise AdminUnreachable(
-            f"{format_host_ports(normalize_host(host), port)}: {with_port_hint(error, host, port)}"
-        ) from None
+        kind = AdminTlsRefused if isinstance(error, TlsRefused) else AdminUnreachable
+        raise kind(f"{format_host_ports(normalize_host(host), port)}: {with_port_hint(error, host, port)}") from None
     return dict(response)
 
 

@@ -109,8 +109,10 @@ class Credentials:
 
 def describe_renewal(current: LoadedTls, new: LoadedTls) -> str:
     """Say whether the files of a certificate have changed, and when it expires."""
-    outcome = "unchanged" if new.files == current.files else "renewed"
-    return f"{new.setting} {outcome}, expires {format_time(new.files[0].certificates[0].expires_s)}"
+    outcome = "unchanged" if new.files[0] == current.files[0] else "renewed"
+    description = f"{new.setting} {outcome}, expires {format_time(new.files[0].certificates[0].expires_s)}"
+    has_new_authority = any(file.setting == "internal_tls_ca" and file not in current.files for file in new.files)
+    return f"{description}; internal_tls_ca renewed" if has_new_authority else description
 
 
 def _expiry_warning(file: TlsFile, certificate: Certificate, now_s: float) -> str:

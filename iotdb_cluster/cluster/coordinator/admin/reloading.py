@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.meta import NodeRecord
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import LoadConfiguration
 
 logger = logging.getLogger(__name__)
@@ -66,7 +67,7 @@ class ConfigReloader:
         """
         settings = self._node.settings
         try:
-            loaded = await self._node.world.workers.run(self._read)
+            loaded = await self._node.world.workers.run(self._read, pool=Pool.SYNC)
             certificates = settings.credentials.renew_certificates(loaded.settings.credentials)
         except (BadConfiguration, OSError, ValueError) as error:
             logger.error("the configuration was not loaded: %s", error)
