@@ -138,8 +138,9 @@ groups:
             It uses the previous certificate until it restarts. `nodetool status` says what is wrong with the files.
 
       - alert: IotdbNodeSick
-        expr: max by (job, member, cause, peer) (iotdb_sick) > 0
-        for: 2m
+        # The range bridges the gaps of a fault that comes and goes.
+        expr: max by (job, member, cause, peer) (max_over_time(iotdb_sick[2m])) > 0
+        for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-

@@ -38,6 +38,7 @@ from iotdb_cluster.meta import (
 from iotdb_cluster.partition.plan import MoveSlots, complete_plan, placement_repairs, rebalance
 from iotdb_cluster.partition.risks import quorum_risks
 from iotdb_cluster.partition.view import ClusterView
+from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
 
@@ -416,7 +417,7 @@ class MembershipApi:
             "replication": view.replication,
             "upgraded": state.cluster.supports_domains,
             "changing": bool(view.change) and view.spread,
-            "risks": to_builtins(await self._node.world.workers.run(quorum_risks, view)),
+            "risks": to_builtins(await self._node.world.workers.run(quorum_risks, view, pool=Pool.SHORT)),
         }
 
     # --- other changes ------------------------------------------------------------------------------------------------

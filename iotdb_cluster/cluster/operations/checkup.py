@@ -18,8 +18,10 @@ from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.meta import NodeRecord
+from iotdb_cluster.runtime.world import Pool
 
 CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
+MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must still send its report
 TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
 _BLOCK = bytes(4 * KIB)
 
@@ -44,7 +46,8 @@ class Checkup:
         self._version = version
         self._machine = machine
         self._warnings = warnings
-        self._measuring = asyncio.Lock()
+        self._measurement: asyncio.Task[list[float]] | None = None
+        self._measurement_began_ms = 0.0
         self.commands = {"checkup": self._run}
         node.calls.serve(messages.CHECKUP, self._serve_report)
         node.calls.serve(messages.CLOCK, self._serve_clock)
@@ -80,12 +83,11 @@ class Checkup:
 
     async def _serve_report(self, _: None, __: Deadline) -> messages.CheckupReport:
         node, settings = self._node, self._node.settings
-        async with self._measuring:  # concurrent measurements would distort each other
-            durations_ms = await node.world.workers.run(self._measure_syncs)
+        sync_ms = await self._sync_ms()
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         return messages.CheckupReport(
             version=self._version,
-            sync_ms=sorted(durations_ms)[len(durations_ms) // 2] if durations_ms else None,
+            sync_ms=sync_ms,
             disk_free_bytes=min(map(node.world.files.free_bytes, (*settings.data_paths, settings.wal_path))),
             disk_reserve_bytes=settings.disk_free_min_bytes,
             unreached=[other for other in others if not self._peers.traffic(other).connected],
@@ -94,6 +96,20 @@ class Checkup:
             warnings=await self._warnings(),
             line_findings=list(node.line_counters.findings(node.world.clock.monotonic_ms())),
         )
+
+    async def _sync_ms(self) -> float | None:
+        """Return the median duration of a test sync, the time so far if the test hangs, or None if it fails."""
+        world = self._node.world
+        measurement = self._measurement
+        if measurement is None or measurement.done():  # concurrent checkups share one, or they would distort it
+            work = world.workers.run(self._measure_syncs, pool=Pool.SYNC)
+            measurement = self._measurement = self._node.tasks.start(work)
+            self._measurement_began_ms = world.clock.monotonic_ms()
+        await asyncio.wait([measurement], timeout=MEASUREMENT_MS_MAX / 1000)
+        if not measurement.done():
+            return world.clock.monotonic_ms() - self._measurement_began_ms
+        durations_ms = sorted(measurement.result())
+        return durations_ms[len(durations_ms) // 2] if durations_ms else None
 
     def _measure_syncs(self) -> list[float]:
         """Return the durations, in ms, of several synced writes in the log's directory, up to the first failure."""

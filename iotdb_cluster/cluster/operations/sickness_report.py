@@ -35,17 +35,24 @@ class SicknessReport:
 
     def warnings(self) -> list[str]:
         """Return a line for each sick node and slow link."""
-        findings = map(self._describe, self._health.symptoms())
-        return [f"{finding.node} {finding.what}: {finding.do}" for finding in findings]
+        return [f"{finding.node} {finding.what}: {finding.do}" for finding in self._member_findings()]
 
     def findings(self) -> list[HealthFinding]:
         """Return a finding for each sick node and slow link, and one if the whole network is slow."""
-        findings = list(map(self._describe, self._health.symptoms()))
+        findings = self._member_findings()
         delay_ms = self._health.diagnosis.network_ms
         if SLOW_MARGIN_MS <= delay_ms < math.inf:
             what = f"a round trip between the nodes takes {delay_ms:.0f} ms, and every request waits for one or more"
             do = f"place a majority of the nodes closer together; at most {ROUND_TRIP_MS_MAX} ms is supported"
             findings.append(HealthFinding(delay_ms >= PROBLEM_MS, "", what, do))
+        return findings
+
+    def _member_findings(self) -> list[HealthFinding]:
+        findings = list(map(self._describe, self._health.symptoms()))
+        for node, episode in self._health.relapsing().items():
+            what = f"has recovered for now, but was much slower than the others {episode.number} times"
+            do = "look for a fault that comes and goes; the log has the times"
+            findings.append(HealthFinding(False, self._address(node), f"{what} (last cause was {episode.causes})", do))
         return findings
 
     def _address(self, node: int) -> str:

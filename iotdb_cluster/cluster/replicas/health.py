@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.gossip import Gossip
 from iotdb_cluster.cluster.replicas.links import Links
-from iotdb_cluster.cluster.replicas.probation import Probation
+from iotdb_cluster.cluster.replicas.probation import FORGOTTEN_MS, Probation
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 
@@ -19,7 +20,16 @@ logger = logging.getLogger(__name__)
 ROUND_MS = 500
 SICK_ROUNDS = 6  # a node is sick once it has been slow in this many more rounds than not, until that is back to 0
 SICK_PROBATION_MS = 30_000
+RELAPSING_EPISODES = 3  # after this many, a node is also reported between them
 ELECTION_DELAY_MS_MAX = 10_000  # disks that hang everywhere must not stretch the election timeout without limit
+
+
+class Episode(NamedTuple):
+    """The latest sickness of a node. `number` counts those that followed each other within `FORGOTTEN_MS`."""
+
+    number: int
+    causes: str
+    began_ms: float
 
 
 class Health:
@@ -33,6 +43,7 @@ class Health:
         self._scores: dict[int, int] = {}  # by node that was slow recently
         self._penalties_ms: dict[int, float] = {}  # by sick node
         self._symptoms: dict[int, list[Symptom]] = {}  # by sick node
+        self._episodes: dict[int, Episode] = {}  # by node that has been sick
         self._starts: dict[int, int] = {}  # the start number of each member
         self.diagnosis = Diagnosis()
         self.probation = Probation()
@@ -49,6 +60,17 @@ class Health:
         """Return what is slow about the sick nodes."""
         rows = [symptom for symptoms in self._symptoms.values() for symptom in symptoms]
         return sorted({(row.node, row.cause, row.peer): row for row in rows}.values())  # both ends list a link
+
+    def relapsing(self) -> dict[int, Episode]:
+        """Return the nodes that are well now, but on probation because they were sick repeatedly."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        return {
+            node: episode
+            for node, episode in sorted(self._episodes.items())
+            if episode.number >= RELAPSING_EPISODES
+            and node not in self._penalties_ms
+            and self.probation.is_running(node, now_ms)
+        }
 
     async def run(self) -> None:
         """Evaluate the gossiped vitals periodically, until cancelled."""
@@ -76,6 +98,7 @@ class Health:
         for member, start in self._starts.items():
             if starts.get(member) != start:
                 self.probation.forget(member)
+                self._episodes.pop(member, None)
         self._starts = starts
 
     def _update_sick_nodes(self) -> None:
@@ -89,14 +112,17 @@ class Health:
                 if self._penalties_ms.pop(node, None) is not None:
                     logger.info("node %d is no longer slower than the others", node)
             elif node in penalties_ms and (score == SICK_ROUNDS or node in self._penalties_ms):
-                self._record_sickness(node, penalties_ms[node])
+                self._record_sickness(node, penalties_ms[node], now_ms)
                 self.probation.begin(node, now_ms, SICK_PROBATION_MS)
 
-    def _record_sickness(self, node: int, penalty_ms: float) -> None:
+    def _record_sickness(self, node: int, penalty_ms: float, now_ms: float) -> None:
         symptoms = [symptom for symptom in self.diagnosis.symptoms if node in (symptom.node, symptom.peer)]
         if node not in self._penalties_ms:
             causes = ", ".join(sorted({symptom.cause for symptom in symptoms})) or Cause.LINK
             logger.warning("node %d is much slower than the others (%s): see `nodetool status`", node, causes)
+            last = self._episodes.get(node)
+            earlier = last.number if last is not None and now_ms - last.began_ms < FORGOTTEN_MS else 0
+            self._episodes[node] = Episode(earlier + 1, causes, now_ms)
         self._penalties_ms[node] = penalty_ms
         self._symptoms[node] = symptoms
 

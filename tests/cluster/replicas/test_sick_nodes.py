@@ -156,6 +156,10 @@ def test_leadership_leaves_a_node_whose_data_disk_hangs_although_its_log_works()
         trial.latencies_ms([2], 25_000)
         assert not trial.nodes[1].leading()
         assert trial.sick_labels(2) == [("1", "disk", "")]
+        for through in (2, 1):
+            problems = trial.doctor(through)
+            assert any(text.startswith(f"{address(1)} a small synced write takes") for text in problems)
+            assert not any("does not respond" in text for text in problems)
 
 
 def test_leadership_returns_later_after_each_relapse() -> None:
@@ -172,6 +176,24 @@ def test_leadership_returns_later_after_each_relapse() -> None:
             assert not trial.sick_labels(2)
         assert 30_000 < absences_ms[0] < 45_000
         assert 60_000 < absences_ms[1] < 75_000
+
+
+def test_a_fault_that_comes_and_goes_is_also_reported_between_its_episodes() -> None:
+    def warnings() -> list[str]:
+        return [text for text in trial.send_command(2, "status")["warnings"] if text.startswith(address(1))]
+
+    with Observed(1) as trial:
+        for _ in range(3):
+            assert not warnings()
+            trial.simulation.set_pace(node_name(1), (300, 300))
+            trial.latencies_ms([2], 6_000)
+            trial.simulation.set_pace(node_name(1), None)
+            trial.latencies_ms([2], 7_000)
+            assert not trial.sick_labels(2)
+        (warning,) = warnings()
+        assert "slower than the others 3 times (last cause was disk)" in warning
+        trial.until(lambda: trial.leader(1) == 1, 120_000)
+        assert not warnings()
 
 
 @pytest.mark.parametrize(("nodes", "round_trip_ms", "sync_ms"), [(5, 400, 0), (3, 160, 0), (3, 0, 1_500)])
