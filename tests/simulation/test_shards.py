@@ -122,10 +122,9 @@ class Cluster:
         self._wait("migration", lambda response: response["change"] is None)
 
     def shards(self) -> dict[int, list[int]]:
-        """Return the keys of the open shards, by data group."""
-        machines = {
-            group: machine for name in self.names for group, machine in self.nodes[name].context.machines.items()
-        }
+        """Return the keys of the open shards, by data group, from the replica that has applied the most."""
+        replicas = [replica for name in self.names for replica in self.nodes[name].context.machines.items()]
+        machines = dict(sorted(replicas, key=lambda replica: (replica[0], replica[1].data.applied)))
         return {group: sorted(key for _, key in machine.data.shards()) for group, machine in machines.items()}
 
     def check(self) -> None:

@@ -76,11 +76,11 @@ class Plant(Trial):
         """Start a job, and suspend it in a coroutine method, after that many calls, until the block ends."""
         original, entered, resumed = getattr(*method), [], asyncio.Event()
 
-        async def wait_first(*values: Any) -> Any:
+        async def wait_first(*values: Any, **keywords: Any) -> Any:
             entered.append(True)
             if len(entered) > calls:
                 await resumed.wait()
-            return await original(*values)
+            return await original(*values, **keywords)
 
         with patch.object(*method, wait_first):
             self.start(command, node, **arguments)
