@@ -227,7 +227,7 @@ def test_invalid_tls_files_fail_the_start_with_a_specific_error(
         ({"rpc_tls_certificate": "/nowhere.pem"}, "rpc_tls_certificate=/nowhere.pem: No such file"),
         (
             {"rpc_tls_certificate": files["certificate"], "rpc_tls_key": others["key"]},
-            "expected a certificate and its private key",
+            "the private key does not belong to the certificate",
         ),
         ({"rpc_tls_key": files["key"]}, "rpc_tls_certificate is not"),
         (
