@@ -111,7 +111,8 @@ class MetricsCollector:
         counts = [((cause,), float(sum(item.cause == cause for item in pending))) for cause in ("clock", "ttl")]
         yield Metric("expiry_pending", text, counts, ("cause",))
         backup = state.backups.last
-        age_s = float("inf") if backup is None else max(0, node.world.clock.wall_ms() - backup.taken_ms) / 1000
+        # A backup that a wrong clock has dated in the future must not count as fresh until then.
+        age_s = float("inf") if backup is None else abs(node.world.clock.wall_ms() - backup.taken_ms) / 1000
         yield _scalar("backup_age_seconds", "Age of the cluster's last successful backup; +Inf if there is none", age_s)
         text = "Event loop lag; above 10 ms, something is blocking the loop"
         yield _scalar("event_loop_delay_seconds", text, node.driver.delays)

@@ -319,3 +319,5 @@ def test_the_age_metric_counts_from_the_last_successful_backup_across_restarts()
         assert "not empty" in run_job(plant, "backup", directory=REPOSITORY)["failure"]
         plant.restart_all()
         assert 3_600 <= age_s() < 3_700
+        plant.simulation.nodes["node1"].clock.jump(-1_000 * 3_600_000)  # the clock was wrong during the backup
+        assert age_s() > 26 * 3_600
