@@ -307,6 +307,11 @@ def record_erasure(request: RequestId, database_ids: Iterable[int], clock_ms: in
     return _command("record_erasure", request, ids=list(database_ids), clock=clock_ms)
 
 
+def restore_erasure(request: RequestId, database_id: int, erased: list[Any]) -> bytes:
+    """Build the command that records what expiry had erased of a restored database, as a `TtlPolicy`. Since level 7."""
+    return _command("restore_erasure", request, id=database_id, erased=erased)
+
+
 def create_continuous_query(request: RequestId, **fields: Any) -> bytes:
     """Build the command that creates a continuous query. Since level 2.
 

@@ -104,6 +104,11 @@ def _record_erasure(state: GraceState, _: int, fields: CommandFields) -> Any:
         _record(state, database_id, clock_ms)
 
 
+def _restore_erasure(state: GraceState, _: int, fields: CommandFields) -> Any:
+    if (database := state.database(fields.number("id"))) is not None:
+        state.grace.record_erasure(database.id, TtlPolicy.load(fields.items("erased")))
+
+
 def _record(state: GraceState, database_id: int, clock_ms: int) -> None:
     if (database := state.database(database_id)) is not None:
         policy = state.grace.held_policy(database_id, state.ttl_policy(database))
@@ -115,4 +120,5 @@ HANDLERS: dict[str, Callable[[GraceState, int, CommandFields], Any]] = {
     "advance_grace": _advance,
     "end_grace": _release,
     "record_erasure": _record_erasure,
+    "restore_erasure": _restore_erasure,
 }

@@ -291,6 +291,7 @@ class MetaState:
         self._databases.begin_drop(paths, self._applied, hidden=True)
         table_storage.drop_lost_tables(self.tables, paths)
         self.tables.update_columns({table.id: table for table in newer.tables.all_tables()})
+        self.grace.erased = dict(newer.grace.erased)
         self.backups, self.partial_restores = BackupHistory(), PartialRestores()
 
     def export(self) -> dict[str, dict[str, Any]]:

@@ -65,10 +65,22 @@ class TtlPolicy:
             or any(_length(own) > _length(theirs) for own, theirs in self._pairs(other).values())
         )
 
+    def shortest_pending(self, before: TtlPolicy, held: TtlPolicy) -> int | None:
+        """Return the shortest of the TTLs that differ from those in `before` and are shorter than those in `held`."""
+        paths = self.rules | before.rules | held.rules
+        own, old, kept = (policy._extended_to(paths) | {"": policy.ttl_ms} for policy in (self, before, held))
+        pending = [ttl for path, ttl in own.items() if ttl != old[path] and _length(ttl) < _length(kept[path])]
+        return _shortest([None, *pending])
+
     def at(self, now_ms: int) -> TtlPolicy:
         """Return the policy that expires, at the Unix time 0, the points that this one expires at `now_ms`."""
         rules = {path: None if ttl is None else ttl - now_ms for path, ttl in self.rules.items()}
         return TtlPolicy(self.database, None if self.ttl_ms is None else self.ttl_ms - now_ms, rules)
+
+    def moved_to(self, database: str) -> TtlPolicy:
+        """Return the same TTLs for a copy of the database at another path."""
+        rules = {database + path.removeprefix(self.database): ttl for path, ttl in self.rules.items()}
+        return TtlPolicy(database, self.ttl_ms, rules)
 
     def _combine(self, other: TtlPolicy, choose: Callable[[Iterable[int | None]], int | None]) -> TtlPolicy:
         rules = {path: choose(pair) for path, pair in self._pairs(other).items()}

@@ -185,6 +185,10 @@ def restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[st
         lines.append("everything else written before the backup began is restored; send later writes again")
     if views := result.get("stopped_views"):
         lines.append(f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(views)}")
+        if result.get("missing"):
+            lines.append(
+                "to keep their aggregates of the missing rows, first run ALTER MATERIALIZED VIEW ... FREEZE BEFORE"
+            )
     return lines + _warning_lines(result) + _absent_data_lines(result)
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,6 +13,7 @@ from iotdb_cluster.cluster.backup.archive import ArchiveDamage, ArchivedShard, A
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.meta import DatabaseRecord, MetaState
 from iotdb_cluster.tables.display import DisplayNames
 
@@ -54,7 +57,8 @@ def find_missing(
             missing.append(MissingData(database.path, is_schema=True))
         if damage.indexes:  # only an index knows which shards its group had
             missing.append(MissingData(database.path, is_partial=bool(readable)))
-        missing += _merged(_missing_points(database, readable, damage, meta.partition_interval))
+        if lost := list(_missing_points(database, readable, damage, meta.partition_interval)):
+            missing += _merged(lost, _intact_times(readable, damage), meta.partition_interval)
     return missing
 
 
@@ -81,11 +85,26 @@ def _missing_points(
             yield MissingData(database.path, False, first, last, is_partial)
 
 
-def _merged(items: Iterable[MissingData]) -> list[MissingData]:
-    """Sort the ranges of one database, and combine those that overlap or touch."""
+def _intact_times(shards: Sequence[ArchivedShard], damage: ArchiveDamage) -> Intervals:
+    infos = (info for shard in shards for info in shard.infos() if shard.files[info.path] not in damage.files)
+    return unite([((info.first_time, info.last_time),) for info in infos])
+
+
+def _merged(items: Iterable[MissingData], intact: Intervals, interval: int) -> list[MissingData]:
+    """Sort the ranges of one database, and combine those that touch or have no `intact` data between them.
+
+    One object can hold years of sparse partitions, which would otherwise be listed one by one.
+    """
+
+    def is_continuous(last: int, first: int) -> bool:
+        if first - 1 <= last:
+            return True
+        position = bisect_right(intact, last, key=itemgetter(1))
+        return first // interval - last // interval <= 1 and (position == len(intact) or intact[position][0] >= first)
+
     merged: list[MissingData] = []
     for item in sorted(items):
-        if merged and merged[-1].is_partial == item.is_partial and item.first_time - 1 <= merged[-1].last_time:
+        if merged and merged[-1].is_partial == item.is_partial and is_continuous(merged[-1].last_time, item.first_time):
             merged[-1] = merged[-1]._replace(last_time=max(merged[-1].last_time, item.last_time))
         else:
             merged.append(item)

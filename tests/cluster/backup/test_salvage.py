@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.backup import capture
-from tests.cluster.backup.scenario import REPOSITORY, Plant
+from tests.cluster.backup.scenario import REPOSITORY, WEEK_MS, Plant
 from tests.support.simulated_backups import Files, files_below, run_job
 
 Rows = dict[str, set[tuple[Any, ...]]]  # by table or tree database; each row begins with its time
@@ -184,6 +184,40 @@ def test_restore_names_the_missing_range_and_a_salvage_continues_it_without_eras
             assert plant.job("restore", salvage=True)["stopped_views"] == ["plant.h"]
             plant.simulation.run_until(5_000)
             assert (plant.rows(), plant.sql("SELECT sum(n) FROM h")) == (model, [(60,)])
+
+
+@pytest.mark.parametrize("selection", [{}, {"database": "plant"}], ids=["cluster", "database"])
+def test_view_that_has_lost_frozen_rows_in_a_salvage_is_incomplete(selection: dict[str, str]) -> None:
+    with Plant() as plant:
+        plant.write(range(3))
+        plant.job("backup")
+        source_files = plant.chunk_objects()
+        plant.sql("CREATE MATERIALIZED VIEW h AS SELECT date_bin(1h, time) AS time, count(v) AS n FROM m GROUP BY 1")
+        plant.sql(f"ALTER MATERIALIZED VIEW h FREEZE BEFORE {WEEK_MS}")
+        plant.job("backup")
+        plant.put_files(dict.fromkeys(plant.chunk_objects().keys() - source_files.keys(), b""))
+        plant.sql("DROP DATABASE plant")
+        plant.until(lambda: not plant.state().databases(hidden=True, dropping=True))
+        result = plant.job("restore", salvage=True, **selection)
+        assert texts(result) == ["plant.h: rows from 1970-01-01T00:00:00.000Z to 1970-01-15T00:00:00.000Z"]
+        assert result["stopped_views"] == []
+        assert "INCOMPLETE" in plant.sql.message("REFRESH MATERIALIZED VIEW h")
+        assert plant.sql("SELECT sum(n) FROM h") == [(20,)]
+        assert "INCOMPLETE" not in plant.sql.message("REFRESH MATERIALIZED VIEW h WHERE time >= 0")
+        assert plant.sql("SELECT sum(n) FROM h") == [(30,)]
+
+
+def test_missing_ranges_are_combined_unless_intact_rows_lie_between_them() -> None:
+    with Plant() as plant:
+        plant.write([2])
+        plant.job("backup")
+        intact = plant.chunk_objects()
+        plant.write([0, 1, 3, 4, 9])
+        plant.job("backup")
+        plant.put_files(dict.fromkeys(plant.chunk_objects().keys() - intact.keys(), b""))
+        missing = plant.job("verify")["missing"]
+        weeks = [(item["first_time"] // WEEK_MS, item["last_time"] // WEEK_MS) for item in missing]
+        assert weeks == [(0, 1), (3, 4), (9, 9)]
 
 
 def test_salvage_keeps_the_other_shards_of_a_time_partition() -> None:

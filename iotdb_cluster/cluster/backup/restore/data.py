@@ -18,8 +18,9 @@ from iotdb_cluster.cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.cluster.backup.damage import MissingData, describe_missing, find_missing, lost_ranges
 from iotdb_cluster.cluster.backup.jobs import Job
 from iotdb_cluster.cluster.backup.restore.checksums import StoredChecksums, schema_checksum
+from iotdb_cluster.cluster.backup.restore.metadata import COMMAND_MS
 from iotdb_cluster.cluster.backup.restore.rows import RestoredCounts, RowReader
-from iotdb_cluster.cluster.backup.restore.salvage import RebuiltSchema, intact_shards
+from iotdb_cluster.cluster.backup.restore.salvage import RebuiltSchema, intact_shards, salvaged_table
 from iotdb_cluster.cluster.backup.restore.scratch import open_shards, readable_together
 from iotdb_cluster.cluster.backup.restore.summary import RestoreSummary
 from iotdb_cluster.cluster.backup.workers import blocking
@@ -30,11 +31,12 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.checkpoints import load_schema
-from iotdb_cluster.meta import DatabaseRecord
+from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 from iotdb_cluster.tables.layout import measurement_name
 
@@ -80,7 +82,6 @@ class DataRestore:
         self._summary = RestoreSummary(archive.meta)
         self._missing: list[MissingData] = []
         self._gaps: dict[ShardId, list[tuple[int, int]]] = {}  # the time ranges of lost files
-        self.incomplete_paths: set[str] = set()  # the backup's databases of which a salvage lacks something
 
     def partition_of(self, shard: ArchivedShard) -> int:
         """Return the cluster's time partition for a shard of the backup."""
@@ -98,9 +99,13 @@ class DataRestore:
         if not self.options.is_salvage:
             await self._reject_damage(databases)
         self._missing = await blocking(world, find_missing, self.archive.meta, index, self.archive.damage, databases)
-        self.incomplete_paths = {item.path for item in self._missing}
         total = await blocking(world, self._plan, index.shards)
         self._job.begin_phase("restoring", total, "bytes")
+
+    def definition_of(self, table: Table) -> Table:
+        """Return the definition with which a table of the backup is restored. Call `prepare` first."""
+        records_gaps = self._node.meta.state.features.view_repairs
+        return salvaged_table(self.archive.meta, table, self._missing, records_gaps=records_gaps)
 
     async def _reject_damage(self, databases: Sequence[DatabaseRecord]) -> None:
         """Raise CorruptData, with their names and time ranges, if these databases have known damage."""
@@ -174,6 +179,10 @@ class DataRestore:
             counts.add(rows.counts)
         await self._compare(name, target, None, checksum)
         self._summary.series += await blocking(node.world, _count_series, schema, fields)
+        # Without this, a new materialized view would include a window of which expiry has erased a part.
+        if (erased := self.archive.meta.grace.erased.get(source.id)) and node.meta.state.features.expiry_grace:
+            command = partial(commands.restore_erasure, database_id=target.id, erased=erased.moved_to(path).dump())
+            await node.meta.propose(command, node.deadline(COMMAND_MS))
 
     async def _schema_of(self, source: DatabaseRecord) -> SchemaTree:
         """Read the schema of a backup's database. If it is lost, rebuild it from the shards."""

@@ -20,7 +20,8 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> dict[str, Any
     archive, databases = data.archive, data.archive.meta.databases(hidden=True)
     node.meta.state.check_restorable(archive.fingerprint)  # before a large backup is read
     await data.prepare(databases)
-    metadata = MetadataRestore(node, archive.meta, data.incomplete_paths, without_ttl=data.options.without_ttl)
+    tables = list(map(data.definition_of, archive.meta.tables.all_tables()))
+    metadata = MetadataRestore(node, archive.meta, tables, without_ttl=data.options.without_ttl)
     await metadata.begin(archive.fingerprint)
     for database in databases:
         await metadata.create_database(database.path)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 import msgspec
 from msgspec import structs
 
-from iotdb_cluster.cluster.backup.restore.salvage import stop_if_source_is_incomplete
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
@@ -17,6 +16,7 @@ from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
 from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.catalog import Table
 
 COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
@@ -34,18 +34,16 @@ _COUNTED = {
 
 
 class MetadataRestore:
-    """One attempt to restore the meta state of a backup. `incomplete_paths` are the databases that lack data."""
+    """One attempt to restore the meta state of a backup. `tables` replace the definitions of its tables."""
 
-    def __init__(
-        self, node: NodeContext, backup: MetaState, incomplete_paths: Collection[str], *, without_ttl: bool
-    ) -> None:
+    def __init__(self, node: NodeContext, backup: MetaState, tables: Sequence[Table], *, without_ttl: bool) -> None:
         self._meta = node.meta
         self._backup = backup
         self._items = backup.export()
         databases = backup.tables.databases()
-        tables = [stop_if_source_is_incomplete(backup, table, incomplete_paths) for table in backup.tables.all_tables()]
+        views = {view.id for view in backup.tables.materialized_views() if backup.tables.source_of(view)}
         self._stopped_views = [
-            table.full_name for table in tables if table != backup.tables.get(table.database, table.name)
+            table.full_name for table in tables if table.id in views and backup.tables.source_of(table) is None
         ]
         if without_ttl:
             databases = [structs.replace(database, ttl_ms=None) for database in databases]

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.cluster.backup.archive import ArchiveDamage, ArchivedShard
+from iotdb_cluster.cluster.backup.damage import MissingData
 from iotdb_cluster.cluster.maintenance import source_databases
 from iotdb_cluster.common.columns import pick
+from iotdb_cluster.common.time_ranges import unite
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import DatabaseRecord, MetaState
-from iotdb_cluster.meta.rollups import NO_SOURCE
+from iotdb_cluster.meta.rollups import NO_SOURCE, record_state
 from iotdb_cluster.schema import SchemaTree, SeriesSpec, build_series_spec, template_series
 from iotdb_cluster.storage import ShardReader
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import RecordMissed
 from iotdb_cluster.tables.layout import measurement_name
 
 
@@ -37,14 +40,22 @@ def intact_shards(shards: Sequence[ArchivedShard], damage: ArchiveDamage) -> lis
     return intact
 
 
-def stop_if_source_is_incomplete(backup: MetaState, table: Table, incomplete_paths: Collection[str]) -> Table:
-    """Detach a materialized view from a source that lacks data: a refresh would erase the only record of that data."""
-    source = backup.tables.source_of(table)
-    if source is None or table.rollup is None:
+def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingData], *, records_gaps: bool) -> Table:
+    """Return the definition with which a table is restored. Only those of materialized views change.
+
+    A view is detached from a source that lacks data, because a refresh would erase the only record of that data. Its
+    own lost rows become missed windows, which are recomputed or reported as gaps.
+    """
+    if (rollup := table.rollup) is None or not missing:
         return table
-    if all(database.path not in incomplete_paths for database in source_databases(backup, source)):
-        return table
-    return structs.replace(table, rollup=structs.replace(table.rollup, source_id=NO_SOURCE))
+    source, incomplete_paths = backup.tables.source_of(table), {item.path for item in missing}
+    if source is not None and any(item.path in incomplete_paths for item in source_databases(backup, source)):
+        rollup = structs.replace(rollup, source_id=NO_SOURCE)
+    if records_gaps:
+        own = [item for item in missing if item.path == table.storage_path and not item.is_schema]
+        lost = unite([((item.first_time, item.last_time),) for item in own])
+        rollup = record_state(rollup, RecordMissed(table.database, table.id, lost, ()))
+    return structs.replace(table, rollup=rollup)
 
 
 class RebuiltSchema:

@@ -10,7 +10,6 @@ from msgspec import structs
 from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.cluster.backup.restore.data import DataRestore
 from iotdb_cluster.cluster.backup.restore.metadata import COMMAND_MS
-from iotdb_cluster.cluster.backup.restore.salvage import stop_if_source_is_incomplete
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
@@ -127,7 +126,7 @@ class SelectiveRestore:
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
         for table, storage in zip(tables, storages, strict=True):
-            definition = stop_if_source_is_incomplete(self._backup, table, self._data.incomplete_paths)
+            definition = self._data.definition_of(table)
             staged = await _propose(self._node, commands.stage_table, self._attempt, self._with_valid_owner(definition))
             if storage is not None:
                 await self._data.restore(storage, staged["path"], self._check_attempt)
