@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from statistics import median_high, median_low
 from typing import Any
 
 from iotdb_cluster.common.addresses import parse_host_ports
@@ -37,6 +38,7 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
     nodes = checkup["nodes"]
     running = {row["id"]: row["node"] for row in nodes if "report" in row}
     results = [Finding(**finding) for finding in checkup.get("sickness", ())]
+    results += _clock_findings([row for row in nodes if "report" in row])
     results += [finding for row in nodes for finding in _node_findings(row, running)]
     for members in _by_machine([row for row in nodes if "report" in row]):
         results += _machine_findings([row["node"] for row in members], [row["report"]["machine"] for row in members])
@@ -45,6 +47,17 @@ def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Find
     results += _difference_findings([row for row in nodes if "report" in row])
     results += map(_creation_gap_finding, checkup.get("creation_gaps", ()))
     return sorted(results, key=lambda result: not result.wrong)
+
+
+def _clock_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    """Name the nodes whose clocks differ from the median. Of two middle clocks, the queried node's is preferred."""
+    offsets_ms = [row["clock_offset_ms"] for row in rows] or [0]
+    median_ms = min(median_low(offsets_ms), median_high(offsets_ms), key=abs)
+    reference = "that of the queried node" if abs(median_ms) <= CLOCK_MS_MAX else "the median of all nodes"
+    for row in rows:
+        if abs(error_ms := row["clock_offset_ms"] - median_ms) > CLOCK_MS_MAX:
+            description = f"its clock differs by {error_ms / 1000:.1f} s from {reference}"
+            yield Finding(True, row["node"], description, "synchronize the clocks of all machines with chrony or ntpd")
 
 
 def _node_findings(row: Mapping[str, Any], running: Mapping[int, str]) -> Iterator[Finding]:
@@ -64,9 +77,6 @@ def _node_findings(row: Mapping[str, Any], running: Mapping[int, str]) -> Iterat
         yield Finding(
             True, node, description, "allow that node's meta and data ports, and the port after each, in the firewall"
         )
-    if abs(row["clock_offset_ms"]) > CLOCK_MS_MAX:
-        description = f"its clock differs by {row['clock_offset_ms'] / 1000:.1f} s from that of the queried node"
-        yield Finding(True, node, description, "synchronize the clocks of all machines with chrony or ntpd")
     for warning in report["warnings"]:
         description, _, action = warning.partition(": ")
         yield Finding(True, node, description, action)

@@ -14,7 +14,7 @@ _CAUSES = {"ttl": "a new or shorter TTL", "clock": "a step of the clock"}
 
 
 @click.command("erase-expired")
-@click.option("-path", "--path", help="Only the TTL changes of this tree database, or of DATABASE.TABLE.")
+@click.option("-path", "--path", help="Only the TTL changes of this database, or of DATABASE.TABLE.")
 @click.option("--dry-run", is_flag=True, help="Only list what is pending.")
 @click.pass_obj
 def erase_expired(client: NodetoolClient, path: str | None, dry_run: bool) -> None:
@@ -24,7 +24,8 @@ def erase_expired(client: NodetoolClient, path: str | None, dry_run: bool) -> No
     lines = []
     for row in response.get("pending", []):
         outcome = f"ends in {rounded_duration(row['left_ms'])}" if dry_run else "has ended"
-        lines.append(f"{row['name']}: the grace period of {_CAUSES[row['cause']]} {outcome}")
+        ttl = "" if row["ttl_ms"] is None else f"; its shortest TTL is {rounded_duration(row['ttl_ms'])}"
+        lines.append(f"{row['name']}: the grace period of {_CAUSES[row['cause']]} {outcome}{ttl}")
     if lines:
         lines.append(f"The cluster's time is {datetime.fromtimestamp(response['clock_ms'] // 1000, UTC).isoformat()}.")
     client.show(response, lines or ["Nothing is pending."])

@@ -90,6 +90,21 @@ class PendingExpiry:
             )
         return warnings
 
+    def _databases_named(self, path: str) -> list[int]:
+        """Return the id of a tree database, or those that store a table or all tables of a database."""
+        state, name = self._node.meta.state, path.lower()
+        tables = [table for table in state.tables.all_tables() if name in (table.database, table.full_name)]
+        paths = {path, *(table.storage_path for table in tables)}
+        database_ids = [item.id for item in state.databases(hidden=True) if item.path in paths]
+        if database_ids or state.tables.database(name) is not None:
+            return database_ids
+        text = f"{path} is neither a database nor a table: give root.NAME, DATABASE or DATABASE.TABLE"
+        if tables:
+            text = f"{path} is a view over the tree, whose TTL erases nothing: give the tree's database"
+        elif owner := next((item for item in state.databases() if path.startswith(f"{item.path}.")), None):
+            text = f"the grace period applies to a whole database: give {owner.path}"
+        raise CallerError(Status.ILLEGAL_PARAMETER, text)
+
     async def _erase(self, request: dict[str, Any]) -> dict[str, Any]:
         """End the grace period of one database or table, or of everything including the clock's steps."""
         node, path = self._node, request.get("path")
@@ -99,14 +114,15 @@ class PendingExpiry:
         state, names = node.meta.state, self._names()
         pending, database_ids = list(self._pending()), None
         if path is not None:
-            databases = state.databases(hidden=True)
-            database_ids = [item.id for item in databases if path in (item.path, names.get(item.path))]
-            if not database_ids:
-                text = f"{path} is neither a tree database nor a table: give root.NAME or DATABASE.TABLE"
-                raise CallerError(Status.ILLEGAL_PARAMETER, text)
+            database_ids = self._databases_named(path)
             pending = [item for item in pending if item.cause == "ttl" and item.database.id in database_ids]
         rows = [
-            {"name": names.get(item.database.path, item.database.path), "cause": item.cause, "left_ms": item.left_ms}
+            {
+                "name": names.get(item.database.path, item.database.path),
+                "cause": item.cause,
+                "left_ms": item.left_ms,
+                "ttl_ms": state.ttl_policy(item.database).shortest,
+            }
             for item in pending
         ]
         clock_ms = node.clock.wall_ms()

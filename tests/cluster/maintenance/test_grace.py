@@ -98,6 +98,22 @@ def test_mistyped_ttl_is_reported_and_can_be_corrected(plant: Plant) -> None:
     assert plant.state().grace.holds == {}
 
 
+def test_correction_that_is_still_too_short_is_reported_with_the_remaining_time() -> None:
+    with Plant(ttl_grace_ms=100_000) as plant:
+        plant.sql("ALTER TABLE m SET PROPERTIES TTL=30")
+        plant.wait(50_000)
+        response = plant.sql.message("ALTER TABLE m SET PROPERTIES TTL=2592000")  # 30 days in seconds
+        assert "(43 min) are hidden now, and will be erased in 60 s." in response
+        assert plant.sql.message("ALTER TABLE m ADD COLUMN note STRING") == ""
+
+
+def test_response_names_the_ttl_that_the_statement_has_set(plant: Plant) -> None:
+    plant.tree("CREATE DATABASE root.grid")
+    assert "(30 ms)" in plant.tree.message("SET TTL TO root.grid.a 30")
+    assert "(7 days)" in plant.tree.message("SET TTL TO root.grid.b 7d")
+    assert plant.tree.message("UNSET TTL FROM root.grid.a") == ""
+
+
 def test_shorter_ttl_that_hides_nothing_is_no_problem(plant: Plant) -> None:
     plant.sql("ALTER TABLE m SET PROPERTIES TTL=25d")
     assert plant.problems() == []
@@ -110,7 +126,11 @@ def test_command_erases_only_what_it_names(plant: Plant) -> None:
     plant.sql("ALTER TABLE m SET PROPERTIES TTL=1")
     listed = plant.send_command(1, "erase-expired", dry_run=True)["pending"]
     assert sorted(row["name"] for row in listed) == ["plant.m", "root.grid"]
-    assert "neither a tree database nor a table" in plant.send_command(1, "erase-expired", path="plant")["error"]
+    assert "neither a database nor a table" in plant.send_command(1, "erase-expired", path="plants")["error"]
+    assert "give root.grid" in plant.send_command(1, "erase-expired", path="root.grid.a")["error"]
+    for path in ("plant", "Plant.M"):
+        (row,) = plant.send_command(1, "erase-expired", path=path, dry_run=True)["pending"]
+        assert (row["name"], row["ttl_ms"]) == ("plant.m", 1)
     assert [row["name"] for row in plant.send_command(1, "erase-expired", path="plant.m")["pending"]] == ["plant.m"]
     plant.wait()
     plant.tree("UNSET TTL FROM root.grid")
@@ -271,6 +291,9 @@ def test_node_with_a_wrong_clock_gives_the_answers_of_the_cluster() -> None:
         offsets = [row["clock_offset_ms"] for row in plant.send_command(wrong % 3 + 1, "checkup")["nodes"]]
         assert offsets[wrong - 1] == pytest.approx(YEARS_5, abs=1_000)
         assert plant.state().grace.steps == []
+        for queried in plant.numbers:
+            found = findings(plant.send_command(queried, "checkup"), plant.send_command(queried, "groups"))
+            assert [item.node.partition(":")[0] for item in found if "clock differs" in item.what] == [f"node{wrong}"]
 
         for number in plant.numbers:
             plant.crash(number)
@@ -351,6 +374,49 @@ def test_new_view_leaves_out_a_partly_erased_window(plant: Plant, source: str, i
     set_ttl(90 * DAY)
     assert plant.count(source) == 27
     assert refreshed(plant.sql, "v") == plant.days(6)
+
+
+@pytest.mark.parametrize("source", ["m", "grid"])
+def test_new_view_leaves_out_a_partly_erased_window_of_a_restored_source(plant: Plant, source: str) -> None:
+    plant.tree(f"INSERT INTO root.grid.a (time, kw) VALUES {plant.values()}")
+    plant.sql("FLUSH")
+    ttl_ms = plant.now() - (plant.today - 7 * DAY + HOUR)
+    plant.sql(f"ALTER TABLE m SET PROPERTIES TTL={ttl_ms}")
+    plant.tree(f"SET TTL TO root.grid.a {ttl_ms}")
+    plant.send_command(1, "erase-expired")
+    plant.wait()
+    assert not run_job(plant, "backup", repository="/backup")["failure"]
+    plant.sql("DROP TABLE m")
+    for selection in ({"database": "plant"}, {"database": "root.grid", "new_database": "root.copy"}):
+        assert not run_job(plant, "restore", repository="/backup", without_ttl=True, **selection)["failure"]
+    plant.sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.copy.**")
+    assert "leaves out the windows before" in plant.sql.message(DAILY.replace("FROM m", f"FROM {source}"))
+    assert plant.count(source) == 27
+    assert refreshed(plant.sql, "v") == plant.days(6)
+
+
+@pytest.mark.parametrize(("duration_ms", "state"), [(10_000, "CURRENT"), (70_000, "INCOMPLETE")])
+def test_view_reports_windows_that_froze_while_its_own_ttl_was_mistyped(
+    plant: Plant, duration_ms: int, state: str
+) -> None:
+    plant.sql("CREATE TABLE brief (kw DOUBLE) WITH (TTL=40s)")
+    plant.sql(DAILY.replace("1d", "1s").replace("FROM m", "FROM brief"))
+    plant.sql("REFRESH MATERIALIZED VIEW v")
+    plant.sql("ALTER MATERIALIZED VIEW v SET PROPERTIES TTL=365")
+    time = plant.now() // 1_000 * 1_000 - 5_000
+    plant.sql(f"INSERT INTO brief VALUES ({time}, 1)")
+    plant.wait(duration_ms)
+    plant.sql("ALTER MATERIALIZED VIEW v SET PROPERTIES TTL=365d")
+    assert refreshed(plant.sql, "v") == [(time, 1)] * (state == "CURRENT")
+    assert status(plant.sql)["state"] == state
+
+
+def test_gap_whose_rows_are_only_hidden_asks_for_a_correction_of_the_clock(plant: Plant) -> None:
+    plant.sql(DAILY)
+    plant.sql("REFRESH MATERIALIZED VIEW v")
+    plant.write_line(plant.today)
+    advance_clocks(plant, YEARS_5)
+    assert "only hidden so far, so correct the clock" in plant.sql.message("REFRESH MATERIALIZED VIEW v")
 
 
 def test_new_view_covers_a_backfill_if_nothing_was_erased(plant: Plant) -> None:

@@ -61,7 +61,8 @@ def store_cutoff(trial: Trial, cutoff: int) -> None:
 def test_frozen_view_keeps_the_aggregates_of_deleted_rows(trial: Trial, sql: SqlSession) -> None:
     sql(CREATE_SUMS)
     insert(sql, [(hour * HOUR + offset, "a", 1) for hour in range(4) for offset in (0, 9)])
-    sql(f"{FREEZE} {2 * HOUR + 5}")  # it must first read the rows
+    response = sql.message(f"{FREEZE} {2 * HOUR + 5}")  # it must first read the rows
+    assert response == "Windows before 1970-01-01T02:00:00.005Z are frozen."
     assert sql.message(f"DELETE FROM meters WHERE time BETWEEN 0 AND {2 * HOUR + 4}") == ""
     trial.restart_all()
     assert "(plant.hourly)" in sql.message(f"DELETE FROM meters WHERE time = {3 * HOUR}")

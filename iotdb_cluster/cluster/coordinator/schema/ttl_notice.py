@@ -1,9 +1,11 @@
-"""Tells the client that its statement has started the grace period of a TTL."""
+"""Tells the client that the TTL which its statement has set is in its grace period."""
 
 from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.durations import rounded_duration
+from iotdb_cluster.meta import DatabaseRecord, MetaState
+from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.rpc.handler import Completion
 
 
@@ -12,7 +14,7 @@ class PendingTtlNotice:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._holds = {key: [hold.policy for hold in holds] for key, holds in node.meta.state.grace.holds.items()}
+        self._before = {database.id: policy for database, policy in _policies_with_holds(node.meta.state)}
 
     def completion(self, warning: str) -> Completion | None:
         """Return the statement's response, with a warning of the caller's unless that is empty."""
@@ -21,14 +23,25 @@ class PendingTtlNotice:
 
     def _text(self) -> str:
         state, grace_ms = self._node.meta.state, self._node.settings.ttl_grace_ms
-        changed = [
-            key for key, holds in state.grace.holds.items() if [hold.policy for hold in holds] != self._holds.get(key)
-        ]
-        ttls = [state.ttl_policy(database).shortest for database in filter(None, map(state.database, changed))]
-        if not grace_ms or (ttl_ms := min((ttl for ttl in ttls if ttl is not None), default=None)) is None:
+        ttls_ms, waited_ms = list[int](), list[int]()
+        for database, current in _policies_with_holds(state):
+            holds = state.grace.holds[database.id]
+            before = self._before.get(database.id, holds[0].policy)
+            if current == before:
+                continue
+            if (ttl_ms := current.shortest_pending(before, state.grace.held_policy(database.id, current))) is not None:
+                ttls_ms.append(ttl_ms)
+                waited_ms += [hold.waited_ms for hold in holds]
+        if not grace_ms or not ttls_ms:
             return ""
+        # A correction that is still too short does not restart the grace period.
+        first, last = (rounded_duration(max(0, grace_ms - choose(waited_ms))) for choose in (max, min))
         return (
-            f"Rows older than the TTL ({rounded_duration(ttl_ms)}) are hidden now, and will be erased in "
-            f"{rounded_duration(grace_ms)}. Until then, a longer TTL brings them back; nodetool erase-expired erases "
-            "them at once."
+            f"Rows older than the TTL ({rounded_duration(min(ttls_ms))}) are hidden now, and will be erased in "
+            f"{first if first == last else f'{first} to {last}'}. Until then, a longer TTL brings them back; "
+            "nodetool erase-expired erases them at once."
         )
+
+
+def _policies_with_holds(state: MetaState) -> list[tuple[DatabaseRecord, TtlPolicy]]:
+    return [(database, state.ttl_policy(database)) for database in filter(None, map(state.database, state.grace.holds))]

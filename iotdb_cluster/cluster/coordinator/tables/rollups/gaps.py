@@ -14,6 +14,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.data.change_tracking import ChangeTracker
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordMissed
 
 if TYPE_CHECKING:
@@ -59,13 +60,18 @@ class MissedWindows:
         recorded = self._recorded()
         return intersect([recorded, self.unfrozen()]) if recorded else ()
 
+    def _held_ttl_ms(self) -> int | None:
+        """Return the view's own TTL, ignoring a change that can still be undone."""
+        storage = self._node.meta.state.database(self._binding.storage_id)
+        return self._binding.view.ttl_ms if storage is None else self._node.erasure_policy(storage).ttl_ms
+
     async def update(self, missed: Intervals, corrected: Intervals) -> None:
         """Add the `missed` windows and remove the `corrected` ones. Nothing is logged if that changes nothing."""
         node, view = self._node, self._binding.view
         recorded = self._recorded()
         if not (missed or recorded) or not node.meta.state.features.view_repairs:
             return
-        expired = _between(INT64_MIN, node.valid_from(node.world.clock.wall_ms(), view.ttl_ms))
+        expired = _between(INT64_MIN, node.valid_from(node.world.clock.wall_ms(), self._held_ttl_ms()))
         # The stored cutoff, unlike the clock, shows that these windows can never be part of the view again.
         erased = intersect([expired, _between(INT64_MIN, self._binding.rollup.expired.earliest)])
         added = subtract(intersect([missed, (self._windows.domain,)]), unite([recorded, corrected, expired]))
@@ -83,10 +89,10 @@ class MissedWindows:
         now_ms = node.world.clock.wall_ms()
         view, _ = current_view(node.meta.state, self._binding.view.database, self._binding.view.id)
         pending = unite([tracker.pending for tracker in trackers])
-        lost: list[Intervals] = []
+        changed = unite([pending, *(tracker.claimed for tracker in trackers)])
+        lost = [intersect([changed, self._freezing_while_hidden(view, now_ms)])]
         if interruption.late_since_ms is not None:
             starts = (self._hidden(time_ms).latest for time_ms in (interruption.late_since_ms, now_ms))
-            changed = unite([pending, *(tracker.claimed for tracker in trackers)])
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
         cutoff = self._hidden(now_ms).earliest if interruption.is_new_leader else INT64_MIN
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
@@ -94,6 +100,15 @@ class MissedWindows:
         lost.append(await self._new_windows(pending, self._windows.first_start_from(cutoff)))
         if ranges := unite(lost):
             await self.update(await node.world.workers.run(self._windows.covering, ranges, pool=Pool.LONG), ())
+
+    def _freezing_while_hidden(self, view: Table, now_ms: int) -> Intervals:
+        """Return the windows that a pending TTL of the view keeps from being refreshed, and that freeze meanwhile."""
+        node = self._node
+        if not (holds := node.meta.state.grace.holds.get(self._binding.storage_id)):
+            return ()
+        first = self._hidden(holds[0].since_ms or now_ms).latest
+        end = min(self._hidden(now_ms + node.settings.ttl_grace_ms).latest, node.valid_from(now_ms, view.ttl_ms))
+        return _between(*map(self._windows.first_start_from, (first, end)))
 
     async def _new_windows(self, pending: Intervals, end: int) -> Intervals:
         """Return the changes before `end` that are in the view's newest window or later, and so cannot be late rows."""

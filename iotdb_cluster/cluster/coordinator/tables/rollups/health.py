@@ -86,10 +86,13 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
             f"new rows do not reach it, because the windows before {cutoff} are frozen: correct the clock or the TTL "
             f"of its source, and if it stays frozen, run {recompute}",
         )
-    if gaps := gaps_of(node, view):
-        return Defect(
-            INCOMPLETE,
-            f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: restore the source's rows "
-            f"and run {recompute}, or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
-        )
-    return None
+    if view.rollup is None or not (gaps := gaps_of(node, view)):
+        return None
+    advice = f"restore the source's rows and run {recompute}"
+    if gaps[0][0] >= view.rollup.expired.latest:
+        advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
+    return Defect(
+        INCOMPLETE,
+        f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
+        f"or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+    )

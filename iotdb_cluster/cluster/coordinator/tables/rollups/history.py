@@ -145,10 +145,12 @@ class HistoryStatements:
                 f"Skipped {health.ranges_text(outcome.incomplete, self._precision)}, where the source has lost the "
                 "first rows of a window. To compute such a window from the rest, select only that window."
             )
+        return [*sentences, self._frozen_text(view)]
+
+    def _frozen_text(self, view: Table) -> str:
         view, _ = current_view(self._node.meta.state, view.database, view.id)
-        if (cutoff := frozen_before(self._node, view)) > INT64_MIN:
-            sentences.append(f"Windows before {health.time_text(cutoff, self._precision)} are frozen.")
-        return sentences
+        cutoff = frozen_before(self._node, view)
+        return f"Windows before {health.time_text(cutoff, self._precision)} are frozen." if cutoff > INT64_MIN else ""
 
     async def alter(self, call: StatementCall, statement: st.FreezeWindows | st.AcceptGaps) -> Completion | None:
         TableAccess(self._node, call.session).require(TablePrivilege.ALTER, statement.table)
@@ -181,4 +183,4 @@ class HistoryStatements:
         deadline = self._deadline()
         await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), before),)), deadline)
         await node.meta.settle(deadline)
-        return Completion(warning) if warning else None
+        return Completion(" ".join(filter(None, [self._frozen_text(view), warning])))

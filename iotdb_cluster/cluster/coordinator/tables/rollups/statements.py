@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import (
     frozen_before,
     hidden_before,
 )
+from iotdb_cluster.cluster.coordinator.tables.rollups.health import time_text
 from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshServices
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import short_ttl_warning
 from iotdb_cluster.cluster.maintenance import SourceTtls
@@ -96,7 +97,19 @@ class RollupStatements:
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
         warning = short_ttl_warning(rollup, ttls_ms, node.settings.timestamp_precision)
+        if old is None and (view := node.meta.state.tables.get(database, name)) is not None:
+            warning = warning or self._erasure_warning(view, plan.source)
         return Completion(warning) if warning else None
+
+    def _erasure_warning(self, view: Table, source: Table) -> str:
+        """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""
+        if (cutoff := frozen_before(self._node, view)) <= hidden_before(self._node, source):
+            return ""
+        return (
+            f"The view leaves out the windows before {time_text(cutoff, self._node.settings.timestamp_precision)}, "
+            "because an earlier TTL has erased source rows there. If they are back, run "
+            f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START."
+        )
 
     def _check_replacement(self, old: Table, plan: RollupPlan, rollup: Rollup) -> None:
         """Explain the refusals of CREATE OR REPLACE whose cause is not in the text of the query."""
