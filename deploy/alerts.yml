@@ -179,6 +179,7 @@ groups:
 
       - alert: IotdbErasurePending
         expr: iotdb_expiry_pending > 0
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A change of the {{ $labels.cause }} hides rows on {{ $labels.instance }} that will be erased"
