@@ -246,6 +246,7 @@ class LoadedTrial(Trial):
             await asyncio.sleep(self.random.uniform(0.01, 0.05))
 
     def verify(self) -> None:
+        self.until(lambda: self.stop or self.written.count() > 20, 30_000)  # a scenario can be over sooner
         self.stop = True
         self.until(lambda: all(writer.done() for writer in self._writers), 30_000)
         assert self.written.count() > 20
