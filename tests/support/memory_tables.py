@@ -27,6 +27,7 @@ from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, 
 from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
 from iotdb_cluster.tables.select.footprint import built_string_bytes
+from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.tables.select.postgres.execution import PostgresExecution, result_columns
 
@@ -169,10 +170,10 @@ class MemoryTables:
                     results.append(result)
         return results, types
 
-    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None):
+    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = TableQueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown)
+        options = TableQueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown, rules=rules)
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]
@@ -184,13 +185,14 @@ class MemoryTables:
         rows = [row for batch in batches for row in zip(*map(cells, batch.columns, kinds), strict=True)]
         return [f"{name}:{kind.name}" for name, kind in execution.columns], rows
 
-    def postgres_query(self, text, parameters=(), *, zone=UTC, precision="ms", pushdown=True):
+    def postgres_query(self, text, parameters=(), *, zone=UTC, precision="ms", pushdown=True, rules=RULES):
         """Run a query of the PostgreSQL dialect. Return the header as "name:type", and the rows."""
         options = TableQueryOptions(
             ParseContext(zone, NOW_MS, precision),
             "db",
             pushdown,
             dialect=POSTGRES_DIALECT,
+            rules=rules,
             session=PostgresSession("db", "root", 1, {}),
             parameters=tuple(BoundParameter(*pair) for pair in parameters),
         )

@@ -15,8 +15,8 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.rollups.windows import RollupWindows
 from iotdb_cluster.tables.select.execution import TableQueryOptions
 from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.planner import translate
 from iotdb_cluster.tables.select.scopes import GroupedSelect, Workspace
-from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.values import names_in
 
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort")
@@ -52,7 +52,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     options = TableQueryOptions(times, pushdown=False)
     workspace = options.workspace(options.dialect.split(query))
     translation = translate(workspace, lookup)
-    _check_clauses(workspace)
+    _check_clauses(workspace, translation.operations)
     (scan,) = translation.scans
     if scan.table.is_system:
         raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
@@ -77,7 +77,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     return RollupPlan(scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns)
 
 
-def _check_clauses(workspace: Workspace) -> None:
+def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
     """Refuse a query in which a window's rows can depend on anything but the source's rows in that window."""
     tree = parse(workspace.statement)
     if tree.find(exp.Join):
@@ -89,7 +89,7 @@ def _check_clauses(workspace: Workspace) -> None:
         raise semantic_error("a materialized view must select FROM one table or view")
     if workspace.uses_now:
         raise _refusal("now()", "give the view a TTL to limit its age")
-    for operation in workspace.operations:
+    for operation in operations:
         if operation not in _OPERATIONS_WITHIN_WINDOWS:
             raise _refusal(_OPERATION_NAMES.get(operation, operation.upper()))
 

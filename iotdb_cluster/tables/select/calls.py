@@ -151,6 +151,18 @@ class TableSqlFunction:
         return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
 
 
+@dataclass(frozen=True, slots=True)
+class SqlAggregate:
+    """A call of an aggregate function. Expressions refer to it by `column`."""
+
+    name: str
+    call: SqlCall
+    sql: str
+    column: SqlValue
+    pick: RowPick | None
+    function: TableSqlFunction
+
+
 def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], str] | None = None) -> TableSqlFunction:
     """Define an aggregate for use by `compose`, with unchecked arguments. Pushdown recognizes it by its name."""
     return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)

@@ -13,7 +13,7 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
 from iotdb_cluster.tables.scans import BatchCursor
-from iotdb_cluster.tables.select.plans import ScanPlan, TimeLimit
+from iotdb_cluster.tables.select.plan.scans import ScanPlan, TimeLimit
 from iotdb_cluster.tables.select.window_grid import RowTimeProbe, WindowGrid
 
 FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request

@@ -41,18 +41,21 @@ from iotdb_cluster.tables.select.inputs import (
     open_input,
 )
 from iotdb_cluster.tables.select.literals import QueryText, split_statement
+from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
+from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
 from iotdb_cluster.tables.select.parser import parse
-from iotdb_cluster.tables.select.plans import DirectRead, WindowRead
+from iotdb_cluster.tables.select.plan.scans import DirectRead, WindowRead
+from iotdb_cluster.tables.select.planner import Translation, translate
 from iotdb_cluster.tables.select.scopes import ColumnScope, RelationField, Workspace
 from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.translator import Translation, translate
 from iotdb_cluster.tables.select.types import TEXT, Type, client_type
 from iotdb_cluster.tables.select.values import SqlValue, condition, names_in
 from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
 SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
+COLUMN_BYTES = 256  # likewise for each column of a plan
 
 PLAN_TITLE = "QUERY PLAN"  # the column of EXPLAIN for PostgreSQL clients
 
@@ -75,6 +78,7 @@ class TableQueryOptions:
     session: PostgresSession | None = None
     catalog: SessionCatalog | None = None
     parameters: tuple[BoundParameter, ...] = ()
+    rules: tuple[Rule, ...] = RULES
 
     @property
     def calendar(self) -> Calendar:
@@ -120,12 +124,12 @@ class Execution:
 
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
         """Start the query and return its first rows. Raises CallerError."""
-        query, inputs = yield from self._open(text)
+        query, inputs = yield from self._open(text, self._options.rules)
         self.columns, self.types, statement = query.columns, query.types, query.statement
         self._connection.python_functions = query.python_functions
         if statement.analyze or not statement.explain:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
-            direct, first = query.direct, next(iter(inputs.values()), None)
+            direct, first = query.plan.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
                 self._run(_materialize(query.sql), sources, Footprint(query, inputs))
             elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
@@ -170,42 +174,44 @@ class Execution:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
-    def _translation(self, text: str, unreduced: frozenset[str], *, push_states: bool) -> Translation:
+    def _translation(self, text: str, rules: tuple[Rule, ...], unreduced: frozenset[str]) -> Translation:
         options, lookup = self._options, self._reader.table
         context = options.dialect, options.database, options.calendar, options.pushdown
-        key = text, options.parameters, context, push_states, unreduced
+        key = text, options.parameters, context, rules, unreduced
         query = _translations.get(key)
         # The lookup also checks this user's privileges.
         if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
             return query
         workspace = options.workspace(options.dialect.split(text))
-        workspace.push_states, workspace.unreduced = push_states, unreduced
-        query = translate(workspace, lookup)
+        query = translate(workspace, lookup, rules, unreduced)
         length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
         if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
-            chars = len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
-            _translations.put(key, query, 100 * length + chars + SCAN_BYTES * len(query.scans))
+            chars = 2 * len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
+            _translations.put(
+                key, query, 100 * length + chars + SCAN_BYTES * len(query.scans) + COLUMN_BYTES * query.plan.names.count
+            )
         return query
 
     def _open(
-        self, text: str, unreduced: frozenset[str] = frozenset(), *, push_states: bool = True
+        self, text: str, rules: tuple[Rule, ...], unreduced: frozenset[str] = frozenset()
     ) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
         """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
 
         Each of the two fallbacks removes its own cause, so there are at most three attempts.
         """
-        query, inputs = self._translation(text, unreduced, push_states=push_states), {}
+        query, inputs = self._translation(text, rules, unreduced), {}
         try:
             for planned in query.scans:
                 scan = planned.within(*self._options.time_range) if self._options.time_range else planned
                 opened = yield from open_input(scan, self._reader, self._connection, may_decline=not unreduced)
                 inputs[scan.name] = opened
         except SparseWindowsError:
-            return (yield from self._open(text, unreduced, push_states=False))
+            others = tuple(rule for rule in rules if rule is not aggregate_from_states)
+            return (yield from self._open(text, others, unreduced))
         if query.statement.analyze or not query.statement.explain:
             declined = yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
             if declined:
-                return (yield from self._open(text, declined, push_states=push_states))
+                return (yield from self._open(text, rules, declined))
         return query, inputs
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:

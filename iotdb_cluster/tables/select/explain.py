@@ -1,9 +1,9 @@
-"""Renders EXPLAIN: the work pushed to the data groups for each table reference, and the coordinator's work."""
+"""Renders EXPLAIN: the coordinator's tree of operators, and the work pushed into each of its scans."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.explain import counter_lines
@@ -12,11 +12,33 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.parser import to_sql
-from iotdb_cluster.tables.select.plans import ScanPlan, StateScanPlan
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import (
+    Aggregate,
+    Compute,
+    Filter,
+    Recursion,
+    Select,
+    SharedRead,
+    SingleRow,
+    TableRead,
+    Values,
+    With,
+)
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
+from iotdb_cluster.tables.select.planner import Translation
 from iotdb_cluster.tables.select.temporal.bins import Bins
-from iotdb_cluster.tables.select.translator import Translation
 
 _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
+_PLAIN_NODES: dict[type, str] = {
+    Aggregate: "finish aggregates",
+    Compute: "compute",
+    Filter: "filter",
+    Select: "project",
+    SingleRow: "single row",
+    Values: "values",
+}
 
 
 def explanation(
@@ -25,16 +47,43 @@ def explanation(
     """Yield the lines of the plan. `rows` is the size of the result, if the query was run."""
     yield "Columns: " + ", ".join(f"{name} {kind.name}" for name, kind in query.columns)
     yield "Coordinator: " + (", ".join(query.operations) or "filter and project")
+    yield from _tree_lines(query.plan)
     for scan in query.scans:
         yield f"Scan {scan.table.full_name}"
         yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
-        if not scan.table.is_system and scan.compute_rows is None:
+        if scan.is_stored:
             yield f"  Devices selected: {inputs[scan.name].devices}"
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"
     if rows is not None:
         yield from counter_lines(counters)
         yield f"Rows: {rows}"
+
+
+def _tree_lines(plan: QueryPlan) -> Iterator[str]:
+    """Yield a line for each node, with its inputs and subqueries indented below it."""
+    numbers = {scan.name: number for number, scan in enumerate(plan.scans(), 1)}
+    shared: dict[str, int] = {}
+    listed = set()
+    pending = [(plan.root, 1, "")]
+    while pending:
+        node, depth, role = pending.pop()
+        if isinstance(node, TableRead):
+            text = f"scan {numbers[node.scan.name]} of {node.scan.table.full_name}"
+        elif isinstance(node, With | Recursion | SharedRead):
+            verb = "read" if isinstance(node, SharedRead) else "define" if isinstance(node, With) else "repeat"
+            text = f"{verb} CTE {shared.setdefault(node.name, len(shared) + 1)}"
+        else:
+            text = ", ".join(node.operations()) or _PLAIN_NODES[type(node)]
+        yield f"{'  ' * depth}{role}{text}"
+        roots = list(dict.fromkeys(each.root for each in plan.subqueries.of(node) if each.root not in listed))
+        listed.update(roots)
+        pending += [(root, depth + 1, "subquery: ") for root in reversed(roots)]
+        pending += [(source, depth + 1, "") for source in reversed(node.inputs())]
+
+
+def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:
+    return [f"({query.statement.restore(to_sql(each.node))})" for each in conditions if each.node is not None]
 
 
 def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:
@@ -46,13 +95,11 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     tests = [
         shorten(f"{label} IN ({', '.join(map(repr, sorted(strings)))})") for label, strings in scan.choices.items()
     ]
-    tests += [f"({query.statement.restore(to_sql(test.node))})" for test in scan.device_tests]
+    tests += _spelled((test.condition for test in scan.device_tests), query)
     if tests:
         yield "Pushed device filter: " + " AND ".join(tests)
     if scan.filters:
-        yield "Pushed row filter: " + " AND ".join(
-            f"({query.statement.restore(to_sql(test.node))})" for test in scan.filters
-        )
+        yield "Pushed row filter: " + " AND ".join(_spelled(scan.filters, query))
     if scan.fragment is not None and scan.fragment.bounds:
         yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
     if scan.rows_each:

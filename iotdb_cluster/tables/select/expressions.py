@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, reduce
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlglot import exp
 
@@ -16,25 +16,19 @@ from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAM
 from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column, limit_length
 from iotdb_cluster.tables.select.arrays.expansion import RowSet
 from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
-from iotdb_cluster.tables.select.calls import SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.casts import cast, type_named
 from iotdb_cluster.tables.select.constants import literal_of, literal_value
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.plan.nodes import WindowColumn
 from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.scopes import (
-    ColumnScope,
-    OrderTerm,
-    Relation,
-    RelationField,
-    Workspace,
-    only_field,
-    order_by,
-)
+from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, Workspace, only_field
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
     DOUBLE,
@@ -51,6 +45,7 @@ from iotdb_cluster.tables.select.values import (
     SqlValue,
     bind,
     check_comparable,
+    column_value,
     computed_value,
     condition,
     constant,
@@ -58,7 +53,7 @@ from iotdb_cluster.tables.select.values import (
     is_volatile,
     names_in,
 )
-from iotdb_cluster.tables.select.windows import ordering, over_clause
+from iotdb_cluster.tables.select.windows import Over, ordering, over_clause
 
 COMPARISONS: dict[type, str] = {exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">="}
 _ARITHMETIC: dict[type, str] = {exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.Mod: "%"}
@@ -69,16 +64,22 @@ _CLOCK_KEYWORDS = {"current_timestamp", "current_date"}
 _SKIP_NULLS = ("lag", "lead", "first_value", "last_value", "nth_value")
 
 
-@dataclass(frozen=True, slots=True)
-class SqlAggregate:
-    """A call of an aggregate function. Expressions refer to it by `column`."""
+class AddedColumn(NamedTuple):
+    """A column that is computed before the expressions that read it.
 
-    name: str
-    call: SqlCall
-    sql: str
+    If it depends on other rows, `operation` names the function, and those rows have the same `partition` keys.
+    """
+
     column: SqlValue
-    pick: RowPick | None
-    function: TableSqlFunction
+    operation: str = ""
+    partition: Sequence[SqlValue] = ()
+
+
+class BoundSubquery(NamedTuple):
+    """A subquery of an expression: its result columns, and the reference that stands for it in parentheses."""
+
+    columns: Sequence[SqlValue]
+    sql: str
 
 
 @dataclass(slots=True)
@@ -86,7 +87,7 @@ class SelectState:
     """The aggregates, windows and computed columns collected while translating the expressions of one SELECT.
 
     `aggregates` are keyed by their SQL. `row_columns` and `group_windows` are to be added to the input rows, and
-    `group_columns` to the groups, in this order. `window_picks` are added last. `grouping_masks` are the calls of
+    `group_columns` to the groups, in this order. `window_calls` are added last. `grouping_masks` are the calls of
     `grouping`, by their arguments.
     """
 
@@ -94,10 +95,10 @@ class SelectState:
     group_windows: dict[GroupWindow, str] = field(default_factory=dict)
     grouping_masks: dict[tuple[str, ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[str] = field(default_factory=set)
-    row_columns: dict[str, SqlValue] = field(default_factory=dict)
-    group_columns: dict[str, SqlValue] = field(default_factory=dict)
-    window_picks: dict[RowPick, SqlValue] = field(default_factory=dict)
-    subqueries: dict[Hashable, Relation] = field(default_factory=dict)  # so that equal subqueries get equal SQL
+    row_columns: dict[str, AddedColumn] = field(default_factory=dict)
+    group_columns: dict[str, AddedColumn] = field(default_factory=dict)
+    window_calls: dict[str | RowPick, tuple[SqlValue, WindowColumn]] = field(default_factory=dict)
+    subqueries: dict[Hashable, BoundSubquery] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     row_sets: dict[Hashable, RowSet] = field(default_factory=dict)  # the set-returning calls of the select list
     numeric_keys: set[str] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
     has_window: bool = False
@@ -151,12 +152,12 @@ class SqlCompiler:
     def condition(self, node: exp.Expr) -> SqlValue:
         return self.rules.condition(self.value(node), self.clause)
 
-    def as_column(self, value: SqlValue) -> SqlValue:
+    def as_column(self, value: SqlValue, operation: str = "", partition: Sequence[SqlValue] = ()) -> SqlValue:
         """Return a column that holds the value for each input row, or for each group."""
         columns = self.select_state.row_columns if self.rows is None else self.select_state.group_columns
         if value.sql not in columns:
-            columns[value.sql] = self.workspace.new_column(value.type)
-        return columns[value.sql]
+            columns[value.sql] = AddedColumn(self.workspace.new_column(value.type), operation, partition)
+        return columns[value.sql].column
 
     def group_window(self, window: GroupWindow) -> str:
         """Return a column that holds a window function over the input rows of each group."""
@@ -175,21 +176,24 @@ class SqlCompiler:
         value = self.row_operand(node)
         return self.as_column(value) if is_volatile(value.sql) else value
 
-    def relation(self, node: exp.Expr) -> Relation:
+    def relation(self, node: exp.Expr) -> BoundSubquery:
         if self.subquery is None:
             raise unsupported(f"a subquery in {self.clause}")
         key = id(self.scope), _structure(node, self.workspace)
         if key not in self.select_state.subqueries:
-            self.workspace.record_operation("subquery")
-            self.select_state.subqueries[key] = self.subquery(node, self.scope)
+            relation = self.subquery(node, self.scope)
+            columns = [field.value for field in relation.fields]
+            visible = {name for field in visible_fields(self.scope) for name in names_in(field.value.sql)}
+            subquery = self.workspace.subqueries.add(relation.node, [column.sql for column in columns], visible)
+            self.select_state.subqueries[key] = BoundSubquery(columns, subquery.reference)
         return self.select_state.subqueries[key]
 
     def single_column(self, node: exp.Expr) -> tuple[SqlValue, str]:
         """Translate a one-column subquery, and return its column and its SQL."""
         relation = self.relation(node)
-        if len(relation.fields) != 1:
-            raise semantic_error(f"this subquery must return one column, not {len(relation.fields)}", "42601")
-        return relation.fields[0].value, relation.sql
+        if len(relation.columns) != 1:
+            raise semantic_error(f"this subquery must return one column, not {len(relation.columns)}", "42601")
+        return relation.columns[0], relation.sql
 
 
 def _structure(part: Any, workspace: Workspace) -> Hashable:
@@ -442,7 +446,8 @@ def _aggregate_or_window(
     distinct: bool,
 ) -> SqlValue:
     """Translate a call of an aggregate or window function."""
-    name, window, over = function.name, modifiers.get(exp.Window), ""
+    name, window = function.name, modifiers.get(exp.Window)
+    over = None
     for modifier, is_used in (("DISTINCT", distinct), ("OVER", window is not None)):
         if is_used and modifier in function.refuses:
             raise unsupported(f"{name} with {modifier}")
@@ -452,7 +457,6 @@ def _aggregate_or_window(
         inner = replace(compiler, windows=None, clause="a window function")
         over = over_clause(window, compiler.windows, inner.window_key, compiler.rules)
         compiler.select_state.has_window = True
-        compiler.workspace.record_operation("window")
     elif function.kind is SqlFunctionKind.WINDOW:
         raise semantic_error(f"the window function {name} needs OVER", "42809")
     elif compiler.rows is None:
@@ -479,7 +483,7 @@ def _aggregate_or_window(
         distinct,
         where,
         exp.IgnoreNulls in modifiers,
-        over,
+        "" if over is None else over.sql,
         window=compiler.group_window,
     )
     if exp.Order in modifiers:
@@ -491,7 +495,7 @@ def _aggregate_or_window(
         call = replace(call, descending=bool(modifiers[exp.WithinGroup].expression.expressions[0].args.get("desc")))
     if name in READING_FUNCTION_NAMES:
         call = replace(call, device=compiler.workspace.device_of(" ".join(value.sql for value in values)))
-    return _apply_aggregate(compiler, call, function, *compiler.rules.arguments(function, values))
+    return _apply_aggregate(compiler, call, over, function, *compiler.rules.arguments(function, values))
 
 
 def visible_fields(scope: ColumnScope | None) -> list[RelationField]:
@@ -518,13 +522,15 @@ def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
     return any(map(is_volatile, keys))
 
 
-def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFunction, *values: SqlValue) -> SqlValue:
+def _apply_aggregate(
+    compiler: SqlCompiler, call: SqlCall, over: Over | None, function: TableSqlFunction, *values: SqlValue
+) -> SqlValue:
     """Apply an aggregate or window function to values, with the modifiers of `call`."""
     call = replace(call, values=function.check_arguments(values))
     if call.distinct or function.name in ("min", "max", *_ORDERED_SETS):
         check_comparable(*(value.type for value in values))
     if function.compose is not None:
-        return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call))
+        return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call, over))
     if compiler.rows and not call.over and _has_volatile_window(function, call):
         values = tuple(
             value
@@ -536,10 +542,10 @@ def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFun
             call, values=values, filter=call.filter and compiler.rows.as_column(SqlValue(call.filter, BOOLEAN)).sql
         )
     value, pick = function.translate(call), function.pick(call) if function.pick else None
-    if call.over and pick is not None:
-        return compiler.select_state.window_picks.setdefault(pick, compiler.workspace.new_column(value.type))
-    if call.over:
-        return value
+    if over is not None:
+        return _window_column(
+            compiler, value, WindowColumn(pick or value.sql, over.partition, function.name, over.order)
+        )
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
@@ -547,6 +553,16 @@ def _apply_aggregate(compiler: SqlCompiler, call: SqlCall, function: TableSqlFun
         column = compiler.workspace.new_column(value.type)
         aggregates[value.sql] = SqlAggregate(function.name, call, value.sql, column, pick, function)
     return aggregates[value.sql].column
+
+
+def _window_column(compiler: SqlCompiler, value: SqlValue, call: WindowColumn) -> SqlValue:
+    """Return the column that holds the result of a call with OVER."""
+    workspace, calls = compiler.workspace, compiler.select_state.window_calls
+    if call.sql not in calls:
+        column = workspace.new_column(value.type)
+        workspace.device_keys[column.sql] = workspace.device_of(value.sql)
+        calls[call.sql] = column, call
+    return calls[call.sql][0]
 
 
 def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
@@ -558,9 +574,9 @@ def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: 
     values = _with_time(inner, function, [inner.row_operand(argument) for argument in arguments])
     values = function.check_arguments(compiler.rules.arguments(function, values))
     compiler.select_state.has_window = True
-    workspace.record_operation("counter_diff")
     device = workspace.device_of(" ".join(value.sql for value in values))
-    column = compiler.as_column(function.translate(SqlCall(values, workspace.calendar, device=device)))
+    step = function.translate(SqlCall(values, workspace.calendar, device=device))
+    column = compiler.as_column(step, "counter_diff", [column_value(key, STRING) for key in device])
     workspace.device_keys[column.sql] = device
     return column
 
@@ -575,9 +591,8 @@ def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence
         raise semantic_error("the second argument of diff must be true or false")
     nulls = " IGNORE NULLS" if not skip_nulls or skip_nulls[0].constant else ""
     compiler.select_state.has_window = True
-    compiler.workspace.record_operation("diff")
     previous = f"lag({value.sql}{nulls}) OVER ({order_by(compiler.order)})"
-    return compiler.as_column(computed_value(f"{value.sql} - {previous}", DOUBLE))
+    return compiler.as_column(computed_value(f"{value.sql} - {previous}", DOUBLE), "diff")
 
 
 def _operand_values(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:

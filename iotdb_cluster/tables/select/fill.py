@@ -15,8 +15,9 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
 from iotdb_cluster.tables.select.constants import integer_literal, position
 from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.ordering import OrderTerm, ascending, order_by
 from iotdb_cluster.tables.select.parser import Fill
-from iotdb_cluster.tables.select.scopes import OrderTerm, Workspace, ascending, order_by
+from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import (
     AS_DURATION,
@@ -45,7 +46,6 @@ def translate_fill(
 ) -> tuple[list[str], list[OrderTerm]]:
     """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
     workspace, method = compiler.workspace, node.this
-    workspace.record_operation(f"fill {method.lower()}")
     if method == "CONSTANT":
         if node.args.get("time") or node.args.get("groups"):
             raise syntax_error("FILL METHOD CONSTANT takes neither TIME_COLUMN nor FILL_GROUP")

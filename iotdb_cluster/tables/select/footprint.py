@@ -18,11 +18,11 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.tables.arrays import string_lengths
 from iotdb_cluster.tables.fragments import Fragment
-from iotdb_cluster.tables.select.arrays.expansion import EXPANSION
 from iotdb_cluster.tables.select.engine import VECTOR_ROWS, EngineInput, QueryProfile
 from iotdb_cluster.tables.select.inputs import OpenInput
+from iotdb_cluster.tables.select.plan.nodes import EXPANSION
+from iotdb_cluster.tables.select.planner import Translation
 from iotdb_cluster.tables.select.string_sizes import StringSizes
-from iotdb_cluster.tables.select.translator import Translation
 from iotdb_cluster.tables.select.values import names_in
 
 BATCH_BYTES = 4 * MIB  # target size of a result batch; a fetch returns fewer rows rather than more bytes

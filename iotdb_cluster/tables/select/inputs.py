@@ -33,7 +33,7 @@ from iotdb_cluster.tables.scans import (
 )
 from iotdb_cluster.tables.select.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
-from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.temporal.bins import Bins
 from iotdb_cluster.tables.select.temporal.units import DAY_US
 from iotdb_cluster.tables.select.types import BOOLEAN, STRING
@@ -264,7 +264,7 @@ def _filter_devices(devices: DeviceList, plan: ScanPlan, connection: EngineConne
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
     if not plan.device_tests or not len(devices):
         return devices
-    sql = f"SELECT device FROM devices WHERE {' AND '.join(test.sql for test in plan.device_tests)}"
+    sql = f"SELECT device FROM devices WHERE {' AND '.join(test.condition.sql for test in plan.device_tests)}"
     key = sql, *plan.choices.values(), *map(id, arrays)
     if (cached := _selections.get(key)) is None:
         cached = arrays, np.sort(to_int64(connection.table(sql, {"devices": device_input(devices, labels)})[0]))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 
@@ -30,6 +30,11 @@ class RowPick(NamedTuple):
 
     ranking: Ranking
     value: str
+
+    def rewritten(self, rewrite: Callable[[str], str]) -> RowPick:
+        """Return the same pick with a function applied to each of its expressions."""
+        side, keys, test, over = self.ranking
+        return RowPick(Ranking(side, tuple(map(rewrite, keys)), rewrite(test), rewrite(over)), rewrite(self.value))
 
 
 def select_with_picks(leading: Sequence[str], columns: Mapping[str, str | RowPick], clauses: str) -> str:

@@ -52,7 +52,7 @@ def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Seq
 
 def _in_subquery(compiler: SqlCompiler, row: Sequence[SqlValue], node: exp.In) -> SqlValue:
     relation = compiler.relation(node.args.get("query") or node.expressions[0])
-    test = _compare(compiler.rules, "=", row, [field.value for field in relation.fields]).sql
+    test = _compare(compiler.rules, "=", row, relation.columns).sql
     parent = node.parent
     while isinstance(parent, exp.And | exp.Or | exp.Paren):
         parent = parent.parent

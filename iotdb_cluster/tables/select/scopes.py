@@ -1,4 +1,4 @@
-"""Relations, the resolution of column names in them, and the state of one translation."""
+"""Relations, the resolution of column names in them, and the state of binding one statement."""
 
 from __future__ import annotations
 
@@ -10,20 +10,23 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
-from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.ordering import OrderTerm
 from iotdb_cluster.tables.select.parser import allow_only
-from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.plan.nodes import PlanNode
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.subqueries import Subqueries
 from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.temporal.bins import Bins
 from iotdb_cluster.tables.select.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type
-from iotdb_cluster.tables.select.values import SqlValue, column_value, comparison_key, names_in
+from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, column_value, names_in
 
 SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 
@@ -47,56 +50,17 @@ class RelationField:
         return self.qualifier[-len(qualifier) :] == qualifier if qualifier else not self.hidden
 
 
-class OrderTerm(NamedTuple):
-    """A sort key."""
-
-    sql: str
-    type: Type
-    descending: bool = False
-    nulls_first: bool = False
-
-
-def ascending(value: SqlValue) -> OrderTerm:
-    return OrderTerm(value.sql, value.type)
-
-
-def order_by(keys: Sequence[OrderTerm]) -> str:
-    typed = [key for key in keys if key.type is not None]  # DuckDB refuses a bare NULL
-    terms = [
-        comparison_key(key.sql, key.type) + " DESC" * key.descending + " NULLS FIRST" * key.nulls_first for key in typed
-    ]
-    return " ORDER BY " + ", ".join(terms) if terms else ""
-
-
-class ColumnOrigin(NamedTuple):
-    """The scan and table column from which a generated column comes."""
-
-    scan: ScanPlan
-    column: TableColumn
-
-    @property
-    def is_label(self) -> bool:
-        return self.column.category in (Category.TAG, Category.ATTRIBUTE)
-
-    @property
-    def is_time(self) -> bool:
-        return self.column.category is Category.TIME
-
-
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """A translated table, join or subquery. `sql` can follow FROM, and `order` is the row order for diff and FILL.
+    """A bound table, join or subquery: its plan, and the names of its columns.
 
-    `origins` has the columns on which a condition may be pushed into a scan. `scan` is set for a plain table.
-    A subquery that only computes columns of one has that table as `inlined`, with its expressions as the fields.
+    `order` is the row order for diff and FILL. A subquery that only filters a table and computes columns has those rows
+    as `inlined`, with its expressions as the fields.
     """
 
-    sql: str
+    node: PlanNode
     fields: Sequence[RelationField]
     order: Sequence[OrderTerm] = ()
-    origins: dict[str, ColumnOrigin] = field(default_factory=dict)
-    scan: ScanPlan | None = None
-    direct: DirectRead | WindowRead | None = None
     inlined: Relation | None = None
 
 
@@ -164,23 +128,15 @@ class GroupedSelect(NamedTuple):
 
 @dataclass(slots=True)
 class Workspace:
-    """The mutable state shared by all parts of one query's translation.
-
-    `definitions` are the output columns of subqueries, which need not be computed if nothing uses them. `operations`
-    are what DuckDB does, for EXPLAIN.
-    """
+    """The mutable state shared by all parts of one statement's binding. Without `pushdown`, nothing is optimized."""
 
     dialect: SqlDialect
     statement: QueryText
     calendar: Calendar
     now: int
     pushdown: bool = True
-    push_states: bool = True
-    unreduced: frozenset[str] = frozenset()  # names of the scans whose fragments must not aggregate
     uses_now: bool = False
     scans: list[ScanPlan] = field(default_factory=list)
-    definitions: dict[str, str] = field(default_factory=dict)
-    operations: dict[str, None] = field(default_factory=dict)
     grouped_selects: list[GroupedSelect] = field(default_factory=list)
     time_keys: TimeKeys = field(default_factory=TimeKeys)
     device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
@@ -192,9 +148,11 @@ class Workspace:
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
     rules: TypeRules = field(init=False)
-    _columns: int = 0
+    names: ColumnNames = field(default_factory=ColumnNames)
+    subqueries: Subqueries = field(init=False)
 
     def __post_init__(self) -> None:
+        self.subqueries = Subqueries(self.names)
         self.rules = self.dialect.rules(self.calendar)
         self.rules.system.catalog = self.catalog
         self.time_keys.needs_exact_ranges = "_gapfill" in self.statement.shape.lower()
@@ -217,14 +175,10 @@ class Workspace:
             raise semantic_error(f"cross-database references are not supported: connect to '{shorten(name)}'")
 
     def new_column(self, kind: Type) -> SqlValue:
-        self._columns += 1
-        return column_value(f"c{self._columns}", kind)
+        return column_value(self.names.new(), kind)
 
     def add_scan(self, table: Table, columns: dict[str, TableColumn]) -> ScanPlan:
         if len(self.scans) >= SCANS_MAX:
             raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
-        self.scans.append(ScanPlan(f"input{len(self.scans)}", table, columns))
+        self.scans.append(ScanPlan(len(self.scans), table, columns))
         return self.scans[-1]
-
-    def record_operation(self, operation: str) -> None:
-        self.operations[operation] = None

@@ -9,10 +9,17 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.arrays.expansion import EXPANSION
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.plan.nodes import (
+    PlanNode,
+    Recursion,
+    SetOperation,
+    SharedRead,
+    SingleRow,
+    With,
+)
 from iotdb_cluster.tables.select.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.types import (
     MICRO_TIMESTAMP,
@@ -27,15 +34,14 @@ from iotdb_cluster.tables.select.values import SqlValue, comparison_key
 
 
 class SharedCte(NamedTuple):
-    """A query that the generated SQL defines under `name`."""
+    """A query that the plan provides under `name`."""
 
     name: str
     relation: Relation
     is_materialized: bool = True
 
-    @property
-    def definition(self) -> str:
-        return f"{self.name} AS {'MATERIALIZED ' * self.is_materialized}{self.relation.sql}"
+    def provide_to(self, reader: PlanNode) -> With:
+        return With(self.relation.node, reader, self.name, self.is_materialized)
 
     def read(self, workspace: Workspace) -> Relation:
         """Return one reference to the query, with column names of its own."""
@@ -48,13 +54,11 @@ class SharedCte(NamedTuple):
         for name, column in list(columns.items()):
             workspace.device_keys[column.sql] = tuple(rename(key).sql for key in workspace.device_of(name))
         order = [key._replace(sql=rename(key.sql).sql) for key in self.relation.order]
-        workspace.definitions.update({column.sql: name for name, column in columns.items()})
-        outputs = ", ".join(f"{name} AS {column.sql}" for name, column in columns.items())
-        return Relation(f"(SELECT {outputs} FROM {self.name})", fields, order)
+        return Relation(SharedRead(self.name, {column.sql: name for name, column in columns.items()}), fields, order)
 
 
 def share(workspace: Workspace, relation: Relation) -> SharedCte:
-    return SharedCte(f"{workspace.new_column(None).sql}_rows", relation)
+    return SharedCte(f"{workspace.names.new()}_rows", relation)
 
 
 def table_references(node: exp.Expr) -> list[str]:
@@ -84,7 +88,6 @@ def recursive_union(
 ) -> Relation:
     """Return the rows of `start` and of all steps. Each step reads the rows of the previous one."""
     rules = workspace.rules
-    workspace.record_operation(EXPANSION)  # the inputs do not bound the number of rows
     fields = [
         RelationField(field.label, workspace.new_column(_general_type(field.value.type)), field.qualifier)
         for field in start.fields
@@ -92,19 +95,17 @@ def recursive_union(
     columns = [field.value for field in fields]
     if distinct and any(comparison_key(column.sql, column.type) != column.sql for column in columns):
         raise unsupported("a numeric column in a recursive UNION without ALL")
-    previous = share(workspace, Relation("", fields))
+    previous = share(workspace, Relation(SingleRow(), fields))
     step = translate_step(previous)
     if len(step.fields) != len(fields):
         raise semantic_error(f"the queries of UNION have {len(fields)} and {len(step.fields)} columns", "42601")
-    first, following = [], []
+    sides = {}
     for number, (column, initial, repeated) in enumerate(zip(columns, start.fields, step.fields, strict=True), 1):
         _, value = rules.unify((column, repeated.value.literal or repeated.value), "UNION")
         if value.type != column.type:
             raise semantic_error(
                 f"column {number} of the recursive query changes its type: cast it in the first part of UNION", "42804"
             )
-        first.append(f"{rules.cast(initial.value, column.type).sql} AS {column.sql}")
-        following.append(value.sql)
-    union = "UNION" if distinct else "UNION ALL"
-    body = f"SELECT {', '.join(first)} FROM {start.sql} {union} SELECT {', '.join(following)} FROM {step.sql}"
-    return Relation(f"(WITH RECURSIVE {previous.name} AS ({body}) SELECT * FROM {previous.name})", fields)
+        sides[column.sql] = rules.cast(initial.value, column.type), value
+    union = SetOperation(start.node, step.node, "UNION" if distinct else "UNION ALL", sides)
+    return Relation(Recursion(union, previous.name), fields)

@@ -40,7 +40,7 @@ SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 COORDINATOR_MARK = "c0"
 
 _WORD_CHARACTER = re.compile(r"\w")
-_VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+)\(")
+_VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+|volatile_subquery)\(")
 _NAME = re.compile(r"\bc[0-9]+\b")
 
 
@@ -107,6 +107,26 @@ NULL = SqlValue("(NULL)", None, is_repeatable=True)
 
 def column_value(name: str, kind: Type) -> SqlValue:
     return SqlValue(name, kind, is_column=True, is_repeatable=True)
+
+
+class ColumnNames:
+    """Allocates the column names of one statement."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._results = 0
+
+    def new(self) -> str:
+        self.count += 1
+        return f"c{self.count}"
+
+    def new_result(self) -> str:
+        """Return a name for a column of the statement's result.
+
+        These are counted apart, so that the select list does not shift the names in fragments, which go to other nodes.
+        """
+        self._results += 1
+        return f"c00{self._results}"
 
 
 def bind(body: str, **operands: str) -> str:

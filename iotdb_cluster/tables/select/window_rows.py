@@ -9,7 +9,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.tables.arrays import integer_array, to_int64
 from iotdb_cluster.tables.select.inputs import OpenInput, Read
-from iotdb_cluster.tables.select.plans import WindowRead
+from iotdb_cluster.tables.select.plan.scans import WindowRead
 
 MAGNITUDE_MAX = 1 << 61  # with larger times or widths a window's start may overflow, which DuckDB reports
 

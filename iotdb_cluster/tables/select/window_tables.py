@@ -12,8 +12,20 @@ from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.ordering import ascending, order_by
 from iotdb_cluster.tables.select.parser import WindowTable, named_arguments
-from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, ascending, only_field, order_by
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import (
+    TABLE_FUNCTION,
+    Compute,
+    Filter,
+    Join,
+    Numbers,
+    PlanNode,
+    Window,
+    WindowColumn,
+)
+from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, only_field
 from iotdb_cluster.tables.select.temporal.arguments import time_argument
 from iotdb_cluster.tables.select.temporal.binning import window_label
 from iotdb_cluster.tables.select.temporal.bins import Bins
@@ -53,8 +65,6 @@ def window_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.
         raise semantic_error(f"{name.upper()} needs the argument {missing[0].upper()}")
     call = _WindowCall(name.upper(), arguments, table(arguments["data"].this), compiler)
     translations = {"session": call.session, "variation": call.variation, "capacity": call.capacity}
-    if name != "tumble":
-        compiler.workspace.record_operation("window table function")
     return translations.get(name, call.by_time)()
 
 
@@ -64,7 +74,8 @@ class _WindowCall:
     def __init__(self, name: str, arguments: Mapping[str, exp.Expr], source: Relation, outer: SqlCompiler) -> None:
         self._name, self._arguments, self._source, self._workspace = name, arguments, source, outer.workspace
         self._compiler = compiler = replace(outer, scope=ColumnScope(source.fields), clause=name, subquery=None)
-        self._partition = tuple(compiler.value(key).sql for key in arguments["data"].args["partition_by"])
+        self._partition_keys = [compiler.value(key) for key in arguments["data"].args["partition_by"]]
+        self._partition = tuple(key.sql for key in self._partition_keys)
         self._keys = [ordering(key, compiler.value(key.this)) for key in arguments["data"].expressions]
 
     def by_time(self) -> Relation:
@@ -81,61 +92,68 @@ class _WindowCall:
         start = window_label(workspace, time, bins)
         if self._name == "TUMBLE":
             fields = self._fields(window_start=start, window_end=combine(start, "+", size, TIMESTAMP))
-            return replace(source, fields=fields, inlined=None, direct=None)
+            return replace(source, fields=fields, inlined=None)
         number = workspace.new_column(INT64).sql
         first = f"{start.sql} - {number} * {step}" if self._name == "HOP" else start.sql
         last = f"{first} + {size}" if self._name == "HOP" else f"{first} + ({number} + 1) * {step}"
-        body = f"FROM {source.sql} CROSS JOIN range({count}) AS numbers({number}) WHERE {last} > {time.sql}"
-        return replace(self._result(body, TIMESTAMP, window_start=first, window_end=last), origins=source.origins)
+        rows = Filter(Join(source.node, Numbers(number, count)), [Condition(f"({last} > {time.sql})")])
+        columns = {label: workspace.new_column(TIMESTAMP) for label in ("window_start", "window_end")}
+        bounds = {column.sql: sql for column, sql in zip(columns.values(), (first, last), strict=True)}
+        return Relation(Compute(rows, bounds), self._fields(**columns), source.order)
 
     def session(self) -> Relation:
         time = self._time()
         elapsed = f"abs({time.sql} - {self._over(f'lag({time.sql} IGNORE NULLS)', time)})"
-        body, index = self._count_breaks(f"{elapsed} > {self._length('gap', least=0)}", time)
+        rows, index = self._count_breaks(f"{elapsed} > {self._length('gap', least=0)}", time)
         start, end = (GroupWindow(f"{side}({time.sql})").sql((*self._partition, index)) for side in ("min", "max"))
-        return self._result(body, TIMESTAMP, window_start=start, window_end=end)
+        return self._result(rows, TIMESTAMP, window_start=start, window_end=end)
 
     def variation(self) -> Relation:
         value, delta = self._column("col"), self._constant("delta").constant
         if not isinstance(delta, int | float | Decimal) or not float(delta) >= 0:
             raise semantic_error("the DELTA of VARIATION must be a number that is not negative")
         if not delta:
-            body, index = self._count_breaks(f"{value.sql} <> {self._over(f'lag({value.sql} IGNORE NULLS)')}")
-            return self._result(body, INT64, window_index=index)
+            rows, index = self._count_breaks(f"{value.sql} <> {self._over(f'lag({value.sql} IGNORE NULLS)')}")
+            return self._result(rows, INT64, window_index=index)
         if value.type not in (*AS_NUMBER, TIMESTAMP):
             raise semantic_error(f"VARIATION of a {type_name(value.type)} column needs DELTA => 0")
-        row, index = (self._workspace.new_column(INT64).sql for _ in range(2))
-        order = ", ".join((*self._partition, row))
-        # OFFSET keeps the conditions of enclosing queries from removing rows early.
-        rows = f"SELECT *, {self._over('row_number()')} AS {row} FROM {self._source.sql} ORDER BY {order} OFFSET 0"
+        row = self._workspace.names.new()
+        column = self._workspace.new_column(INT64)
+        numbered = self._window(self._source.node, {row: self._over("row_number()")})
         number = f"coalesce(CAST({value.sql} AS DOUBLE), CAST('nan' AS DOUBLE))"
-        call = f"variation_index({index[1:]}, {row}, {number}, {constant(float(delta), DOUBLE).sql})"
-        return self._result(f"FROM (SELECT *, {call} AS {index} FROM ({rows}) OFFSET 0)", INT64, window_index=index)
+        call = f"variation_index({column.sql[1:]}, {row}, {number}, {constant(float(delta), DOUBLE).sql})"
+        node = self._window(numbered, {column.sql: call})
+        node.sorted_by = (*self._partition, row)
+        return Relation(node, self._fields(window_index=column), self._source.order)
 
     def capacity(self) -> Relation:
         size = self._constant("size")
         if size.type not in (*INTEGERS, INT16) or size.constant <= 0:
             raise semantic_error("the SIZE of CAPACITY must be a positive number of rows")
         index = f"({self._over('row_number()')} - 1) // {size.sql}"
-        return self._result(f"FROM {self._source.sql}", INT64, window_index=index)
+        return self._result(self._source.node, INT64, window_index=index)
 
     def _over(self, call: str, time: SqlValue | None = None) -> str:
         """Return a window function over a partition. The input's own order breaks ties."""
         keys = self._keys or [ascending(time or self._compiler.scope.time(self._name))]
         return GroupWindow(call, order_by([*keys, *self._source.order])).sql(self._partition)
 
-    def _count_breaks(self, is_break: str, time: SqlValue | None = None) -> tuple[str, str]:
+    def _count_breaks(self, is_break: str, time: SqlValue | None = None) -> tuple[PlanNode, str]:
         """Return the rows with a column that counts how often a condition has been true, and that column."""
-        row, flag, index = (self._workspace.new_column(None).sql for _ in range(3))
-        rows = f"SELECT *, {self._over('row_number()', time)} AS {row}, {is_break} AS {flag} FROM {self._source.sql}"
+        row, flag, index = (self._workspace.names.new() for _ in range(3))
+        rows = self._window(self._source.node, {row: self._over("row_number()", time), flag: is_break})
         count = GroupWindow(f"count(CASE WHEN {flag} THEN 1 END)", f" ORDER BY {row} ROWS UNBOUNDED PRECEDING")
-        return f"FROM (SELECT *, {count.sql(self._partition)} AS {index} FROM ({rows}))", index
+        return self._window(rows, {index: count.sql(self._partition)}), index
 
-    def _result(self, body: str, kind: Type, **added: str) -> Relation:
+    def _window(self, source: PlanNode, columns: Mapping[str, str]) -> Window:
+        """Return a node that adds expressions over the rows of each partition."""
+        added = {name: WindowColumn(sql, self._partition_keys) for name, sql in columns.items()}
+        return Window(source, added, TABLE_FUNCTION)
+
+    def _result(self, source: PlanNode, kind: Type, **added: str) -> Relation:
         columns = {label: self._workspace.new_column(kind) for label in added}
-        items = ", ".join(f"{sql} AS {columns[label].sql}" for label, sql in added.items())
-        origins = {name: origin for name, origin in self._source.origins.items() if name in self._partition}
-        return Relation(f"(SELECT *, {items} {body})", self._fields(**columns), self._source.order, origins)
+        node = self._window(source, {columns[label].sql: sql for label, sql in added.items()})
+        return Relation(node, self._fields(**columns), self._source.order)
 
     def _fields(self, **added: SqlValue) -> list[RelationField]:
         return [*(RelationField(label, value) for label, value in added.items()), *self._source.fields]

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.parser import allow_only
 from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.scopes import OrderTerm, order_by
 from iotdb_cluster.tables.select.temporal.arithmetic import POINTS, add_interval, negate_interval
 from iotdb_cluster.tables.select.temporal.conversions import duration_from, micros_of
 from iotdb_cluster.tables.select.temporal.zones import fixed_offset
@@ -37,6 +37,14 @@ _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
 _EXCLUSIONS = {"": ""} | {rows: f" EXCLUDE {rows}" for rows in ("CURRENT ROW", "GROUP", "TIES", "NO OTHERS")}
 _SIDES = ("PRECEDING", "FOLLOWING")
+
+
+class Over(NamedTuple):
+    """An OVER clause, with its partition and sort keys."""
+
+    sql: str
+    partition: Sequence[SqlValue]
+    order: Sequence[OrderTerm]
 
 
 def ordering(key: exp.Ordered, value: SqlValue) -> OrderTerm:
@@ -69,19 +77,20 @@ def _parts(window: exp.Expr, named: Mapping[str, dict[str, Any]]) -> dict[str, A
 
 def over_clause(
     window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], SqlValue], rules: TypeRules
-) -> str:
+) -> Over:
     parts = _parts(window, named)
-    partition = ", ".join(comparison_key(key.sql, key.type) for key in map(value, parts.get("partition_by", ())))
+    partition = [value(key) for key in parts.get("partition_by", ())]
+    compared = ", ".join(comparison_key(key.sql, key.type) for key in partition)
     keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
-    sql = f"PARTITION BY {partition}" if partition else ""
+    sql = f"PARTITION BY {compared}" if partition else ""
     if "spec" not in parts:
-        return f" OVER ({sql}{order_by(keys)})"
+        return Over(f" OVER ({sql}{order_by(keys)})", partition, keys)
     if rules.calendar.is_postgres and parts["spec"].text("kind").upper() == "RANGE":  # offsets are in microseconds
         keys = [
             key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
             for key in keys
         ]
-    return f" OVER ({sql}{order_by(keys)}{_frame(parts['spec'], keys, value, rules)})"
+    return Over(f" OVER ({sql}{order_by(keys)}{_frame(parts['spec'], keys, value, rules)})", partition, keys)
 
 
 def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> str:

@@ -10,10 +10,12 @@ import pytest
 from iotdb_cluster.tables.select.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.literals import split_statement
+from iotdb_cluster.tables.select.optimize.calendar_windows import unroll_calendar_windows
+from iotdb_cluster.tables.select.optimize.columns import drop_unused_columns
+from iotdb_cluster.tables.select.planner import translate
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import BLOB, DOUBLE, SQL_TYPES
 from tests.support.memory_tables import MemoryTables
 
@@ -25,6 +27,7 @@ CONSTANT_ARGUMENTS = {
     "zone": "'Asia/Tokyo'", "template": "'YYYY %s'", "fraction": "0.3", "method": "'linear'", "k": "2", "capacity": "9",
     "glue": "','", "group": "0",
 }  # fmt: skip
+RULES = [drop_unused_columns, unroll_calendar_windows]  # the others move expressions out of the SQL
 TIME, TEST = "CAST({} AS TIMESTAMP)", "CAST({} AS BOOLEAN)"
 # fmt: off
 OPERATORS = [
@@ -82,11 +85,8 @@ def sizes():
     """Yield a function that returns the length of a query's generated SQL and the size of its optimized plan."""
     db = MemoryTables().create("t", "k STRING TAG, x DOUBLE, f FLOAT")
 
-    def measure(text):
-        query = translate(
-            Workspace(TABLE_DIALECT, split_statement(text), CALENDAR, 0, push_states=False, push_fragments=False),
-            db.table,
-        )
+    def measure(text, pushdown=True):
+        query = translate(Workspace(TABLE_DIALECT, split_statement(text), CALENDAR, 0, pushdown), db.table, RULES)
         for scan in query.scans:
             columns = "".join(f", {name} {SQL_TYPES[column.type]}" for name, column in scan.columns.items())
             connection.execute(f"CREATE OR REPLACE TABLE {scan.name} (unused INTEGER{columns})")
@@ -107,9 +107,11 @@ def test_generated_sql_grows_linearly_with_expression_nesting(sizes, template):
     assert deep[1] < 3 * shallow[1]
 
 
+@pytest.mark.parametrize("pushdown", [True, False])
 @pytest.mark.parametrize("template", RELATIONS)
-def test_generated_sql_grows_linearly_with_subquery_nesting(sizes, template):
-    shallow, deep = (sizes(f"SELECT x FROM {nested(template, 't', depth)} WHERE x > 1") for depth in (4, 8))
+def test_generated_sql_grows_linearly_with_subquery_nesting(sizes, template, pushdown):
+    depths = (8, 16) if pushdown else (4, 8)  # the first few subqueries are inlined, until their expressions are long
+    shallow, deep = (sizes(f"SELECT x FROM {nested(template, 't', depth)} WHERE x > 1", pushdown) for depth in depths)
     assert deep[0] < 3 * shallow[0]
     assert deep[1] < 3 * shallow[1]
 

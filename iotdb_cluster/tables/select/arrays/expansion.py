@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.tables.select.arrays.elements import element_type
+from iotdb_cluster.tables.select.plan.nodes import Expand, PlanNode
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.types import INT64, Type
 from iotdb_cluster.tables.select.values import SqlValue, failure
 
 SET_ROWS_MAX = 10_000_000  # rows of one call
-EXPANSION = "expand sets"  # the operation's name in EXPLAIN
 
 # DuckDB builds the lists of 2,048 rows at once. Counting in these strides keeps each list within 256 numbers.
 _STRIDES = (65_536, 256, 1)
@@ -31,18 +31,17 @@ class RowSet(NamedTuple):
 
 
 def expand_rows(
-    workspace: Workspace, body: str, sets: Sequence[RowSet], resolve: Callable[[str], str] = str
-) -> tuple[str, str]:
-    """Return a FROM clause that adds the sets' columns to the rows of `body`, and the column of each row's position.
+    workspace: Workspace, source: PlanNode, sets: Sequence[RowSet], resolve: Callable[[str], str] = str
+) -> tuple[Expand, str]:
+    """Return a node that adds the sets' columns to the rows of `source`, and the column of each row's position.
 
     Several sets advance together, and the shorter ones end in nulls. `resolve` rewrites the SQL of their operands.
     """
-    workspace.record_operation(EXPANSION)
+    node = Expand(source, {})
 
     def add_column(sql: str, kind: Type = INT64) -> SqlValue:
-        nonlocal body
         column = workspace.new_column(kind)
-        body = f"FROM (SELECT *, {sql} AS {column.sql} {body})"
+        node.columns[column.sql] = sql
         return column
 
     operands = [
@@ -57,11 +56,9 @@ def expand_rows(
     for stride in _STRIDES:
         position = add_column(f"unnest(range({position}, {end}, {stride}))").sql
         end = f"least({total}, {position} + {stride})"
-    columns = [
-        f"CASE WHEN {position} < {count} THEN {each.element(position, *values)} END AS {each.column.sql}"
-        for each, values, count in zip(sets, operands, counts, strict=True)
-    ]
-    return f"FROM (SELECT *, {', '.join(columns)} {body})", position
+    for each, values, count in zip(sets, operands, counts, strict=True):
+        node.columns[each.column.sql] = f"CASE WHEN {position} < {count} THEN {each.element(position, *values)} END"
+    return node, position
 
 
 def array_rows(workspace: Workspace, array: SqlValue) -> RowSet:

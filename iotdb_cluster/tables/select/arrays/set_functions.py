@@ -12,10 +12,12 @@ from iotdb_cluster.tables.select.arrays.expansion import RowSet, array_rows, exp
 from iotdb_cluster.tables.select.arrays.functions import array_length, string_to_array
 from iotdb_cluster.tables.select.arrays.series import generate_series
 from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.ordering import ascending
 from iotdb_cluster.tables.select.parser import allow_only
-from iotdb_cluster.tables.select.scopes import Relation, RelationField, Workspace, ascending
+from iotdb_cluster.tables.select.plan.nodes import Select, SingleRow
+from iotdb_cluster.tables.select.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.types import INT32, INT64
-from iotdb_cluster.tables.select.values import SqlValue, constant
+from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,17 +72,18 @@ def function_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
         sets = [function.rows(compiler, name, [array]) for array in call.expressions]
     else:
         sets = [function.rows(compiler, name, call.expressions)]
-    body, position = expand_rows(workspace, "FROM (SELECT 1)", sets)
+    expanded, position = expand_rows(workspace, SingleRow(), sets)
     label = node.alias if node.alias and len(sets) == 1 else name
     if isinstance(function, SetFunction):
         label = function.column_name or label
     is_whole_row = len(sets) == 1 and not node.args.get("ordinality")
     fields = [RelationField(label, rows.column, (name,), is_whole_row=is_whole_row) for rows in sets]
     ordinality = workspace.new_column(INT64)
-    sql = f"(SELECT {', '.join(rows.column.sql for rows in sets)}, {position} + 1 AS {ordinality.sql} {body})"
+    outputs = {rows.column.sql: rows.column for rows in sets}
+    outputs[ordinality.sql] = computed_value(f"{position} + 1", INT64)
     if node.args.get("ordinality"):
         fields.append(RelationField("ordinality", ordinality, (name,)))
-    return Relation(sql, fields, [ascending(ordinality)])
+    return Relation(Select(expanded, outputs), fields, [ascending(ordinality)])
 
 
 SET_FUNCTIONS = {

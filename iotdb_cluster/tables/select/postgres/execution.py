@@ -16,9 +16,9 @@ from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.scans import TableReader
 from iotdb_cluster.tables.select.execution import PLAN_TITLE, Execution, TableQueryOptions
+from iotdb_cluster.tables.select.planner import translate
 from iotdb_cluster.tables.select.postgres.names import decode_names
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_oid
-from iotdb_cluster.tables.select.translator import translate
 from iotdb_cluster.tables.select.types import (
     CHAR,
     INSTANTS,

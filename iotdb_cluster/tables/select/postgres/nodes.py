@@ -245,7 +245,8 @@ def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
     guarded = tests[:1]
     for index, test in enumerate(tests[1:], 1):
         guard = combine(tests[:index]).sql
-        if len(guard) > GUARD_CHARS_MAX or "random()" in guard:
+        written = compiler.workspace.subqueries.with_expressions(guard)
+        if len(written) > GUARD_CHARS_MAX or "random()" in written:
             break
         guarded.append(computed_value(f"if({guard} = {decisive}, {decisive}, {test.sql})", BOOLEAN))
     return combine([*guarded, *tests[len(guarded) :]])

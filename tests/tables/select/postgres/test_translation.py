@@ -7,11 +7,11 @@ from datetime import UTC
 import pytest
 
 from iotdb_cluster.common.postgres_queries import BoundParameter
+from iotdb_cluster.tables.select.planner import translate
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.tables.select.postgres.lexer import split_query
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.translator import translate
 from tests.support.memory_tables import MemoryTables
 
 

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.pg_catalog.rows import KEYWORD_RELATION, column_batche
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.parser import allow_only
+from iotdb_cluster.tables.select.plan.nodes import TableRead
 from iotdb_cluster.tables.select.postgres.type_names import type_of_oid
 from iotdb_cluster.tables.select.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.types import INTERVAL, OID, SQL_TYPES, STRING, ArrayType, client_type
@@ -65,7 +66,7 @@ def _scan(workspace: Workspace, relation: CatalogRelation) -> Relation:
     table = Table(relation.schema, relation.name, tuple(columns.values()))
     scan = workspace.add_scan(table, columns)
     scan.compute_rows = partial(_read, workspace.rules.system.read_catalog(), relation, table)
-    return Relation(scan.name, fields)
+    return Relation(TableRead(scan), fields)
 
 
 def _read(catalog: SessionCatalog, relation: CatalogRelation, table: Table, names: Sequence[str]) -> pa.Table:

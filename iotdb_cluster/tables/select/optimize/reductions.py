@@ -1,20 +1,18 @@
-"""Splits aggregates of arbitrary expressions into a partial step for the data groups and a final merge."""
+"""The rule that splits aggregates of any expressions into a partial step for the data groups and a final merge."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
-from iotdb_cluster.tables.select.calls import SqlCall
-from iotdb_cluster.tables.select.expressions import SqlAggregate
+from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.functions import extreme_of
 from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.optimize.states import ignores_repeats
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
-from iotdb_cluster.tables.select.plans import Reduction, RowPredicate
-from iotdb_cluster.tables.select.pushdown import FRAGMENT_CHARS_MAX, is_local, is_per_device
-from iotdb_cluster.tables.select.scopes import Relation, Workspace
-from iotdb_cluster.tables.select.state_pushdown import ignores_repeats
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, TableRead
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, Reduction
+from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
 from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
@@ -27,52 +25,42 @@ from iotdb_cluster.tables.select.types import (
     Type,
     client_type,
 )
-from iotdb_cluster.tables.select.values import SqlValue, column_value, names_in, substitute
+from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, column_value, names_in, substitute
 
 PARTIAL_COLUMNS_MAX = 256
 _MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_pop", "corr")
 
 
-class AggregateMerge(NamedTuple):
-    """The coordinator's merge of partial aggregates: the SQL of each key and aggregate, and their FROM clause.
-
-    The aggregates also read the `windows` over the rows of each group.
-    """
-
-    keys: list[str]
-    aggregates: list[str | RowPick]
-    body: str
-    windows: Mapping[GroupWindow, str]
+def aggregate_in_fragments(plan: QueryPlan) -> None:
+    """Let the data groups filter and aggregate the rows of a table, and merge their results."""
+    for node in plan.top_down():
+        if isinstance(node, Aggregate) and node.step is AggregateStep.ALL and not node.windows:
+            rows = table_rows(node.input)
+            if rows is not None and rows.scan.name not in plan.unreduced:
+                _push_reduction(plan, node, rows)
 
 
-def push_reduction(
-    workspace: Workspace,
-    source: Relation,
-    keys: Sequence[SqlValue],
-    aggregates: Sequence[SqlAggregate],
-    conditions: Sequence[RowPredicate],
-) -> AggregateMerge | None:
-    """Push a filtered GROUP BY into the scan's fragment. Return the coordinator's merge, or None if impossible."""
-    expressions = [*(key.sql for key in keys), *(call.sql for call in aggregates), *(test.sql for test in conditions)]
-    if source.scan is None or source.scan.name in workspace.unreduced:
-        return None
-    if sum(map(len, expressions)) > FRAGMENT_CHARS_MAX:
-        return None
-    values = [*keys, *(value for aggregate in aggregates for value in aggregate.call.values)]
-    if not all(is_local(sql, source) for sql in expressions) or any(value.type is None for value in values):
-        return None
-    splitter = _Splitter(workspace)
-    merged_keys = [key.sql if is_per_device(key.sql, source.origins) else splitter.key(key) for key in keys]
-    merged = [
-        call.pick or call.sql if ignores_repeats(call, source.origins) else splitter.split(call) for call in aggregates
-    ]
+def _push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+    scan = rows.scan
+    keys = {name: SqlValue(sql, node.keys[name].type) for name, sql in node.key_sql.items()}
+    expressions = [*node.key_sql.values(), *(call.sql for call in node.calls), *(test.sql for test in rows.remaining)]
+    if sum(map(len, expressions)) > FRAGMENT_CHARS_MAX or not all(map(scan.is_local, expressions)):
+        return
+    values = [*keys.values(), *(value for aggregate in node.calls for value in aggregate.call.values)]
+    if any(value.type is None for value in values):
+        return
+    splitter = _Splitter(plan.names)
+    key_sql = {name: key.sql if scan.is_per_device(key.sql) else splitter.key(key) for name, key in keys.items()}
+    merged = [call.pick or call.sql if ignores_repeats(call, scan) else splitter.split(call) for call in node.calls]
     if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
-        return None
-    source.scan.reduction = splitter.reduction
-    source.scan.filters += conditions
-    decoded = ", ".join(f"CAST({name} AS {kind}) AS {name}" for name, kind in splitter.reduction.sent_as_text.items())
-    rows = f"(SELECT * REPLACE ({decoded}) FROM {source.sql})" if decoded else source.sql
-    return AggregateMerge(merged_keys, list(filter(None, merged)), f"FROM {rows}", splitter.deviations)
+        return
+    scan.reduction = splitter.reduction
+    scan.filters += rows.remaining
+    node.input = TableRead(scan)
+    node.key_sql = key_sql
+    node.columns = dict(zip(node.columns, filter(None, merged), strict=True))
+    node.windows = splitter.deviations
+    node.step = AggregateStep.MERGE
 
 
 class _Splitter:
@@ -81,10 +69,10 @@ class _Splitter:
     `deviations` maps window functions over each group's partial rows to their column names.
     """
 
-    def __init__(self, workspace: Workspace) -> None:
+    def __init__(self, names: ColumnNames) -> None:
         self.reduction = Reduction()
         self.deviations: dict[GroupWindow, str] = {}
-        self._workspace = workspace
+        self._names = names
 
     def key(self, value: SqlValue) -> str:
         """Group the rows by an expression, and return its column."""
@@ -157,7 +145,7 @@ class _Splitter:
             low, high, mean = (call.apply(function, sql) for function in ("min", "max", "favg"))
             column = self._partial(f"CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", DOUBLE)
             relative = f"{column} - arg_max({column}, {count})"
-            return self.deviations.setdefault(GroupWindow(relative), self._workspace.new_column(DOUBLE).sql)
+            return self.deviations.setdefault(GroupWindow(relative), self._names.new())
 
         def comoment(first: str, second: str) -> str:
             within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)
@@ -176,7 +164,7 @@ class _Splitter:
         return self.reduction.aggregates[aggregate]
 
     def _new_column(self, kind: Type) -> str:
-        name = self._workspace.new_column(kind).sql
+        name = self._names.new()
         self.reduction.types[name] = client_type(kind)
         if SQL_TYPES[kind] != SQL_TYPES[client_type(kind)]:
             self.reduction.types[name], self.reduction.sent_as_text[name] = STRING, SQL_TYPES[kind]

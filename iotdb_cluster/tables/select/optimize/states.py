@@ -1,112 +1,101 @@
-"""Computes aggregates of plain columns from aggregation states and latest values, which need few or no rows."""
+"""The rule that computes aggregates of plain columns from aggregation states and latest values."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.calls import SqlCall
-from iotdb_cluster.tables.select.expressions import SelectState, SqlAggregate
+from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.functions import extreme_of
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.plans import RowPredicate, StateScanPlan
-from iotdb_cluster.tables.select.pushdown import is_per_device
-from iotdb_cluster.tables.select.scopes import ColumnOrigin, Relation, Workspace
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
+from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
 from iotdb_cluster.tables.select.sums import merged_integer_sum
 from iotdb_cluster.tables.select.types import DATE, FLOATS, INTEGERS, NUMBERS, SQL_TYPES, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue, column_value, names_in
+from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, column_value, names_in
 
 
-def push_states(
-    workspace: Workspace,
-    source: Relation,
-    keys: Sequence[SqlValue],
-    select_state: SelectState,
-    remaining: Sequence[RowPredicate],
-    *,
-    has_subtotals: bool = False,
-) -> tuple[list[str | RowPick], bool] | None:
-    """Make the scan return partial aggregates if they suffice for the query, and otherwise return None.
+def aggregate_from_states(plan: QueryPlan) -> None:
+    """Make a scan return aggregation states or latest values, which need few or no rows, if they suffice."""
+    for node in plan.top_down():
+        if isinstance(node, Aggregate) and not node.windows:
+            rows = table_rows(node.input)
+            if rows is not None and rows.keeps_whole_devices:
+                _push_states(plan, node, rows)
 
-    Returns the SQL that merges them for each aggregate, and whether the rows must still be grouped. Tags, attributes
-    and the time column keep their names. The coordinator applies the `remaining` conditions.
-    """
-    scan, origins = source.scan, source.origins
-    time = next(name for name, origin in origins.items() if origin.is_time)
-    windows = [key.sql for key in keys if not is_per_device(key.sql, origins)]
-    partials = _windowed_plan(workspace, origins, windows, time)
-    if scan is None or partials is None:
-        return None
-    aggregates = list(select_state.aggregates.values())
-    by_device = [ignores_repeats(aggregate, origins) for aggregate in aggregates]
-    tags = {name for name, origin in origins.items() if origin.column.category is Category.TAG}
-    is_unique = tags <= {key.sql for key in keys} or (not remaining and _scan_forms_groups(keys, aggregates, origins))
-    needs_grouping = not keys or any(by_device) or not is_unique or has_subtotals or bool(windows and not partials.key)
-    merger = _Merger(workspace, origins, partials, needs_grouping)
+
+def _push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+    """Rewrite an aggregation over rows to one over states. Tags, attributes and the time keep their names."""
+    scan, keys = rows.scan, list(node.keys.values())
+    windows = [key.sql for key in keys if not scan.is_per_device(key.sql)]
+    if (partials := _windowed_plan(plan, scan, windows)) is None:
+        return
+    by_device = [ignores_repeats(aggregate, scan) for aggregate in node.calls]
+    tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
+    is_unique = tags <= {key.sql for key in keys} or (not rows.remaining and _scan_forms_groups(keys, node.calls, scan))
+    needs_grouping = (
+        not keys or any(by_device) or not is_unique or node.has_subtotals or bool(windows and not partials.key)
+    )
+    merger = _Merger(plan.names, scan, partials, needs_grouping)
     merged = [
         (aggregate.pick or aggregate.sql) if unchanged else merger.rewrite(aggregate)
-        for aggregate, unchanged in zip(aggregates, by_device, strict=True)
+        for aggregate, unchanged in zip(node.calls, by_device, strict=True)
     ]
     # The counts of a view's series do not show which points share a row.
     counts_view_rows = (
         "rows" in partials.columns.values() and scan.table.view is not None and len(scan.table.fields) > 1
     )
     if None in merged or counts_view_rows:
-        return None
+        return
     ends = {column.partition("_")[0] for column in partials.columns.values()} or {"last"}
     if ends <= {"first", "last"} and not windows:
         partials.ends = tuple(sorted(ends))
     scan.partials = partials
-    return list(filter(None, merged)), needs_grouping
+    node.columns = dict(zip(node.columns, filter(None, merged), strict=True))
+    node.key_sql = {name: partials.label or sql if sql == partials.key else sql for name, sql in node.key_sql.items()}
+    node.step = AggregateStep.MERGE if needs_grouping else AggregateStep.NONE
 
 
-def _windowed_plan(
-    workspace: Workspace, origins: Mapping[str, ColumnOrigin], keys: Sequence[str], time: str
-) -> StateScanPlan | None:
+def _windowed_plan(plan: QueryPlan, scan: ScanPlan, keys: Sequence[str]) -> StateScanPlan | None:
     """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
-    bins = workspace.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
+    time = scan.time
+    bins = plan.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
     if bins is not None and bins.source == time:
-        return StateScanPlan(time, bins, key=keys[0], label="" if bins.width else workspace.new_column(TIMESTAMP).sql)
-    bins, rest = workspace.time_keys.common_windows(" ".join(keys), time)
-    return StateScanPlan(time, bins) if is_per_device(rest, origins) else None
+        return StateScanPlan(time, bins, key=keys[0], label="" if bins.width else plan.names.new())
+    bins, rest = plan.time_keys.common_windows(" ".join(keys), time)
+    return StateScanPlan(time, bins) if scan.is_per_device(rest) else None
 
 
-def push_end_rows(workspace: Workspace, source: Relation, used: Collection[str], *, newest: bool) -> str:
-    """Make a table's scan return only each device's last or first row. Return those rows with the `used` columns."""
-    origins, end = source.origins, "last" if newest else "first"
-    time = next(name for name, origin in origins.items() if origin.is_time)
-    merger = _Merger(workspace, origins, StateScanPlan(time, None, ends=(end,)), grouped=False)
-    fields = [
-        f", {merger.in_end_row(end, column_value(name, origin.column.type), time)} AS {name}"
-        for name, origin in origins.items()
-        if name in used and origin.column.category is Category.FIELD
-    ]
-    origins[time].scan.partials = merger.partials
-    return f"(SELECT *{''.join(fields)} FROM {source.sql})"
+def end_row_fields(plan: QueryPlan, scan: ScanPlan, fields: Sequence[str], *, newest: bool) -> dict[str, str]:
+    """Make a scan return only each device's last or first values. Return the expression for each field of that row."""
+    end = "last" if newest else "first"
+    scan.partials = StateScanPlan(scan.time, None, ends=(end,))
+    merger = _Merger(plan.names, scan, scan.partials, grouped=False)
+    return {name: merger.in_end_row(end, column_value(name, scan.columns[name].type), scan.time) for name in fields}
 
 
-def _scan_forms_groups(
-    keys: Sequence[SqlValue], aggregates: Sequence[SqlAggregate], origins: Mapping[str, ColumnOrigin]
-) -> bool:
+def _scan_forms_groups(keys: Sequence[SqlValue], aggregates: Sequence[SqlAggregate], scan: ScanPlan) -> bool:
     """Return whether the scan merges the devices into exactly the query's groups.
 
     It merges those that agree in all labels that the query reads, unless it reads first or last values.
     """
-    if any(is_per_device(key.sql, origins) and key.sql not in origins for key in keys):
+    if any(scan.is_per_device(key.sql) and key.sql not in scan.columns for key in keys):
         return False
-    read = [origins[name] for aggregate in aggregates for name in names_in(aggregate.sql) if name in origins]
-    if any(origin.is_label for origin in read) or any(aggregate.pick for aggregate in aggregates):
+    read = [name for aggregate in aggregates for name in names_in(aggregate.sql) if name in scan.columns]
+    if any(map(scan.is_label, read)) or any(aggregate.pick for aggregate in aggregates):
         return False
-    return any(aggregate.name == "count" for aggregate in aggregates) or not all(origin.is_time for origin in read)
+    return any(aggregate.name == "count" for aggregate in aggregates) or not all(map(scan.is_time, read))
 
 
 def unmerged_columns(
-    workspace: Workspace, source: Relation, partials: StateScanPlan, aggregate: SqlAggregate
+    plan: QueryPlan, scan: ScanPlan, partials: StateScanPlan, aggregate: SqlAggregate
 ) -> tuple[str, str | None] | None:
     """Return the scan column, and any divisor column, that hold an aggregate's result if no merge is needed."""
-    merger = _Merger(workspace, source.origins, partials, grouped=False)
+    merger = _Merger(plan.names, scan, partials, grouped=False)
     if aggregate.name == "avg":
         total, count = (str(merger.rewrite(replace(aggregate, name=name))) for name in ("sum", "count"))
         return (total, count) if total in partials.columns else None
@@ -114,20 +103,20 @@ def unmerged_columns(
     return (column, None) if isinstance(column, str) and column in partials.columns else None
 
 
-def ignores_repeats(aggregate: SqlAggregate, origins: Mapping[str, ColumnOrigin]) -> bool:
+def ignores_repeats(aggregate: SqlAggregate, scan: ScanPlan) -> bool:
     """Return whether an aggregate has the same result over one row per device as over all rows."""
     is_idempotent = aggregate.call.distinct or aggregate.name in ("min", "max", "approx_count_distinct")
-    return is_idempotent and is_per_device(aggregate.sql, origins)
+    return is_idempotent and scan.is_per_device(aggregate.sql)
 
 
 class _Merger:
     """Expresses aggregates over rows as aggregates over partial aggregates."""
 
-    def __init__(
-        self, workspace: Workspace, origins: Mapping[str, ColumnOrigin], partials: StateScanPlan, grouped: bool
-    ) -> None:
+    def __init__(self, names: ColumnNames, scan: ScanPlan, partials: StateScanPlan, grouped: bool) -> None:
         self.partials = partials
-        self._workspace, self._origins, self._grouped = workspace, origins, grouped
+        self._column_names = names
+        self._scan = scan
+        self._grouped = grouped
         self._names = {part: name for name, part in partials.columns.items()}
 
     def rewrite(self, aggregate: SqlAggregate) -> str | RowPick | None:
@@ -172,7 +161,7 @@ class _Merger:
             count = self._column("count", value)
         elif category is Category.TIME or value.constant is not None:
             count = self._column("rows")
-        elif is_per_device(value.sql, self._origins):
+        elif self._scan.is_per_device(value.sql):
             count = f"CASE WHEN {value.sql} IS NULL THEN 0 ELSE {self._column('rows')} END"
         else:
             return None
@@ -184,7 +173,7 @@ class _Merger:
             time, key = self._column(f"{end}_time", by, Needs.ENDS), self._column(end, by, Needs.ENDS)
         elif self._category(by) is Category.TIME:
             time = key = self._column(f"{end}_time")
-        elif is_per_device(by.sql, self._origins):
+        elif self._scan.is_per_device(by.sql):
             time, key = self._column(f"{end}_time"), by.sql
         else:
             return None
@@ -193,7 +182,7 @@ class _Merger:
             result = key
         elif category is Category.TIME:
             result = time
-        elif is_per_device(value.sql, self._origins):
+        elif self._scan.is_per_device(value.sql):
             result = value.sql
         elif category is Category.FIELD and self._category(by) is not Category.FIELD:
             result = self.in_end_row(end, value, time)
@@ -209,8 +198,7 @@ class _Merger:
         return f"CASE WHEN {field_time} = {row_time} THEN {value} END"
 
     def _category(self, value: SqlValue) -> Category | None:
-        origin = self._origins.get(value.sql)
-        return None if origin is None else origin.column.category
+        return self._scan.category_of(value.sql)
 
     def _merge(self, function: str, sql: str) -> str:
         return f"{function}({sql})" if self._grouped else sql
@@ -218,10 +206,10 @@ class _Merger:
     def _column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> str:
         """Request a state column such as "sum" from the scan, and return its name in the generated SQL."""
         if of is not None:
-            fields, field = self.partials.fields, self._origins[of.sql].column.name
+            fields, field = self.partials.fields, self._scan.columns[of.sql].name
             fields[field] = fields.get(field, needs) | needs
             part = f"{part}_{list(fields).index(field)}"
         if part not in self._names:
-            self._names[part] = self._workspace.new_column(None).sql
+            self._names[part] = self._column_names.new()
             self.partials.columns[self._names[part]] = part
         return self._names[part]

@@ -6,32 +6,28 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
 import pyarrow as pa
-from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
-from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment
+from iotdb_cluster.tables.select.ordering import OrderTerm
 from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.temporal.bins import Bins
+from iotdb_cluster.tables.select.values import names_in
+
+FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
+ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
 
 
 @dataclass(frozen=True, slots=True)
 class DevicePredicate:
-    """A condition on tags and attributes. `labels` maps the names in `sql` to them; `node` is for EXPLAIN."""
+    """A condition on tags and attributes. `labels` maps the columns of the condition to their names in the table."""
 
-    sql: str
+    condition: Condition
     labels: dict[str, str]
-    node: exp.Expr
-
-
-@dataclass(frozen=True, slots=True)
-class RowPredicate:
-    """A condition on rows, as generated SQL and as the syntax node that it came from."""
-
-    sql: str
-    node: exp.Expr
 
 
 @dataclass(slots=True)
@@ -61,9 +57,9 @@ class TimeLimit:
 
 @dataclass(frozen=True, slots=True)
 class TopRows:
-    """A LIMIT pushed into a fragment: each run returns its first `rows` rows under the clause `order_by`."""
+    """A LIMIT pushed into a fragment: each run returns its first `rows` rows in this order."""
 
-    order_by: str
+    order: Sequence[OrderTerm]
     rows: int
 
 
@@ -118,31 +114,62 @@ class WindowRead:
 class ScanPlan:
     """The scan for one table reference. It must apply the time range, `choices`, `device_tests` and `filters` exactly.
 
-    `columns` are by their names in the SQL. `choices` are the possible values of tags and attributes. The time range
-    of each scan in `joined_on_time` also applies to this one. For `rows_each` and `rows_max`, see `scans.RowScan`.
+    `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
+    `device_tests` other conditions on them. For `rows_each` and `rows_max`, see `scans.RowScan`.
     `fragment` is built last, from `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
     """
 
-    name: str
+    number: int
     table: Table
     columns: dict[str, TableColumn]
     low: int = INT64_MIN
     high: int = INT64_MAX
     choices: dict[str, frozenset[str]] = field(default_factory=dict)
     device_tests: list[DevicePredicate] = field(default_factory=list)
-    joined_on_time: list[ScanPlan] = field(default_factory=list)
     rows_each: int = 0
     rows_max: int = 0
     limit: TimeLimit | None = None
     top: TopRows | None = None
     bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
-    filters: list[RowPredicate] = field(default_factory=list)
+    filters: list[Condition] = field(default_factory=list)
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
-    compute_rows: Callable[[Sequence[str]], pa.Table] | None = (
-        None  # returns named columns of a PostgreSQL system table
-    )
+    compute_rows: Callable[[Sequence[str]], pa.Table] | None = None  # returns columns of a PostgreSQL system table
+
+    @property
+    def name(self) -> str:
+        """The name by which the generated SQL reads the scan."""
+        return f"input{self.number}"
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether the rows come from the data groups. No work can be pushed into the scan of a system table."""
+        return not self.table.is_system and self.compute_rows is None
+
+    @property
+    def time(self) -> str:
+        """The name of the time column in the plan."""
+        return next(name for name, column in self.columns.items() if column.category is Category.TIME)
+
+    def category_of(self, sql: str) -> Category | None:
+        """Return the category of an expression that is one of the scan's columns, and None for any other."""
+        column = self.columns.get(sql)
+        return None if column is None else column.category
+
+    def is_time(self, sql: str) -> bool:
+        return self.category_of(sql) is Category.TIME
+
+    def is_label(self, sql: str) -> bool:
+        return self.category_of(sql) in (Category.TAG, Category.ATTRIBUTE)
+
+    def is_local(self, sql: str) -> bool:
+        """Return whether an expression depends only on the current row of this scan."""
+        return all(name in self.columns for name in names_in(sql))
+
+    def is_per_device(self, sql: str) -> bool:
+        """Return whether an expression depends only on the tags and attributes of this scan."""
+        return all(map(self.is_label, names_in(sql)))
 
     def within(self, low: int, high: int) -> ScanPlan:
         """Return a copy of the plan that reads only the rows in [low, high]."""
@@ -150,3 +177,7 @@ class ScanPlan:
 
     def narrow(self, low: int, high: int) -> None:
         self.low, self.high = max(self.low, low), min(self.high, high)
+
+    def choose(self, label: str, strings: frozenset[str]) -> None:
+        """Read only the devices whose tag or attribute has one of these values."""
+        self.choices[label] = self.choices.get(label, strings) & strings

@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
 from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.ordering import order_by
 from iotdb_cluster.tables.select.picks import select_with_picks
-from iotdb_cluster.tables.select.plans import ScanPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.string_sizes import StringSizes
 from iotdb_cluster.tables.select.types import TIMESTAMP
 from iotdb_cluster.tables.select.values import names_in
@@ -23,10 +24,9 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         return None
     body = f"FROM {INPUT}" + (f" WHERE {' AND '.join(test.sql for test in scan.filters)}" if scan.filters else "")
     if reduction is None:
-        time = next(name for name, column in scan.columns.items() if column.category is Category.TIME)
         fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
-        sql, outputs = f"SELECT {', '.join((DEVICE, time, *fields))} {body}", {TIME: TIMESTAMP, **fields}
-        sql += "" if scan.top is None else f"{scan.top.order_by} LIMIT {scan.top.rows}"
+        sql, outputs = f"SELECT {', '.join((DEVICE, scan.time, *fields))} {body}", {TIME: TIMESTAMP, **fields}
+        sql += "" if scan.top is None else f"{order_by(scan.top.order)} LIMIT {scan.top.rows}"
     else:
         keys = [DEVICE, *(f"{key} AS {name}" for key, name in reduction.keys.items())]
         body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"

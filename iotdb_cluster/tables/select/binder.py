@@ -1,4 +1,4 @@
-"""Translates a query into DuckDB's SQL and the scans that it reads: tables, CTEs, VALUES and set operations."""
+"""Binds a query to the catalog, which yields its plan. This module has tables, CTEs, VALUES and set operations."""
 
 from __future__ import annotations
 
@@ -7,35 +7,25 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import zip_longest
+from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.joins import cross_join, join
-from iotdb_cluster.tables.select.literals import QueryText
-from iotdb_cluster.tables.select.parser import Fill, WindowTable, allow_only, parse, unsupported_node
-from iotdb_cluster.tables.select.plans import DirectRead, ScanPlan, WindowRead
-from iotdb_cluster.tables.select.pushdown import finish_scans
-from iotdb_cluster.tables.select.scopes import (
-    ColumnOrigin,
-    ColumnScope,
-    OrderTerm,
-    Relation,
-    RelationField,
-    Workspace,
-    ascending,
-)
-from iotdb_cluster.tables.select.selects import SelectTranslator
+from iotdb_cluster.tables.select.ordering import OrderTerm, ascending
+from iotdb_cluster.tables.select.parser import Fill, WindowTable, allow_only, unsupported_node
+from iotdb_cluster.tables.select.plan.nodes import SetOperation, SingleRow, TableRead, Values
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.scopes import ColumnScope, Relation, RelationField, Workspace
+from iotdb_cluster.tables.select.selects import SelectBinder
 from iotdb_cluster.tables.select.shared_ctes import SharedCte, may_vary, recursive_union, share, table_references
-from iotdb_cluster.tables.select.system_access import PythonFunction
-from iotdb_cluster.tables.select.types import NUMERIC, Type, client_type
-from iotdb_cluster.tables.select.values import SQL_CHARS_MAX, check_comparable, comparison_key
+from iotdb_cluster.tables.select.types import STRING
+from iotdb_cluster.tables.select.values import SqlValue, check_comparable
 from iotdb_cluster.tables.select.window_tables import window_table
 
 QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
@@ -47,23 +37,12 @@ _SET_OPERATIONS: dict[type, str] = {exp.Union: "UNION", exp.Intersect: "INTERSEC
 TableName = tuple[str | None, str]
 
 
-@dataclass(frozen=True, slots=True)
-class Translation:
-    """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
+class BoundQuery(NamedTuple):
+    """A plan before optimization, with the names of its results and the tables that it was bound to."""
 
-    `columns` have the nearest types that can be stored, and `types` the exact ones.
-    """
-
-    statement: QueryText
-    sql: str
-    columns: Sequence[tuple[str, ClientType]]
-    scans: Sequence[ScanPlan]
+    plan: QueryPlan
+    labels: Sequence[str]
     tables: Mapping[TableName, Table]
-    operations: Sequence[str]
-    is_reusable: bool
-    direct: DirectRead | WindowRead | None
-    types: Sequence[Type]
-    python_functions: Mapping[str, PythonFunction]
 
 
 @dataclass(slots=True)
@@ -87,47 +66,27 @@ class _Context:
     ctes: Mapping[str, _Cte | SharedCte]
 
 
-def translate(workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> Translation:
-    """Translate the workspace's statement into DuckDB SQL and scan plans. Raises CallerError."""
-    try:
-        tree = parse(workspace.statement)
-        translator = _Translator(workspace, lookup, tree)
-        result = translator.query(tree, _Context(ColumnScope(()), {}), derived=False)
-    except RecursionError:
-        raise too_complex() from None
-    except CallerError as error:
-        error.message = workspace.dialect.message(error.message)
-        raise
+def bind_query(workspace: Workspace, tree: exp.Expr, lookup: Callable[[str | None, str], Table]) -> BoundQuery:
+    """Resolve the names and types of a parsed query, and build its plan. Raises CallerError."""
+    binder = _Binder(workspace, lookup, tree)
+    result = binder.query(tree, _Context(ColumnScope(()), {}), derived=False)
     values = [field.value for field in result.fields]
     outputs = [workspace.rules.output(value) for value in values]
-    if outputs != values:
-        # Its only converted column is a window in whole seconds, which Arrow formats in the same way.
-        direct = result.direct if isinstance(result.direct, WindowRead) else None
-        result = Relation(
-            f"(SELECT {', '.join(value.sql for value in outputs)} FROM {result.sql})", result.fields, direct=direct
-        )
-    sql, scans = finish_scans(workspace, result.sql)
-    columns = [
-        (f"_col{index}" if field.label is None else field.label, client_type(value.type))
-        for index, (field, value) in enumerate(zip(result.fields, outputs, strict=True))
-    ]
-    operations, types = tuple(workspace.operations), [value.type for value in outputs]
-    is_reusable = not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used)
-    return Translation(
-        workspace.statement,
-        sql,
-        columns,
-        scans,
-        translator.tables,
-        operations,
-        is_reusable,
-        result.direct,
-        types,
-        workspace.rules.system.functions,
+    plan = QueryPlan(
+        root=result.node,
+        results=outputs,
+        converts_results=outputs != values,
+        subqueries=workspace.subqueries,
+        names=workspace.names,
+        time_keys=workspace.time_keys,
+        calendar=workspace.calendar,
+        now=workspace.now,
     )
+    labels = [f"_col{index}" if field.label is None else field.label for index, field in enumerate(result.fields)]
+    return BoundQuery(plan, labels, binder.tables)
 
 
-class _Translator:
+class _Binder:
     def __init__(self, workspace: Workspace, lookup: Callable[[str | None, str], Table], tree: exp.Expr) -> None:
         self.tables: dict[TableName, Table] = {}
         self._workspace, self._lookup = workspace, lookup
@@ -149,7 +108,7 @@ class _Translator:
         if isinstance(node, exp.Select):
             allow_only(node, "with_", *_SELECT_PARTS, *_MODIFIERS)
             first = node.args.get("from_")
-            source = Relation("(SELECT 1)", ()) if first is None else self._table(first.this, context)
+            source = Relation(SingleRow(), ()) if first is None else self._table(first.this, context)
             source = (
                 self._apply_joins(source, node, context) if node.args.get("joins") else _inline_projection(source, node)
             )
@@ -168,14 +127,11 @@ class _Translator:
             raise unsupported_node(node)
         if isinstance(node, exp.Select) or has_modifiers:
             keeps_order = derived and self._needs_order
-            source = SelectTranslator(
+            source = SelectBinder(
                 node, source, self._compiler(context), derived=derived, keeps_order=keeps_order
-            ).translate()
-        if shared:
-            sql = f"(WITH {', '.join(cte.definition for cte in shared)} SELECT * FROM {source.sql})"
-            source = Relation(sql, source.fields, source.order, source.origins)
-        if len(source.sql) > SQL_CHARS_MAX:
-            raise too_complex()
+            ).bind()
+        for cte in reversed(shared):
+            source = Relation(cte.provide_to(source.node), source.fields, source.order)
         return source
 
     def _compiler(self, context: _Context) -> SqlCompiler:
@@ -185,7 +141,7 @@ class _Translator:
         return SqlCompiler(self._workspace, context.scope, "VALUES", subquery)
 
     def _with_ctes(self, node: exp.Expr, context: _Context) -> tuple[_Context, list[SharedCte]]:
-        """Translate a query's WITH. Return the new context, and the CTEs that the generated SQL must define."""
+        """Translate a query's WITH. Return the new context, and the CTEs that the plan must provide."""
         clause, dialect = node.args.get("with_"), self._workspace.dialect
         if clause is None:
             return context, []
@@ -234,7 +190,6 @@ class _Translator:
             if any(value for part, value in clause.args.items() if part != "this"):
                 relations[-1] = join(relations[-1], right, clause, self._compiler(context))
             else:
-                self._workspace.record_operation("join")
                 relations.append(right)
         result = relations[0]
         for relation in relations[1:]:
@@ -316,7 +271,7 @@ class _Translator:
         columns = {field.value.sql: column for field, column in zip(fields, table.columns, strict=True)}
         scan = workspace.add_scan(table, columns)
         if table.is_system:
-            return Relation(scan.name, fields)
+            return Relation(TableRead(scan), fields)
         order = [
             OrderTerm(name, column.type)
             for category in (Category.TAG, Category.TIME)
@@ -324,9 +279,7 @@ class _Translator:
             if column.category is category
         ]
         workspace.device_keys.update(dict.fromkeys(columns, tuple(key.sql for key in order[:-1])))
-        return Relation(
-            scan.name, fields, order, {name: ColumnOrigin(scan, column) for name, column in columns.items()}, scan
-        )
+        return Relation(TableRead(scan), fields, order)
 
     def _values(self, node: exp.Values, context: _Context) -> Relation:
         compiler = self._compiler(context)
@@ -344,9 +297,8 @@ class _Translator:
             )
             for number, column in enumerate(columns, 1)
         ]
-        cells = ", ".join(f"({', '.join(cell.sql for cell in row)})" for row in zip(*columns, strict=True))
-        names = ", ".join(field.value.sql for field in fields)
-        return Relation(f"(SELECT * FROM (VALUES {cells}) AS cells({names}))", fields)
+        cells = [[cell.sql for cell in row] for row in zip(*columns, strict=True)]
+        return Relation(Values([field.value.sql for field in fields], cells), fields)
 
     def _set_operation(self, node: exp.SetOperation, context: _Context, *, keeps_devices: bool) -> Relation:
         operation = _SET_OPERATIONS[type(node)] + ("" if node.args.get("distinct") else " ALL")
@@ -355,8 +307,7 @@ class _Translator:
             raise semantic_error(
                 f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns", "42601"
             )
-        self._workspace.record_operation(operation.lower())
-        fields, left_columns, right_columns = [], [], []
+        fields, columns = [], {}
         for first, second in zip(left.fields, right.fields, strict=True):
             values = self._workspace.rules.unify(
                 (first.value.literal or first.value, second.value.literal or second.value), operation
@@ -364,19 +315,14 @@ class _Translator:
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             if operation != "UNION ALL":
                 check_comparable(values[0].type)
-            left_columns.append(f"{values[0].sql} AS {fields[-1].value.sql}")
-            right_columns.append(values[1].sql)
+            columns[fields[-1].value.sql] = values[0], values[1]
         if keeps_devices:
             added = _merge_device_keys(self._workspace, fields, (left, right), may_add=operation == "UNION ALL")
-            left_columns += [f"CAST({key} AS VARCHAR) AS {name}" for (key, _), name in added.items()]
-            right_columns += [f"CAST({key} AS VARCHAR)" for _, key in added]
-        left_list, right_list = ", ".join(left_columns), ", ".join(right_columns)
-        sql = f"(SELECT {left_list} FROM {left.sql} {operation} SELECT {right_list} FROM {right.sql})"
-        if operation != "UNION ALL" and any(field.value.type is NUMERIC for field in fields):
-            sql = _numeric_set_operation(
-                operation, f"{left_list} FROM {left.sql}", f"{right_list} FROM {right.sql}", fields
-            )
-        return Relation(sql, fields, [ascending(field.value) for field in fields if field.is_time])
+            for keys, name in added.items():
+                first_key, second_key = (SqlValue(f"(CAST({key} AS VARCHAR))", STRING) for key in keys)
+                columns[name] = first_key, second_key
+        order = [ascending(field.value) for field in fields if field.is_time]
+        return Relation(SetOperation(left.node, right.node, operation, columns), fields, order)
 
 
 def _merge_device_keys(
@@ -413,21 +359,8 @@ def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Con
     )
 
 
-def _numeric_set_operation(operation: str, left: str, right: str, fields: Sequence[RelationField]) -> str:
-    """Return a set operation that first gives equal NUMERIC values of both sides the same scale."""
-    columns = ", ".join(
-        f"min({value.sql}) OVER (PARTITION BY {comparison_key(value.sql, NUMERIC)}) AS {value.sql}"
-        if value.type is NUMERIC
-        else value.sql
-        for value in (field.value for field in fields)
-    )
-    rows = f"SELECT is_left, {columns} FROM (SELECT true AS is_left, {left} UNION ALL SELECT false, {right})"
-    side = "SELECT * EXCLUDE (is_left) FROM sides WHERE"
-    return f"(WITH sides AS MATERIALIZED ({rows}) {side} is_left {operation} {side} NOT is_left)"
-
-
 def _inline_projection(source: Relation, node: exp.Select) -> Relation:
-    """Replace a subquery that only computes columns with its table, so that the SELECT over it can be pushed down."""
+    """Replace a subquery that only computes columns with its table, so that rules see one SELECT over a table."""
     if source.inlined is None:
         return source
     clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]

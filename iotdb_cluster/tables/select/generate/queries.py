@@ -1,0 +1,288 @@
+"""Writes the query that DuckDB runs on the coordinator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import count
+from typing import Any
+
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.errors import too_complex
+from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.ordering import order_by
+from iotdb_cluster.tables.select.picks import RowPick, select_with_picks
+from iotdb_cluster.tables.select.plan.nodes import (
+    Aggregate,
+    AggregateStep,
+    AsofJoin,
+    Compute,
+    Expand,
+    Filter,
+    GapFill,
+    Join,
+    JoinKind,
+    Numbers,
+    PlanNode,
+    Recursion,
+    Select,
+    SetOperation,
+    SharedRead,
+    SingleRow,
+    TableRead,
+    Values,
+    Window,
+    With,
+)
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.subqueries import Subqueries, Subquery
+from iotdb_cluster.tables.select.types import NUMERIC
+from iotdb_cluster.tables.select.values import (
+    SQL_CHARS_MAX,
+    SqlValue,
+    comparison_key,
+    is_volatile,
+    names_in,
+    substitute,
+)
+
+
+def query_sql(plan: QueryPlan) -> str:
+    """Return the SQL of a plan, which reads each scan by its name. Raises CallerError if it is too long."""
+    sql = _Writer(plan.subqueries).relation(plan.root)
+    return f"(SELECT {', '.join(value.sql for value in plan.results)} FROM {sql})" if plan.converts_results else sql
+
+
+class _Writer:
+    """Writes the SQL of nodes. The method for each kind of node returns a relation that can follow FROM."""
+
+    def __init__(self, subqueries: Subqueries) -> None:
+        self._subqueries = subqueries
+        self._renamings: Sequence[Mapping[str, str]] = ()  # of the subqueries that enclose the current node
+        self._numbers = count()
+        self._expression_chars = 0
+
+    def relation(self, node: PlanNode) -> str:
+        sql: str = _WRITERS[type(node)](self, node)
+        if len(sql) > SQL_CHARS_MAX:
+            raise too_complex()
+        return sql
+
+    def _expression(self, sql: str) -> str:
+        """Return an expression with the SQL of its subqueries."""
+        self._expression_chars += len(sql)
+        if self._expression_chars > SQL_CHARS_MAX:  # repeated subqueries can multiply
+            raise too_complex()
+        for renaming in self._renamings:
+            sql = substitute(sql, renaming)
+        return self._subqueries.expand(sql, self._subquery)
+
+    def _subquery(self, subquery: Subquery) -> str:
+        enclosing = self._renamings
+        self._renamings = (*subquery.renamings, *enclosing)
+        sql = self.relation(subquery.root)
+        self._renamings = enclosing
+        return sql
+
+    def _list(self, columns: Mapping[str, str]) -> str:
+        """Return the entries of a select list."""
+        return ", ".join(f"{self._expression(sql)} AS {name}" for name, sql in columns.items()) or "NULL"
+
+    def _clauses(self, node: PlanNode) -> str:
+        """Return the FROM and WHERE clauses that give the rows of a node."""
+        conditions: list[str] = []
+        while isinstance(node, Filter):
+            conditions[:0] = [self._expression(condition.sql) for condition in node.conditions]
+            node = node.input
+        return f"FROM {self.relation(node)}" + (f" WHERE {' AND '.join(conditions)}" if conditions else "")
+
+    def _select_with_picks(self, leading: Sequence[str], columns: Mapping[str, str | RowPick], clauses: str) -> str:
+        written = {
+            name: self._expression(column) if isinstance(column, str) else column.rewritten(self._expression)
+            for name, column in columns.items()
+        }
+        return select_with_picks(leading, written, clauses)
+
+    def table_read(self, node: TableRead) -> str:
+        scan = node.scan
+        if scan.reduction is None or not scan.reduction.sent_as_text:
+            return scan.name
+        decoded = (f"CAST({name} AS {kind}) AS {name}" for name, kind in scan.reduction.sent_as_text.items())
+        return f"(SELECT * REPLACE ({', '.join(decoded)}) FROM {scan.name})"
+
+    def values(self, node: Values) -> str:
+        rows = ", ".join(f"({', '.join(map(self._expression, row))})" for row in node.rows)
+        return f"(SELECT * FROM (VALUES {rows}) AS cells({', '.join(node.columns)}))"
+
+    def shared_read(self, node: SharedRead) -> str:
+        return f"(SELECT {self._list(node.columns)} FROM {node.name})"
+
+    def filter(self, node: Filter) -> str:
+        return f"(SELECT * {self._clauses(node)})"
+
+    def compute(self, node: Compute) -> str:
+        return f"(SELECT *, {self._list(node.columns)} {self._clauses(node.input)})"
+
+    def expand(self, node: Expand) -> str:
+        clauses = self._clauses(node.input)
+        for name, sql in node.columns.items():
+            clauses = f"FROM (SELECT *, {self._list({name: sql})} {clauses})"
+        return clauses.removeprefix("FROM ")
+
+    def window(self, node: Window) -> str:
+        clauses, columns = self._clauses(node.input), {name: column.sql for name, column in node.columns.items()}
+        if not node.sorted_by:
+            return f"({self._select_with_picks(['*'], columns, clauses)})"
+        # OFFSET keeps the sort, and keeps the conditions of enclosing queries from removing rows early.
+        rows = f"FROM (SELECT * {clauses} ORDER BY {', '.join(map(self._expression, node.sorted_by))} OFFSET 0)"
+        return f"({self._select_with_picks(['*'], columns, rows)} OFFSET 0)"
+
+    def select(self, node: Select) -> str:
+        outputs = {name: value.sql for name, value in node.outputs.items()}
+        names = {sql: name for name, sql in reversed(outputs.items())}
+        distinct = self._expression(_distinct_clause(list(node.outputs.values()))) if node.is_distinct else ""
+        order = self._expression(order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in node.order]))
+        limit = "" if node.limit is None else f" LIMIT {node.limit}"
+        offset = f" OFFSET {node.offset}" if node.offset or node.is_barrier else ""
+        return f"(SELECT {distinct}{self._list(outputs)} {self._clauses(node.input)}{order}{limit}{offset})"
+
+    def aggregate(self, node: Aggregate) -> str:
+        clauses = self._clauses(node.input)
+        if not node.has_subtotals:
+            return f"({self._grouping_set(node, node.sets[0], clauses)})"
+        rows = f"rows{next(self._numbers)}"
+        parts = " UNION ALL BY NAME ".join(self._grouping_set(node, keys, f"FROM {rows}") for keys in node.sets)
+        return f"(WITH {rows} AS MATERIALIZED (SELECT * {clauses}) {parts})"
+
+    def _grouping_set(self, node: Aggregate, grouped: Collection[str], clauses: str) -> str:
+        """Return a query for the groups of one grouping set."""
+        keys = {name: sql for name, sql in node.key_sql.items() if name in grouped}
+        numerics = {name: comparison_key(sql, NUMERIC) for name, sql in keys.items() if node.keys[name].type is NUMERIC}
+        clauses = self._with_group_windows(clauses, node.windows, list((keys | numerics).values()))
+        if keys and node.step is not AggregateStep.NONE:
+            terms = (numerics.get(name, str(number)) for number, name in enumerate(keys, 1))
+            clauses += f" GROUP BY {', '.join(map(self._expression, terms))}"
+            keys |= {name: f"min({keys[name]})" for name in numerics}
+        sql = self._select_with_picks([self._list(keys)] if keys else [], node.columns, clauses)
+        for name, arguments in node.masks.items():
+            mask = sum((key not in grouped) << bit for bit, key in enumerate(reversed(arguments)))
+            sql = f"SELECT *, {mask} AS {name} FROM ({sql})"
+        return sql
+
+    def _with_group_windows(self, clauses: str, windows: Mapping[GroupWindow, str], keys: Sequence[str]) -> str:
+        """Add named windows to the rows of FROM and WHERE. Those that do not depend on each other can share a sort."""
+        # DuckDB allows no volatile function in OVER.
+        computed = {key: f"key{index}" for index, key in enumerate(keys) if windows and is_volatile(key)}
+        keys = [computed.get(key, key) for key in keys]
+        layers: list[dict[str, str]] = [{}]
+        for window, name in windows.items():
+            sql = window.sql(keys)
+            if not layers[-1].keys().isdisjoint(names_in(sql)):
+                layers.append({})
+            layers[-1][name] = sql
+        for layer in filter(None, ({name: key for key, name in computed.items()}, *layers)):
+            clauses = f"FROM (SELECT *, {self._list(layer)} {clauses})"
+        return clauses
+
+    def gap_fill(self, node: GapFill) -> str:
+        others = [key.sql for key in node.keys]
+        keys = node.window, *others
+        columns = [*(f"grid.{name}" for name in keys), *(f"filled.{name}" for name in node.aggregates)]
+        groups = f"SELECT DISTINCT {', '.join(others) or 'true'} FROM filled"
+        grid = f"SELECT * FROM ({node.bins.labels_query(node.low, node.high, node.window)}) CROSS JOIN ({groups})"
+        matches = " AND ".join(f"grid.{name} IS NOT DISTINCT FROM filled.{name}" for name in keys)
+        return (
+            f"(WITH filled AS MATERIALIZED (SELECT * {self._clauses(node.input)}) "
+            f"SELECT {', '.join(columns)} FROM ({grid}) AS grid LEFT JOIN filled ON {matches})"
+        )
+
+    def join(self, node: Join) -> str:
+        sides = f"{self.relation(node.left)} {node.kind.value} JOIN {self.relation(node.right)}"
+        if node.kind is JoinKind.CROSS:
+            return f"({sides})"
+        return f"({sides} ON ({' AND '.join(map(self._expression, node.expressions())) or 'true'}))"
+
+    def asof_join(self, node: AsofJoin) -> str:
+        left, right = self.relation(node.left), self.relation(node.right)
+        join = f"{node.kind.value} JOIN"
+        pairs = [(self._expression(a.sql), symbol, self._expression(b.sql)) for a, symbol, b in node.comparisons]
+        if _has_unique_matches(node):
+            return f"({left} ASOF {join} {right} ON {' AND '.join(map(' '.join, pairs))})"
+        # Several rows can share the nearest time. DuckDB would pick any one of them; IoTDB returns all.
+        keys = {f"nearest{next(self._numbers)}": pair for pair in pairs}
+        # A table is read twice, but a subquery may contain further joins of this kind.
+        rows = right if isinstance(node.right, TableRead) else f"rows{next(self._numbers)}"
+        times = f"(SELECT DISTINCT {', '.join(f'{value} AS {key}' for key, (_, _, value) in keys.items())} FROM {rows})"
+        conditions = " AND ".join(f"{value} {symbol} {key}" for key, (value, symbol, _) in keys.items())
+        matches = " AND ".join(f"{key} = {value}" for key, (_, _, value) in keys.items())
+        sql = f"(({left} ASOF {join} {times} ON {conditions}) {join} {rows} ON {matches})"
+        return sql if rows == right else f"(WITH {rows} AS MATERIALIZED (SELECT * FROM {right}) SELECT * FROM {sql})"
+
+    def set_operation(self, node: SetOperation) -> str:
+        left, right = (
+            f"{self._list({name: values[index].sql for name, values in node.columns.items()})} {self._clauses(side)}"
+            for index, side in enumerate(node.inputs())
+        )
+        numerics = [name for name, (value, _) in node.columns.items() if value.type is NUMERIC]
+        if node.operator == "UNION ALL" or not numerics:
+            return f"(SELECT {left} {node.operator} SELECT {right})"
+        # Equal NUMERIC values of both sides first get the same scale.
+        columns = ", ".join(
+            f"min({name}) OVER (PARTITION BY {comparison_key(name, NUMERIC)}) AS {name}" if name in numerics else name
+            for name in node.columns
+        )
+        rows = f"SELECT is_left, {columns} FROM (SELECT true AS is_left, {left} UNION ALL SELECT false, {right})"
+        side = "SELECT * EXCLUDE (is_left) FROM sides WHERE"
+        return f"(WITH sides AS MATERIALIZED ({rows}) {side} is_left {node.operator} {side} NOT is_left)"
+
+    def recursion(self, node: Recursion) -> str:
+        return f"(WITH RECURSIVE {node.name} AS {self.relation(node.input)} SELECT * FROM {node.name})"
+
+    def with_clause(self, node: With) -> str:
+        definitions = []
+        body: PlanNode = node
+        while isinstance(body, With):
+            keyword = "MATERIALIZED " if body.is_materialized else ""
+            definitions.append(f"{body.name} AS {keyword}{self.relation(body.left)}")
+            body = body.right
+        return f"(WITH {', '.join(definitions)} SELECT * FROM {self.relation(body)})"
+
+
+_WRITERS: Mapping[type, Callable[[_Writer, Any], str]] = {
+    Aggregate: _Writer.aggregate,
+    AsofJoin: _Writer.asof_join,
+    Compute: _Writer.compute,
+    Expand: _Writer.expand,
+    Filter: _Writer.filter,
+    GapFill: _Writer.gap_fill,
+    Join: _Writer.join,
+    Numbers: lambda _, node: f"range({node.count}) AS numbers_{node.column}({node.column})",
+    Recursion: _Writer.recursion,
+    Select: _Writer.select,
+    SetOperation: _Writer.set_operation,
+    SharedRead: _Writer.shared_read,
+    SingleRow: lambda *_: "(SELECT 1)",
+    TableRead: _Writer.table_read,
+    Values: _Writer.values,
+    Window: _Writer.window,
+    With: _Writer.with_clause,
+}
+
+
+def _distinct_clause(values: Sequence[SqlValue]) -> str:
+    if all(value.type is not NUMERIC for value in values):
+        return "DISTINCT "
+    keys = (
+        comparison_key(value.sql, NUMERIC) if value.type is NUMERIC else str(number)
+        for number, value in enumerate(values, 1)
+    )
+    return f"DISTINCT ON ({', '.join(keys)}) "
+
+
+def _has_unique_matches(node: AsofJoin) -> bool:
+    """Return whether the right side is a table, and is compared by all its tags and its time."""
+    if not isinstance(node.right, TableRead) or not node.right.scan.is_stored:
+        return False
+    scan = node.right.scan
+    tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
+    is_by_time = all(symbol == "=" or scan.is_time(right.sql) for _, symbol, right in node.comparisons)
+    return is_by_time and tags <= {right.sql for _, _, right in node.comparisons}

@@ -1,0 +1,26 @@
+"""The rule that avoids converting each row's time to local time."""
+
+from __future__ import annotations
+
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, Window
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.table_rows import table_rows
+from iotdb_cluster.tables.select.values import substitute
+
+
+def unroll_calendar_windows(plan: QueryPlan) -> None:
+    """Compute the calendar windows among group keys in the form that is fastest for the scan's time range."""
+    windows = {label: bins for label, bins in plan.time_keys.bins.items() if not bins.width}
+    for node in plan.top_down() if windows else ():
+        if not isinstance(node, Aggregate) or node.step is not AggregateStep.ALL:
+            continue
+        source = node.input
+        while isinstance(source, Compute | Filter | Window):
+            source = source.input
+        if (rows := table_rows(source)) is not None:
+            faster = {
+                label: f"({bins.unrolled_sql(rows.scan.low, rows.scan.high, plan.now)})"
+                for label, bins in windows.items()
+                if rows.scan.is_time(bins.source)
+            }
+            node.key_sql = {name: substitute(sql, faster) for name, sql in node.key_sql.items()}

@@ -1,0 +1,64 @@
+"""The rule that moves LIMIT into scans."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from iotdb_cluster.tables.fragments import TIME
+from iotdb_cluster.tables.select.ordering import OrderTerm, order_by
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Select
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
+from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
+from iotdb_cluster.tables.select.temporal.bins import Bins
+from iotdb_cluster.tables.select.values import is_volatile, names_in
+
+TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
+
+
+def push_limits(plan: QueryPlan) -> None:
+    """Read only the rows or windows of a table that can be among those that a LIMIT returns."""
+    for node in plan.top_down():
+        if not isinstance(node, Select) or node.limit is None or node.is_distinct:
+            continue
+        source = node.input
+        while isinstance(source, Compute):
+            source = source.input
+        count = max(node.limit + node.offset, 1)
+        if (rows := table_rows(source)) is not None:
+            _limit_rows(plan, rows, node.order, count)
+        elif isinstance(source, Aggregate) and node.order:
+            _limit_groups(plan, source, node.order[0], count)
+
+
+def _limit_rows(plan: QueryPlan, rows: TableRows, order: Sequence[OrderTerm], count: int) -> None:
+    scan = rows.scan
+    key = next((key for key in order if not scan.is_per_device(key.sql)), None)
+    if key is not None and not scan.is_time(key.sql):
+        is_portable = all(scan.is_local(term.sql) and not is_volatile(term.sql) for term in order)
+        terms = [term for term in order if names_in(term.sql)]  # a constant would be read as a position
+        is_small = count <= TOP_ROWS_MAX and len(order_by(terms)) <= FRAGMENT_CHARS_MAX
+        if is_portable and is_small and not rows.remaining:
+            scan.top = TopRows(terms, count)
+        return
+    newest = key is not None and key.descending
+    if count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
+        scan.rows_each = -count if newest else count
+        scan.rows_max = 0 if order or rows.remaining else count
+    if order and key is order[0] and not rows.remaining:
+        scan.limit = TimeLimit(count, newest, plan.calendar.per_second)
+
+
+def _limit_groups(plan: QueryPlan, node: Aggregate, order: OrderTerm, count: int) -> None:
+    """Stop a scan that aggregates after `count` groups, if they are sorted by their window."""
+    rows = table_rows(node.input)
+    if rows is None or rows.remaining or node.has_subtotals or order.sql not in node.keys:
+        return
+    scan, key = rows.scan, node.keys[order.sql].sql
+    bins = plan.time_keys.bins.get(key, Bins(plan.calendar, key, width=1))
+    if not scan.is_time(bins.source):
+        return
+    if (scan.partials is not None and scan.partials.key == key) or (scan.reduction is not None and bins.width):
+        window = TIME if scan.reduction is None else scan.reduction.keys[key]
+        labels = tuple(scan.columns[each.sql].name for each in node.keys.values() if scan.is_label(each.sql))
+        scan.limit = TimeLimit(count, order.descending, plan.calendar.per_second, bins, window, labels)

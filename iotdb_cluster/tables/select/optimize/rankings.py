@@ -1,0 +1,65 @@
+"""The rule for queries that keep only the first rows of each partition, as DISTINCT ON does."""
+
+from __future__ import annotations
+
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.optimize.states import end_row_fields
+from iotdb_cluster.tables.select.plan.nodes import Compute, PlanNode, TableRead, UnaryNode, Window
+from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inputs
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX, ScanPlan
+from iotdb_cluster.tables.select.plan.table_rows import table_rows, without_computed_columns
+from iotdb_cluster.tables.select.values import substitute
+
+_RANKINGS = ("row_number", "rank", "dense_rank")
+
+
+def read_end_rows(plan: QueryPlan) -> None:
+    """Read only the first or last rows of each device, if a condition keeps only low ranks in the order of time."""
+    ranks: dict[Window, int] = {}
+    for node in plan.top_down():
+        for tested, condition in tested_inputs(node):
+            for below, arrived in reached_nodes(tested, condition) if condition.facts.ranges else ():
+                # Any other column of the window would need all rows.
+                if isinstance(below, Window) and len(below.columns) == 1:
+                    for name in below.columns.keys() & arrived.facts.ranges.keys():
+                        highest = arrived.facts.ranges[name][1]
+                        ranks[below] = min(highest, ranks.get(below, highest))
+    for window, highest in ranks.items():
+        _limit_ranks(plan, window, max(highest, 1))
+
+
+def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
+    (column,) = window.columns.values()
+    source, computed = without_computed_columns(window.input)
+    rows = table_rows(source)
+    if column.function not in _RANKINGS or highest > ROWS_EACH_MAX or rows is None or not rows.keeps_whole_devices:
+        return
+    scan = rows.scan
+
+    def is_per_device(sql: str) -> bool:
+        return scan.is_per_device(substitute(sql, computed))
+
+    by = next((key for key in column.order if not is_per_device(key.sql)), None)
+    # Without the time among its keys, a rank is the same for all rows of a device.
+    is_by_time = column.function == "row_number" if by is None else scan.is_time(by.sql)
+    if not is_by_time or not all(is_per_device(key.sql) for key in column.partition):
+        return
+    newest = by is None or by.descending
+    if highest == 1:
+        _read_latest_values(plan, window, scan, newest=newest)
+    else:
+        scan.rows_each = -highest if newest else highest
+
+
+def _read_latest_values(plan: QueryPlan, window: Window, scan: ScanPlan, *, newest: bool) -> None:
+    """Make a scan return each device's last or first values, and compute the fields of that row from them."""
+    used = plan.used_columns()
+    fields = [name for name, column in scan.columns.items() if name in used and column.category is Category.FIELD]
+    columns = end_row_fields(plan, scan, fields, newest=newest)
+    reader: PlanNode = window
+    while isinstance(reader, UnaryNode):
+        if columns and isinstance(reader.input, TableRead):
+            reader.input = Compute(reader.input, columns)
+            return
+        reader = reader.input

@@ -1,0 +1,38 @@
+"""The optimizer: its rules, in the order in which they run.
+
+A rule changes a plan in place and must preserve its result. Every subset of the rules gives a valid plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from iotdb_cluster.tables.select.optimize.calendar_windows import unroll_calendar_windows
+from iotdb_cluster.tables.select.optimize.columns import drop_unused_columns
+from iotdb_cluster.tables.select.optimize.conditions import push_conditions, share_time_ranges
+from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine
+from iotdb_cluster.tables.select.optimize.distinct import push_distinct
+from iotdb_cluster.tables.select.optimize.limits import push_limits
+from iotdb_cluster.tables.select.optimize.rankings import read_end_rows
+from iotdb_cluster.tables.select.optimize.reductions import aggregate_in_fragments
+from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+
+Rule: TypeAlias = Callable[[QueryPlan], None]
+
+RULES: tuple[Rule, ...] = (
+    # Which rows and columns are needed.
+    push_conditions,
+    share_time_ranges,
+    drop_unused_columns,
+    # In which form the scans return them. These rules must see all conditions of a scan.
+    read_end_rows,
+    push_distinct,
+    aggregate_from_states,
+    unroll_calendar_windows,
+    aggregate_in_fragments,
+    push_limits,
+    # How the plan runs.
+    bypass_engine,
+)

@@ -1,0 +1,63 @@
+"""The plan of a whole statement."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from iotdb_cluster.tables.select.plan.nodes import PlanNode, TableRead
+from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.plan.subqueries import Subqueries
+from iotdb_cluster.tables.select.temporal.keys import TimeKeys
+from iotdb_cluster.tables.select.times import Calendar
+from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, names_in
+
+
+@dataclass(slots=True)
+class QueryPlan:
+    """A tree of relations, and what binding has learned about its expressions.
+
+    `results` are the columns of `root`, converted for the client if `converts_results`. `unreduced` names the scans
+    whose fragments must not aggregate. With `direct`, the query may not need DuckDB.
+    """
+
+    root: PlanNode
+    results: Sequence[SqlValue]
+    converts_results: bool
+    subqueries: Subqueries
+    names: ColumnNames
+    time_keys: TimeKeys
+    calendar: Calendar
+    now: int
+    unreduced: frozenset[str] = frozenset()
+    direct: DirectRead | WindowRead | None = None
+
+    def top_down(self) -> Iterator[PlanNode]:
+        """Yield all nodes, each before those whose columns it reads. The caller may change the current node."""
+        return self.subqueries.walk(self.root)
+
+    def bottom_up(self) -> list[PlanNode]:
+        return list(self.top_down())[::-1]
+
+    def replace_nodes(self, replacement: Callable[[PlanNode], PlanNode]) -> None:
+        """Replace each node that is the input of another with the result of a function of it, from the bottom up."""
+        for node in self.bottom_up():
+            node.replace_inputs(replacement)
+
+    def scans(self) -> list[ScanPlan]:
+        """Return the scans in the order in which the query mentions their tables."""
+        return sorted(
+            (node.scan for node in self.top_down() if isinstance(node, TableRead)), key=lambda scan: scan.number
+        )
+
+    def used_columns(self) -> set[str]:
+        """Return the names of the columns that the coordinator's expressions read."""
+        return {name for node in self.top_down() for sql in node.expressions() for name in names_in(sql)}
+
+    def operations(self) -> list[str]:
+        """Return the distinct names of what the coordinator does, from the bottom up."""
+        names = []
+        for node in self.bottom_up():
+            names += ["subquery"] if self.subqueries.of(node) else []
+            names += node.operations()
+        return list(dict.fromkeys(names))

@@ -1,0 +1,79 @@
+"""Turns the text of a query into what DuckDB and the scans run: it parses, binds, optimizes and generates."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.select.binder import TableName, bind_query
+from iotdb_cluster.tables.select.errors import too_complex
+from iotdb_cluster.tables.select.generate.fragments import fragment_of
+from iotdb_cluster.tables.select.generate.queries import query_sql
+from iotdb_cluster.tables.select.literals import QueryText
+from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
+from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.scopes import Workspace
+from iotdb_cluster.tables.select.system_access import PythonFunction
+from iotdb_cluster.tables.select.types import Type, client_type
+
+
+@dataclass(frozen=True, slots=True)
+class Translation:
+    """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
+
+    `columns` have the nearest types that can be stored, and `types` the exact ones. `scans` have their fragments, and
+    only the columns that `sql` reads.
+    """
+
+    statement: QueryText
+    plan: QueryPlan
+    sql: str
+    columns: Sequence[tuple[str, ClientType]]
+    types: Sequence[Type]
+    scans: Sequence[ScanPlan]
+    tables: Mapping[TableName, Table]
+    operations: Sequence[str]
+    is_reusable: bool
+    python_functions: Mapping[str, PythonFunction]
+
+
+def translate(
+    workspace: Workspace,
+    lookup: Callable[[str | None, str], Table],
+    rules: Sequence[Rule] = RULES,
+    unreduced: frozenset[str] = frozenset(),
+) -> Translation:
+    """Plan the workspace's statement. The fragments of the `unreduced` scans do not aggregate. Raises CallerError."""
+    try:
+        plan, labels, tables = bind_query(workspace, parse(workspace.statement), lookup)
+        plan.unreduced = unreduced
+        for rule in rules if workspace.pushdown else ():
+            rule(plan)
+        sql = query_sql(plan)
+    except RecursionError:
+        raise too_complex() from None
+    except CallerError as error:
+        error.message = workspace.dialect.message(error.message)
+        raise
+    used, scans = plan.used_columns(), []
+    for scan in plan.scans():
+        columns = {name: column for name, column in scan.columns.items() if name in used}
+        scans.append(replace(scan, columns=columns, fragment=fragment_of(scan, columns, workspace.statement)))
+    types = [value.type for value in plan.results]
+    return Translation(
+        statement=workspace.statement,
+        plan=plan,
+        sql=sql,
+        columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
+        types=types,
+        scans=scans,
+        tables=tables,
+        operations=plan.operations(),
+        is_reusable=not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used),
+        python_functions=workspace.rules.system.functions,
+    )

@@ -1,0 +1,148 @@
+"""Each rule of the optimizer reads less for the queries that it is meant for, and none changes a result."""
+
+import random
+import re
+
+import pytest
+
+from iotdb_cluster.tables.select import execution
+from iotdb_cluster.tables.select.optimize.rules import RULES
+from tests.support.memory_tables import MemoryTables
+from tests.tables.select import random_queries
+
+METERS, TIMES = 6, 20
+ALL_ROWS = METERS * TIMES
+BY_METER = "OVER (PARTITION BY meter ORDER BY time)"
+RANKED = "SELECT * FROM (SELECT *, {}() OVER (PARTITION BY {} ORDER BY {}) AS n FROM readings) AS r WHERE n {}"
+
+# fmt: off
+# For each rule, queries in the syntax of both dialects unless they are marked, with the rows that each scan returns.
+# A fragment aggregates in two parts. A time is written as @ and its milliseconds.
+READS = {
+    "push_conditions": {
+        f"SELECT max(d) FROM (SELECT meter, kw - lag(kw) {BY_METER} AS d FROM readings) s WHERE meter = 'm2'": [TIMES],
+        "SELECT * FROM (SELECT time, kw FROM readings UNION ALL SELECT time, code FROM alarms) u WHERE time > @180":
+            [METERS, 0],
+        "SELECT * FROM (SELECT meter FROM readings EXCEPT SELECT meter FROM alarms) u WHERE meter = 'm1'": [TIMES, 1],
+        "SELECT * FROM (SELECT time, sum(kw) FROM readings GROUP BY 1) g WHERE time = @50": [2],
+    },
+    "share_time_ranges": {
+        "SELECT kw FROM alarms a JOIN readings r ON a.time = r.time WHERE a.time = @50": [1, METERS],
+    },
+    "read_end_rows": {
+        RANKED.format("row_number", "meter", "time DESC", "= 1"): [METERS],
+        RANKED.format("rank", "site", "time", "<= 4"): [4 * METERS],
+        RANKED.format("dense_rank", "site", "time DESC, kw", "BETWEEN 2 AND 3"): [3 * METERS],
+        "SELECT DISTINCT ON (site) site, time, kw FROM readings ORDER BY site, time DESC, meter": [METERS],
+    },
+    "push_distinct": {
+        "SELECT DISTINCT site FROM readings": [METERS],
+    },
+    "push_limits": {
+        "SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2": [2],
+    },
+}
+# Queries in which a rule must leave all readings to the coordinator.
+FULL_READS = [
+    f"SELECT d FROM (SELECT time, kw - lag(kw) {BY_METER} AS d FROM readings) s WHERE time > @100",
+    f"SELECT * FROM (SELECT meter, lag(kw) {BY_METER} AS d, count(*) OVER () AS n FROM readings) s WHERE meter = 'm2'",
+    RANKED.format("rank", "site", "meter", "= 1"),
+    RANKED.format("row_number", "meter", "kw, time", "= 1"),
+    RANKED.format("row_number", "kw", "time, meter", "= 1"),
+    RANKED.format("row_number", "meter", "time", "> 1"),
+    f"SELECT * FROM (SELECT row_number() {BY_METER} AS n, lead(kw) {BY_METER} AS x FROM readings) s WHERE n = 1",
+]
+# fmt: on
+
+
+@pytest.fixture(scope="module")
+def db():
+    readings = [
+        (10 * step, f"s{meter % 2}", f"m{meter}", None if (step + meter) % 7 == 5 else float(step * meter % 11))
+        for meter in range(METERS)
+        for step in range(TIMES)
+    ]
+    tables = MemoryTables().create("readings", "site STRING TAG, meter STRING TAG, kw DOUBLE", readings)
+    return tables.create("alarms", "meter STRING TAG, code INT32", [(50, "m1", 1), (75, "m4", 2), (60, "gone", 3)])
+
+
+@pytest.fixture(autouse=True)
+def short_read_ahead(monkeypatch):
+    """Make the readings a large input, of which only one batch is read ahead."""
+    monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 100)
+
+
+def in_dialects(db, text):
+    """Yield the function that runs a query and its text, for each dialect in which it is valid."""
+    dialect, _, body = text.partition(": ") if text.startswith(("table: ", "postgres: ")) else ("", "", text)
+    if dialect != "postgres":
+        yield db.query, re.sub(r"@(\d+)", r"CAST(\1 AS TIMESTAMP)", body)
+    if dialect != "table":
+        yield (
+            db.postgres_query,
+            re.sub(r"@(\d+)", lambda time: f"timestamptz '1970-01-01 00:00:00.{time[1]:0>3}Z'", body),
+        )
+
+
+def rows_read(run, text, rules=RULES):
+    _, lines = run(f"EXPLAIN ANALYZE {text}", rules=rules)
+    return [int(line.removeprefix("  Rows read: ")) for (line,) in lines if "Rows read" in line]
+
+
+def check_same_result(run, text, rules):
+    header, rows = run(text)
+    other_header, other_rows = run(text, rules=rules)
+    assert header == other_header, text
+    assert random_queries.same_rows(rows, other_rows), text
+    return rows
+
+
+@pytest.mark.parametrize(("name", "query"), [(name, query) for name in READS for query in READS[name]])
+def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
+    others = tuple(rule for rule in RULES if rule.__name__ != name)
+    for run, text in in_dialects(db, query):
+        assert rows_read(run, text) == READS[name][query]
+        assert sum(rows_read(run, text, others)) > sum(READS[name][query])
+        check_same_result(run, text, others)
+        check_same_result(run, text, ())
+
+
+@pytest.mark.parametrize("query", FULL_READS)
+def test_rows_that_affect_the_result_are_read(db, query):
+    for run, text in in_dialects(db, query):
+        assert check_same_result(run, text, ())
+        assert max(rows_read(run, text)) >= ALL_ROWS
+
+
+@pytest.mark.slow(seconds=3)
+def test_any_subset_of_the_rules_gives_the_same_result():
+    rng, tables = random.Random(11), MemoryTables()
+    for name, count in (("m", 150), ("n", 12)):
+        tables.create(name, random_queries.COLUMNS, random_queries.random_rows(rng, count))
+    queries = random_queries.Queries(rng)
+    for _ in range(100):
+        check_same_result(tables.query, queries.query(), tuple(rule for rule in RULES if rng.random() < 0.6))
+
+
+def test_a_subquery_reads_the_computed_keys_of_its_enclosing_query(db):
+    count = "(SELECT count(*) FROM readings WHERE kw > code * 4)"
+    text = f"SELECT code * 4, {count}, sum({count}) FROM alarms GROUP BY code * 4 ORDER BY 1"
+    counts = {limit: sum((row["kw"] or 0) > limit for row in db.rows["readings"]) for limit in (4, 8, 12)}
+    assert db.query(text)[1] == [(limit, count, count) for limit, count in counts.items()]
+
+
+def test_explain_prints_the_tree(db):
+    text = (
+        "SELECT site, max(kw) FROM readings FULL JOIN alarms USING (time) WHERE kw > (SELECT 1) GROUP BY 1 ORDER BY 2"
+    )
+    assert [line for (line,) in db.query(f"EXPLAIN {text}", rules=())[1]][1:10] == [
+        "Coordinator: full join, subquery, aggregate, sort",
+        "  sort",
+        "    aggregate",
+        "      filter",
+        "        full join",
+        "          scan 1 of db.readings",
+        "          scan 2 of db.alarms",
+        "        subquery: project",
+        "          single row",
+    ]
