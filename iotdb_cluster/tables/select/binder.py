@@ -13,7 +13,6 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.joins import cross_join, join
@@ -96,8 +95,9 @@ class _Binder:
     @cached_property
     def _needs_order(self) -> bool:
         """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
-        nodes = self._tree.find_all(Fill, exp.Anonymous)
-        return any(isinstance(node, Fill) or node.name.lower() in ("diff", *READING_FUNCTION_NAMES) for node in nodes)
+        functions = self._workspace.dialect.functions
+        names = {call.name.lower() for call in self._tree.find_all(exp.Anonymous)} & functions.keys()
+        return "diff" in names or any(functions[name].is_per_device for name in names) or bool(self._tree.find(Fill))
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         self._queries += 1

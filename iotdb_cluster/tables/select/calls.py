@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import Any
+from functools import partial
+from typing import Any, Protocol
 
+from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import POSTGRES_STRINGS, Type, common_type, type_name
+from iotdb_cluster.tables.select.types import AS_NUMBER, BOOLEAN, DOUBLE, POSTGRES_STRINGS, Type, common_type, type_name
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, evaluate_once, widen
 
 
@@ -34,6 +36,13 @@ class Parameter:
     converted: Type = None
     shared: bool = False
     optional: bool = False
+
+
+X = Parameter("x")
+Y = Parameter("y")
+NUMBER = Parameter("x", AS_NUMBER)
+REAL = Parameter("x", AS_NUMBER, DOUBLE)
+TEST = Parameter("condition", (BOOLEAN,))
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +93,52 @@ class SqlCall:
         return RowPick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
 
 
+class Partials(Protocol):
+    """The columns that the data groups compute for each part of a group. Each method returns a column's name."""
+
+    def aggregate(self, sql: str | RowPick, kind: Type) -> str:
+        """Request an aggregate over the rows of each part."""
+        ...
+
+    def window(self, window: GroupWindow) -> str:
+        """Request a window function over the parts of each group, which the coordinator computes."""
+        ...
+
+
+class States(Protocol):
+    """The aggregation states that storage keeps for plain columns. Each method returns SQL, or None if it cannot.
+
+    A group may have several states if they `are_merged`.
+    """
+
+    @property
+    def are_merged(self) -> bool: ...
+
+    def is_time(self, value: SqlValue) -> bool: ...
+
+    def is_number_field(self, value: SqlValue) -> bool:
+        """Return whether a value is a field that is stored as a number, and so has a sum and extremes."""
+        ...
+
+    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> str:
+        """Request a column of `scans.AggregateScan`, such as the "sum" of a field."""
+        ...
+
+    def merge(self, function: str, sql: str) -> str:
+        """Combine a value of each of a group's states with one of DuckDB's aggregates."""
+        ...
+
+    def count(self, value: SqlValue) -> str | None:
+        """Count the rows in which a value is not null."""
+        ...
+
+    def quotient(self, total: str, count: str) -> str: ...
+
+    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> str | RowPick | None:
+        """Take `value` from the "first" or "last" row in which `by` is not null."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class TableSqlFunction:
     """The definition of a SQL function of the table model.
@@ -96,6 +151,10 @@ class TableSqlFunction:
 
     An aggregate with `compose` is an expression over other aggregates. It is passed the type rules, the arguments, and
     a callback that applies an aggregate to values with the modifiers of the call.
+
+    `split` requests partial aggregates from the data groups and returns the SQL that merges them. `from_states`
+    computes the aggregate from stored states; its arguments are not yet converted. Without either, the coordinator gets
+    the rows, unless there is a `pick` or DISTINCT.
     """
 
     name: str
@@ -111,6 +170,18 @@ class TableSqlFunction:
     pick: Callable[[SqlCall], RowPick] | None = None
     compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
     refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
+    accepts: tuple[str, ...] = ()  # of the modifiers "IGNORE NULLS" and "WITHIN GROUP"
+    split: Callable[[SqlCall, Partials], str] | None = None
+    from_states: Callable[[SqlCall, States], str | RowPick | None] | None = None
+    ignores_repeats: bool = False  # an aggregate whose result depends only on the distinct values
+    keeps_nulls: bool = False  # an aggregate that does not skip them
+    compares_values: bool = False  # its arguments must have an order
+    is_per_device: bool = False  # it follows each device through time, and gets `SqlCall.device`
+
+    @property
+    def has_default_time(self) -> bool:
+        """Whether the last argument may be left out, and is then the time column."""
+        return bool(self.parameters) and self.parameters[-1].name == "time" and self.parameters[-1].optional
 
     @property
     def signature(self) -> str:
@@ -155,7 +226,6 @@ class TableSqlFunction:
 class SqlAggregate:
     """A call of an aggregate function. Expressions refer to it by `column`."""
 
-    name: str
     call: SqlCall
     sql: str
     column: SqlValue
@@ -163,8 +233,11 @@ class SqlAggregate:
     function: TableSqlFunction
 
 
+aggregate_function = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
+
+
 def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], str] | None = None) -> TableSqlFunction:
-    """Define an aggregate for use by `compose`, with unchecked arguments. Pushdown recognizes it by its name."""
+    """Define an aggregate for use by `compose`, with unchecked arguments."""
     return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.constants import literal_of
+from iotdb_cluster.tables.select.dialects import InfallibleCall
 from iotdb_cluster.tables.select.expressions import COMPARISONS
 from iotdb_cluster.tables.select.parser import Conversion, Operator
 from iotdb_cluster.tables.select.plan.conditions import Condition
@@ -57,6 +58,8 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     if (literal := literal_of(node, workspace)) is not None:
         return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
     if isinstance(node, exp.Anonymous):
+        if (call := workspace.dialect.calls.get(node.name.lower())) is not None:
+            return isinstance(call, InfallibleCall)
         function = workspace.dialect.functions.get(node.name.lower())
         return function is not None and not function.fallible
     if isinstance(node, exp.Any | exp.All | exp.Array):  # a subquery within them is a node of its own

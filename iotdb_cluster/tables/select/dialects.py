@@ -14,6 +14,16 @@ from iotdb_cluster.tables.select.rules import TypeRules
 from iotdb_cluster.tables.select.values import SqlValue
 
 
+@dataclass(frozen=True, slots=True)
+class InfallibleCall:
+    """An entry of `SqlDialect.calls` that fails for no value, so that a condition with it may run early."""
+
+    translate: Callable[[Any, exp.Anonymous], SqlValue]
+
+    def __call__(self, compiler: Any, node: exp.Anonymous) -> SqlValue:
+        return self.translate(compiler, node)
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class SqlDialect:
     """A dialect's syntax, type rules and allow-lists. Whatever it does not list is refused.

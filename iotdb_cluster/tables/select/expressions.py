@@ -12,7 +12,6 @@ from sqlglot import exp
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select import operators
-from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
 from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column, limit_length
 from iotdb_cluster.tables.select.arrays.expansion import RowSet
 from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
@@ -58,10 +57,7 @@ from iotdb_cluster.tables.select.windows import Over, ordering, over_clause
 COMPARISONS: dict[type, str] = {exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">="}
 _ARITHMETIC: dict[type, str] = {exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.Mod: "%"}
 _MODIFIERS = (exp.Window, exp.Filter, exp.WithinGroup, exp.IgnoreNulls, exp.RespectNulls)
-_BY_TIME = ("first", "last", "first_by", "last_by", *READING_FUNCTION_NAMES)
-_ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
 _CLOCK_KEYWORDS = {"current_timestamp", "current_date"}
-_SKIP_NULLS = ("lag", "lead", "first_value", "last_value", "nth_value")
 
 
 class AddedColumn(NamedTuple):
@@ -394,7 +390,7 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
         arguments = arguments[0].expressions
     if (distinct or exp.Filter in modifiers) and function.kind is not SqlFunctionKind.AGGREGATE:
         raise semantic_error(f"{name} is not an aggregate function, so it takes neither DISTINCT nor FILTER")
-    if modifiers.keys() & {exp.IgnoreNulls, exp.RespectNulls} and name not in _SKIP_NULLS:
+    if modifiers.keys() & {exp.IgnoreNulls, exp.RespectNulls} and "IGNORE NULLS" not in function.accepts:
         raise semantic_error(f"{name} does not take IGNORE NULLS or RESPECT NULLS")
     if function.kind is not SqlFunctionKind.SCALAR:
         value = _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
@@ -419,8 +415,9 @@ def _without_order(
     if (within := modifiers.get(exp.WithinGroup)) is None:
         return arguments
     keys = within.expression.expressions if within.expression else []
-    if function.name not in _ORDERED_SETS or len(keys) != 1:
-        raise semantic_error(f"WITHIN GROUP needs one sort key and one of these functions: {', '.join(_ORDERED_SETS)}")
+    if "WITHIN GROUP" not in function.accepts or len(keys) != 1:
+        names = ", ".join(name for name, each in FUNCTIONS.items() if "WITHIN GROUP" in each.accepts)
+        raise semantic_error(f"WITHIN GROUP needs one sort key and one of these functions: {names}")
     return [keys[0].this, *arguments]
 
 
@@ -433,7 +430,7 @@ def _with_time(compiler: SqlCompiler, function: TableSqlFunction, values: list[S
     """Add the default time to the arguments of a function that orders rows by time."""
     if function.name == "time_weighted_avg" and (len(values) == 1 or (len(values) == 2 and values[1].type in INSTANTS)):
         values = [values[0], constant("linear", STRING), *values[1:]]
-    if function.name in _BY_TIME and len(values) == len(function.parameters) - 1:
+    if function.has_default_time and len(values) == len(function.parameters) - 1:
         return [*values, compiler.scope.time(function.name)]
     return values
 
@@ -493,7 +490,7 @@ def _aggregate_or_window(
         call = replace(call, order=order_by(keys))
     if exp.WithinGroup in modifiers:
         call = replace(call, descending=bool(modifiers[exp.WithinGroup].expression.expressions[0].args.get("desc")))
-    if name in READING_FUNCTION_NAMES:
+    if function.is_per_device:
         call = replace(call, device=compiler.workspace.device_of(" ".join(value.sql for value in values)))
     return _apply_aggregate(compiler, call, over, function, *compiler.rules.arguments(function, values))
 
@@ -527,7 +524,7 @@ def _apply_aggregate(
 ) -> SqlValue:
     """Apply an aggregate or window function to values, with the modifiers of `call`."""
     call = replace(call, values=function.check_arguments(values))
-    if call.distinct or function.name in ("min", "max", *_ORDERED_SETS):
+    if call.distinct or function.compares_values:
         check_comparable(*(value.type for value in values))
     if function.compose is not None:
         return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call, over))
@@ -551,7 +548,7 @@ def _apply_aggregate(
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
         call = replace(call, values=values)
         column = compiler.workspace.new_column(value.type)
-        aggregates[value.sql] = SqlAggregate(function.name, call, value.sql, column, pick, function)
+        aggregates[value.sql] = SqlAggregate(call, value.sql, column, pick, function)
     return aggregates[value.sql].column
 
 

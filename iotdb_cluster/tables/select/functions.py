@@ -2,32 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
+from iotdb_cluster.tables.select.aggregates.chosen_rows import CHOSEN_ROWS
+from iotdb_cluster.tables.select.aggregates.counts import COUNTS
+from iotdb_cluster.tables.select.aggregates.extremes import EXTREMES
+from iotdb_cluster.tables.select.aggregates.moments import MOMENTS
 from iotdb_cluster.tables.select.aggregates.percentiles import PERCENTILES
 from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTIONS
 from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
 from iotdb_cluster.tables.select.aggregates.strings import STRING_AGGREGATES
+from iotdb_cluster.tables.select.aggregates.sums import SUMS
 from iotdb_cluster.tables.select.binary_functions import BINARY_FUNCTIONS
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
-from iotdb_cluster.tables.select.group_windows import GroupWindow
+from iotdb_cluster.tables.select.calls import (
+    NUMBER,
+    REAL,
+    TEST,
+    Parameter,
+    SqlCall,
+    SqlFunctionKind,
+    TableSqlFunction,
+    X,
+    Y,
+)
 from iotdb_cluster.tables.select.java_format import format_sql
 from iotdb_cluster.tables.select.operators import compare
-from iotdb_cluster.tables.select.picks import RowPick
 from iotdb_cluster.tables.select.string_functions import (
     STRING_FUNCTIONS,
     STRING_GROWTH_BYTES_MAX,
     limit_growth,
     string_parameter,
 )
-from iotdb_cluster.tables.select.sums import avg_sql, sum_sql
 from iotdb_cluster.tables.select.temporal.functions import TIME_FUNCTIONS
 from iotdb_cluster.tables.select.types import (
-    AS_NUMBER,
-    AS_TIME,
     BLOB,
     BOOLEAN,
     DOUBLE,
@@ -35,27 +44,17 @@ from iotdb_cluster.tables.select.types import (
     INT32,
     INT64,
     INTEGERS,
-    NUMERIC,
     SQL_TYPES,
     STRING,
     STRING_TYPES,
-    TIMESTAMP,
 )
-from iotdb_cluster.tables.select.values import SqlValue, bind, comparison_key, failure, widen
+from iotdb_cluster.tables.select.values import bind, failure
 
-X, Y = Parameter("x"), Parameter("y")
 SHARED = Parameter("x", shared=True)
-NUMBER = Parameter("x", AS_NUMBER)
-REAL = Parameter("x", AS_NUMBER, DOUBLE)
-TEST = Parameter("condition", (BOOLEAN,))
 
 
 def _integer(name: str, *, optional: bool = False) -> Parameter:
     return Parameter(name, INTEGERS, INT64, optional=optional)
-
-
-def _time(name: str, *, optional: bool = False) -> Parameter:
-    return Parameter(name, AS_TIME, TIMESTAMP, optional=optional)
 
 
 S = string_parameter("s")
@@ -129,44 +128,9 @@ def _if(call: SqlCall) -> str:
     return f"CASE WHEN {test} THEN {then} ELSE {otherwise} END"
 
 
-def extreme_of(lowest: str, highest: str, is_float: bool) -> str:
-    opposite = f"-{lowest}" if is_float else f"-CAST({lowest} AS HUGEINT)"
-    return f"CASE WHEN {highest} >= {opposite} THEN {highest} ELSE {lowest} END"
-
-
-def _extreme(call: SqlCall) -> str:
-    return extreme_of(call.apply("min", *call.sql), call.apply("max", *call.sql), call.values[0].type in FLOATS)
-
-
-def _by_time(side: str) -> Callable[[SqlCall], RowPick]:
-    return lambda call: call.pick(side, call.sql[0], call.sql[-1], call.sql[-2])
-
-
-def _by_value(side: str) -> Callable[[SqlCall], RowPick]:
-    return lambda call: call.pick(side, *call.sql)
-
-
 def _nullif(call: SqlCall) -> str:
     x, y = call.values
     return f"CASE WHEN {compare('=', x, y, call.calendar).sql} THEN NULL ELSE {x.sql} END"
-
-
-def _count_distinct(call: SqlCall) -> str:
-    return replace(call, distinct=True).apply("count", call.sql[0])
-
-
-def _mode(call: SqlCall) -> str:
-    if call.distinct or call.over:
-        return call.apply("min" if call.distinct else "mode", *call.sql)
-    (value,) = call.sql
-    if call.values[0].type is NUMERIC:  # equal numbers may have different scales
-        value = call.window(GroupWindow(f"min({value})", partition=(comparison_key(value, NUMERIC),)))
-    # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(value)}{' DESC' * call.descending})"
-
-
-def _of_conditions(side: str, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
-    return apply(FUNCTIONS[side], widen(values[0], BOOLEAN))
 
 
 def _offset(name: str) -> Callable[[SqlCall], str]:
@@ -184,9 +148,8 @@ def _math(name: str, description: str, results: str, argument: str = "x") -> Tab
     return TableSqlFunction(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}")
 
 
-_aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
 _window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW)
-_OPTIONAL_TIME = _time("time", optional=True)
+_of_row = partial(_window, accepts=("IGNORE NULLS",))
 _CHARACTERS = string_parameter("characters", optional=True)
 _OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
 _BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
@@ -283,50 +246,6 @@ _SCALAR = (
              "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
              "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
 )
-_AGGREGATE = (
-    _aggregate("count", (X,), INT64, "count", "Number of values; `count(*)` counts rows.", "count(s) -> 2"),
-    _aggregate("count_if", (TEST,), INT64, lambda call: call.apply("count", f"CASE WHEN {call.sql[0]} THEN 1 END"),
-               "Number of rows where the condition is true.", "count_if(n = 4) -> 2"),
-    _aggregate("bool_and", (TEST,), BOOLEAN, None, "Whether all values are true. Also `every`.",
-               "bool_and(n = 4) -> false", compose=partial(_of_conditions, "min")),
-    _aggregate("bool_or", (TEST,), BOOLEAN, None, "Whether any value is true.", "bool_or(n = 4) -> true",
-               compose=partial(_of_conditions, "max")),
-    _aggregate("approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
-               "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2"),
-    _aggregate("sum", (NUMBER,), DOUBLE, sum_sql, "Sum.", "sum(n) -> 18.0"),
-    _aggregate("avg", (NUMBER,), DOUBLE, avg_sql, "Arithmetic mean.", "avg(n) -> 6.0"),
-    _aggregate("min", (X,), None, "min", "Least value. Also `any_value`.", "min(s) -> 'Fan'"),
-    _aggregate("max", (X,), None, "max", "Greatest value. NaN is greater than all numbers.", "max(n) -> 10"),
-    _aggregate("extreme", (NUMBER,), None, _extreme, "The value farthest from 0; the positive one in a tie.",
-               "extreme(x - 1) -> -1.5"),
-    _aggregate("mode", (X,), None, _mode, "The most frequent value.", "mode(n) -> 4"),
-    _aggregate("stddev", (REAL,), DOUBLE, "stddev_samp", "Sample standard deviation. Also `stddev_samp`.",
-               "stddev(n) -> 3.464"),
-    _aggregate("stddev_pop", (REAL,), DOUBLE, "stddev_pop", "Population standard deviation.", "stddev_pop(n) -> 2.828"),
-    _aggregate("variance", (REAL,), DOUBLE, "var_samp", "Sample variance. Also `var_samp`.", "variance(n) -> 12.0"),
-    _aggregate("var_pop", (REAL,), DOUBLE, "var_pop", "Population variance.", "var_pop(n) -> 8.0"),
-    _aggregate("corr", _PAIR, DOUBLE, "corr", "Pearson correlation coefficient.", "corr(n, x) -> 0.945"),
-    _aggregate("covar_pop", _PAIR, DOUBLE, "covar_pop", "Population covariance.", "covar_pop(n, x) -> 1.667"),
-    _aggregate("covar_samp", _PAIR, DOUBLE, "covar_samp", "Sample covariance.", "covar_samp(n, x) -> 2.5"),
-    _aggregate("first", (X, _OPTIONAL_TIME), None, None,
-               "The earliest value that is not null; the least one if times are equal.", "first(s) -> 'pump'",
-               pick=_by_time("min")),
-    _aggregate("last", (X, _OPTIONAL_TIME), None, None,
-               "The latest value that is not null; the greatest one if times are equal.", "last(s) -> 'Fan'",
-               pick=_by_time("max")),
-    _aggregate("first_by", (X, Y, _OPTIONAL_TIME), None, None,
-               "x, even if null, in the row that `first(y)` takes.", "first_by(n, s) -> 4",
-               pick=_by_time("min")),
-    _aggregate("last_by", (X, Y, _OPTIONAL_TIME), None, None,
-               "x, even if null, in the row that `last(y)` takes.", "last_by(s, time) -> null",
-               pick=_by_time("max")),
-    _aggregate("min_by", (X, Y), None, None, "x, even if null, in the row with the least y.",
-               "min_by(s, x) -> 'pump'",
-               pick=_by_value("min")),
-    _aggregate("max_by", (X, Y), None, None, "x, even if null, in the row with the greatest y.",
-               "max_by(time, x) -> 4",
-               pick=_by_value("max")),
-)
 _WINDOW = (
     _window("row_number", (), INT64, "row_number", "Position in the partition, from 1.",
             "row_number() OVER (ORDER BY time) -> 1, 2, 3"),
@@ -338,21 +257,22 @@ _WINDOW = (
             "cume_dist() OVER (ORDER BY n) -> 0.667, 0.667, 1.0"),
     _window("ntile", (_integer("buckets"),), INT64, "ntile", "Bucket of the row, from 1.",
             "ntile(2) OVER (ORDER BY time) -> 1, 1, 2"),
-    _window("lag", _OFFSET, None, _offset("lag"), "x in an earlier row.", "lag(n) OVER (ORDER BY time) -> null, 4, 4"),
-    _window("lead", _OFFSET, None, _offset("lead"), "x in a later row.",
+    _of_row("lag", _OFFSET, None, _offset("lag"), "x in an earlier row.", "lag(n) OVER (ORDER BY time) -> null, 4, 4"),
+    _of_row("lead", _OFFSET, None, _offset("lead"), "x in a later row.",
             "lead(n, 1, 0) OVER (ORDER BY time) -> 4, 10, 0"),
-    _window("first_value", (X,), None, "first_value", "x in the first row of the frame.",
+    _of_row("first_value", (X,), None, "first_value", "x in the first row of the frame.",
             "first_value(n) OVER (ORDER BY time) -> 4, 4, 4"),
-    _window("last_value", (X,), None, "last_value", "x in the last row of the frame.",
+    _of_row("last_value", (X,), None, "last_value", "x in the last row of the frame.",
             "last_value(s) IGNORE NULLS OVER (ORDER BY time) -> 'pump', 'Fan', 'Fan'"),
-    _window("nth_value", (X, _integer("n")), None, "nth_value", "x in row n of the frame, from 1.",
+    _of_row("nth_value", (X, _integer("n")), None, "nth_value", "x in row n of the frame, from 1.",
             "nth_value(x, 2) OVER (ORDER BY time) -> null, 0.0, 0.0"),
 )
 # fmt: on
 
 _GROUPS = (
     *(_SCALAR, STRING_FUNCTIONS, TIME_FUNCTIONS, BINARY_FUNCTIONS),  # the last one replaces md5, to return a BLOB
-    *(_AGGREGATE, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES, _WINDOW),
+    *(COUNTS, SUMS, EXTREMES, MOMENTS, CHOSEN_ROWS, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES),
+    _WINDOW,
 )
 FUNCTIONS = {function.name: function for group in _GROUPS for function in group}
 FUNCTION_ALIASES = {

@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_arrow, to_int64
 from iotdb_cluster.tables.fragments import DEVICE, TIME, FragmentConditions
@@ -198,9 +198,7 @@ def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:
 
 def _groups(plan: ScanPlan, devices: DeviceList, labels: Collection[str]) -> Int64Array:
     """Return the groups into which the data groups may merge the devices, given the labels that the query reads."""
-    partials = plan.partials
-    # The query breaks ties between the first or last values of devices by value, which aggregation states do not.
-    merges_states = partials and not partials.ends and not any(Needs.ENDS in need for need in partials.fields.values())
+    merges_states = plan.partials is not None and plan.partials.merges_devices
     return devices.groups(labels) if merges_states or plan.reduction is not None else np.arange(len(devices))
 
 

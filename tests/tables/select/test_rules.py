@@ -25,6 +25,7 @@ READS = {
             [METERS, 0],
         "SELECT * FROM (SELECT meter FROM readings EXCEPT SELECT meter FROM alarms) u WHERE meter = 'm1'": [TIMES, 1],
         "SELECT * FROM (SELECT time, sum(kw) FROM readings GROUP BY 1) g WHERE time = @50": [2],
+        "SELECT code, kw FROM readings r JOIN alarms a ON r.site < a.meter OR code > 0 WHERE floor(kw) > 9": [8, 3],
     },
     "share_time_ranges": {
         "SELECT kw FROM alarms a JOIN readings r ON a.time = r.time WHERE a.time = @50": [1, METERS],

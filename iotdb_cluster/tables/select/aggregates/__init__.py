@@ -1,1 +1,1 @@
-"""Aggregates beyond the basic ones: percentiles, regression, strings, and those over the readings of a device."""
+"""The aggregate functions, each with the steps by which the data groups can compute a part of it."""

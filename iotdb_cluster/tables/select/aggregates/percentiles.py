@@ -8,7 +8,12 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction, internal_aggregate
+from iotdb_cluster.tables.select.calls import (
+    Parameter,
+    SqlCall,
+    aggregate_function,
+    internal_aggregate,
+)
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.group_windows import WHOLE_PARTITION, GroupWindow
 from iotdb_cluster.tables.select.temporal.arithmetic import scale_interval
@@ -114,24 +119,28 @@ def _weighted(rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlVa
     return _percentiles(_continuous, rules, (widen(values[0], values[0].type or DOUBLE), *values[1:]), apply)
 
 
-_aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
+_ordered_set = partial(aggregate_function, accepts=("WITHIN GROUP",), compares_values=True)
 _FRACTION = Parameter("fraction", (*NUMBERS, ArrayType(DOUBLE)))
 _WEIGHT = Parameter("weight", _FRACTION.accepts, optional=True)  # without one, the fraction is in this position
 # fmt: off
 PERCENTILES = (
-    _aggregate("median", (_VALUE,), DOUBLE, None, "Same as `percentile_cont(x, 0.5)`.", "median(n) -> 4.0",
-               compose=_interpolated),
-    _aggregate("percentile_cont", (_VALUE, _FRACTION), DOUBLE, None,
-               "The percentile, interpolated between the two nearest values; a time if x is one. Also `percentile`, "
-               "`quantile_cont`, and `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`.",
-               "percentile_cont(n, 0.75) -> 7.0",
-               compose=_interpolated),
-    _aggregate("percentile_disc", (Parameter("x"), _FRACTION), None, None,
-               "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
-               "`WITHIN GROUP`.",
-               "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete)),
-    _aggregate("approx_percentile", (_VALUE, _WEIGHT, _FRACTION), None, None,
-               "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",
-               "approx_percentile(n, 0.75) -> 7", compose=_weighted),
+    aggregate_function(
+        "median", (_VALUE,), DOUBLE, None, "Same as `percentile_cont(x, 0.5)`.", "median(n) -> 4.0",
+        compose=_interpolated),
+    _ordered_set(
+        "percentile_cont", (_VALUE, _FRACTION), DOUBLE, None,
+        "The percentile, interpolated between the two nearest values; a time if x is one. Also `percentile`, "
+        "`quantile_cont`, and `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`.",
+        "percentile_cont(n, 0.75) -> 7.0",
+        compose=_interpolated),
+    _ordered_set(
+        "percentile_disc", (Parameter("x"), _FRACTION), None, None,
+        "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
+        "`WITHIN GROUP`.",
+        "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete)),
+    aggregate_function(
+        "approx_percentile", (_VALUE, _WEIGHT, _FRACTION), None, None,
+        "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",
+        "approx_percentile(n, 0.75) -> 7", compose=_weighted),
 )
 # fmt: on

@@ -7,7 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction, aggregate_function
 from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.types import AS_NUMBER, AS_TIME, DOUBLE, FLOATS, MICRO_TIMESTAMP
 from iotdb_cluster.tables.select.values import bind, failure
@@ -56,7 +56,7 @@ def _time_weighted_average(call: SqlCall) -> str:
     return f"coalesce(sum({height} * {elapsed}) / nullif(sum({elapsed}), 0), avg({value}))"
 
 
-_aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE, refuses=("DISTINCT", "OVER"))
+_aggregate = partial(aggregate_function, refuses=("DISTINCT", "OVER"), is_per_device=True)
 # fmt: off
 READING_FUNCTIONS = (
     _aggregate("increase", (_VALUE, _TIME), DOUBLE, _increase,
@@ -71,7 +71,7 @@ READING_FUNCTIONS = (
                "time_weighted_avg(n) -> 6.0"),
     TableSqlFunction("counter_diff", (_VALUE, _TIME), DOUBLE, counter_step,
                      "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. "
-                     "A decrease is a reset to 0.", "counter_diff(n) -> null, 0.0, 6.0", fallible=True),
+                     "A decrease is a reset to 0.", "counter_diff(n) -> null, 0.0, 6.0", fallible=True,
+                     is_per_device=True),
 )
 # fmt: on
-READING_FUNCTION_NAMES = frozenset(function.name for function in READING_FUNCTIONS)

@@ -7,7 +7,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from iotdb_cluster.tables.select.calls import Parameter, SqlFunctionKind, TableSqlFunction, internal_aggregate
+from iotdb_cluster.tables.select.aggregates.counts import COUNT
+from iotdb_cluster.tables.select.aggregates.moments import COVAR_POP
+from iotdb_cluster.tables.select.aggregates.sums import AVG
+from iotdb_cluster.tables.select.calls import Parameter, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.types import AS_NUMBER, DOUBLE, INT64, TIMESTAMP
 from iotdb_cluster.tables.select.values import SqlValue, computed_value, widen
 
@@ -21,12 +24,12 @@ def _regression(formula: str, _rules: Any, values: Sequence[SqlValue], apply: Ca
 
     sides = {"y": paired(*values), "x": paired(*reversed(values))}
     if formula == "{n}":
-        return apply(internal_aggregate("count", INT64), sides["x"])
+        return apply(COUNT, sides["x"])
 
     def term(name: re.Match[str]) -> str:
         if name[1] == "n":
-            return apply(internal_aggregate("count", INT64), sides["x"]).sql
-        function = internal_aggregate("avg" if len(name[1]) == 1 else "covar_pop", DOUBLE)
+            return apply(COUNT, sides["x"]).sql
+        function = AVG if len(name[1]) == 1 else COVAR_POP
         return apply(function, *(sides[letter] for letter in name[1])).sql
 
     return computed_value(re.sub(r"\{(\w+)\}", term, formula), DOUBLE)

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.calls import Parameter, SqlCall, aggregate_function
 from iotdb_cluster.tables.select.casts import cast
 from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.string_functions import STRING_GROWTH_BYTES_MAX, string_parameter
@@ -53,16 +51,17 @@ def limit_length(name: str, value: SqlValue) -> SqlValue:
     return computed_value(sql, value.type)
 
 
-_aggregate = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
 # fmt: off
 STRING_AGGREGATES = (
-    _aggregate("string_agg", (string_parameter("s"), string_parameter("glue")), STRING, _string_agg,
-               "Joins the strings, in any order unless the call has `ORDER BY`.",
-               "string_agg(s, '/' ORDER BY s) -> 'Fan/pump'", refuses=("OVER",)),
-    _aggregate("approx_most_frequent",
-               (Parameter("x"), Parameter("k", INTEGERS), Parameter("capacity", INTEGERS, optional=True)), STRING,
-               _most_frequent, "The k most frequent values with their exact counts, as JSON. `capacity` has no effect.",
-               "approx_most_frequent(n, 1) -> '{\"4\":2}'", refuses=("DISTINCT", "OVER")),
+    aggregate_function(
+        "string_agg", (string_parameter("s"), string_parameter("glue")), STRING, _string_agg,
+        "Joins the strings, in any order unless the call has `ORDER BY`.",
+        "string_agg(s, '/' ORDER BY s) -> 'Fan/pump'", refuses=("OVER",)),
+    aggregate_function(
+        "approx_most_frequent",
+        (Parameter("x"), Parameter("k", INTEGERS), Parameter("capacity", INTEGERS, optional=True)), STRING,
+        _most_frequent, "The k most frequent values with their exact counts, as JSON. `capacity` has no effect.",
+        "approx_most_frequent(n, 1) -> '{\"4\":2}'", refuses=("DISTINCT", "OVER")),
 )
 # fmt: on
 STRING_AGGREGATE_NAMES = frozenset(function.name for function in STRING_AGGREGATES)

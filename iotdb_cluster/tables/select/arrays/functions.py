@@ -165,6 +165,7 @@ _COLLECT = TableSqlFunction(
     "The values as an array, with nulls.",
     "",
     SqlFunctionKind.AGGREGATE,
+    keeps_nulls=True,
 )
 ARRAY_AGG = replace(
     _COLLECT, compose=lambda _, values, apply: apply(replace(_COLLECT, returns=array_type(values[0].type)), *values)

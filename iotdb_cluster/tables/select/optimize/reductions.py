@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
-from iotdb_cluster.tables.select.functions import extreme_of
 from iotdb_cluster.tables.select.group_windows import GroupWindow
 from iotdb_cluster.tables.select.optimize.states import ignores_repeats
 from iotdb_cluster.tables.select.picks import Ranking, RowPick
@@ -13,13 +12,8 @@ from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Tab
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, Reduction
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
-from iotdb_cluster.tables.select.sums import merged_integer_sum, remainder_sql, sum_sql
 from iotdb_cluster.tables.select.types import (
     BOOLEAN,
-    DOUBLE,
-    FLOATS,
-    INT64,
-    INTEGERS,
     SQL_TYPES,
     STRING,
     Type,
@@ -28,7 +22,6 @@ from iotdb_cluster.tables.select.types import (
 from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, column_value, names_in, substitute
 
 PARTIAL_COLUMNS_MAX = 256
-_MOMENTS = ("variance", "var_pop", "stddev", "stddev_pop", "covar_samp", "covar_pop", "corr")
 
 
 def aggregate_in_fragments(plan: QueryPlan) -> None:
@@ -51,7 +44,7 @@ def _push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
         return
     splitter = _Splitter(plan.names)
     key_sql = {name: key.sql if scan.is_per_device(key.sql) else splitter.key(key) for name, key in keys.items()}
-    merged = [call.pick or call.sql if ignores_repeats(call, scan) else splitter.split(call) for call in node.calls]
+    merged = [call.pick or call.sql if ignores_repeats(call, rows) else splitter.split(call) for call in node.calls]
     if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
         return
     scan.reduction = splitter.reduction
@@ -59,19 +52,16 @@ def _push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     node.input = TableRead(scan)
     node.key_sql = key_sql
     node.columns = dict(zip(node.columns, filter(None, merged), strict=True))
-    node.windows = splitter.deviations
+    node.windows = splitter.windows
     node.step = AggregateStep.MERGE
 
 
 class _Splitter:
-    """Splits aggregates into partial columns for a fragment and the SQL that merges them.
-
-    `deviations` maps window functions over each group's partial rows to their column names.
-    """
+    """The `Partials` of one fragment. `windows` maps window functions over each group's parts to their columns."""
 
     def __init__(self, names: ColumnNames) -> None:
         self.reduction = Reduction()
-        self.deviations: dict[GroupWindow, str] = {}
+        self.windows: dict[GroupWindow, str] = {}
         self._names = names
 
     def key(self, value: SqlValue) -> str:
@@ -82,27 +72,21 @@ class _Splitter:
 
     def split(self, aggregate: SqlAggregate) -> str | RowPick | None:
         """Add an aggregate's partial columns and return the expression that merges them, or None if it cannot split."""
-        name, function = aggregate.name, aggregate.function
+        function = aggregate.function
         call = replace(aggregate.call, values=function.check_arguments(aggregate.call.values))
-        kind = call.values[0].type
         if aggregate.pick is not None:
             return self._pick(aggregate.pick, call)
-        if call.distinct or name == "approx_count_distinct":
-            return function.translate(self._over_keys(call, keeps_nulls=name == "array_agg")).sql
-        if name in ("count", "count_if"):
-            return f"CAST(coalesce(sum({self._partial(aggregate.sql, INT64)}), 0) AS BIGINT)"
-        if name == "exact_sum":
-            return f"sum({self._partial(aggregate.sql, aggregate.column.type)})"
-        if name in ("min", "max"):
-            return self._reaggregate(name, call, kind)
-        if name in ("sum", "avg"):
-            total = self._sum(call)
-            return total if name == "sum" else f"{total} / sum({self._partial(call.apply('count', *call.sql), INT64)})"
-        if name == "extreme":
-            return extreme_of(
-                self._reaggregate("min", call, kind), self._reaggregate("max", call, kind), kind in FLOATS
-            )
-        return self._moments(name, call) if name in _MOMENTS else None
+        if call.distinct or (function.ignores_repeats and function.split is None):
+            return function.translate(self._over_keys(call, keeps_nulls=function.keeps_nulls)).sql
+        return None if function.split is None else function.split(call, self)
+
+    def aggregate(self, sql: str | RowPick, kind: Type) -> str:
+        if sql not in self.reduction.aggregates:
+            self.reduction.aggregates[sql] = self._new_column(kind)
+        return self.reduction.aggregates[sql]
+
+    def window(self, window: GroupWindow) -> str:
+        return self.windows.setdefault(window, self._names.new())
 
     def _over_keys(self, call: SqlCall, *, keeps_nulls: bool) -> SqlCall:
         """Group the rows by the arguments of a DISTINCT aggregate, and return the call over those keys."""
@@ -116,52 +100,13 @@ class _Splitter:
         test = self.key(SqlValue(f"({call.filter})", BOOLEAN)) if call.filter and keeps_nulls else ""
         return replace(call, values=columns, filter=test, order=substitute(call.order, {call.sql[0]: columns[0].sql}))
 
-    def _sum(self, call: SqlCall) -> str:
-        rounded = self._partial(sum_sql(call), DOUBLE)
-        if call.values[0].type in INTEGERS:
-            return merged_integer_sum(rounded, self._partial(remainder_sql(call), DOUBLE))
-        return f"sum({rounded})"
-
-    def _reaggregate(self, function: str, call: SqlCall, kind: Type) -> str:
-        return f"{function}({self._partial(call.apply(function, *call.sql), kind)})"
-
     def _pick(self, pick: RowPick, call: SqlCall) -> RowPick:
         """Split a row-picking aggregate. The fragment also returns the ranking keys, so the merge can rank again."""
         types = {value.sql: value.type for value in call.values}
         *keys, value = (
-            self._partial(RowPick(pick.ranking, sql), types[sql]) for sql in (*pick.ranking.keys, pick.value)
+            self.aggregate(RowPick(pick.ranking, sql), types[sql]) for sql in (*pick.ranking.keys, pick.value)
         )
         return RowPick(Ranking(pick.ranking.side, tuple(keys)), value)
-
-    def _moments(self, name: str, call: SqlCall) -> str:
-        """Split a variance, covariance or correlation into partial counts, means and second moments."""
-        x, y = call.sql[0], call.sql[-1]
-        if x != y:
-            x, y = f"CASE WHEN {y} IS NOT NULL THEN {x} END", f"CASE WHEN {x} IS NOT NULL THEN {y} END"
-        count = self._partial(call.apply("count", x), INT64)
-
-        def deviation(sql: str) -> str:
-            # Means are taken relative to that of the largest part, because sums of their squares would cancel.
-            low, high, mean = (call.apply(function, sql) for function in ("min", "max", "favg"))
-            column = self._partial(f"CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", DOUBLE)
-            relative = f"{column} - arg_max({column}, {count})"
-            return self.deviations.setdefault(GroupWindow(relative), self._names.new())
-
-        def comoment(first: str, second: str) -> str:
-            within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)
-            within, a, b = self._partial(within, DOUBLE), deviation(first), deviation(second)
-            total = f"sum({count} * ({within} + {a} * {b})) - sum({count} * {a}) * (sum({count} * {b}) / sum({count}))"
-            return f"CASE WHEN count({within}) = 1 THEN sum({count} * {within}) ELSE {total} END"
-
-        if name == "corr":
-            return f"{comoment(x, y)} / (sqrt({comoment(x, x)}) * sqrt({comoment(y, y)}))"
-        sql = f"{comoment(x, y)} / nullif(sum({count}) - {0 if name.endswith('_pop') else 1}, 0)"
-        return f"sqrt({sql})" if name.startswith("stddev") else sql
-
-    def _partial(self, aggregate: str | RowPick, kind: Type) -> str:
-        if aggregate not in self.reduction.aggregates:
-            self.reduction.aggregates[aggregate] = self._new_column(kind)
-        return self.reduction.aggregates[aggregate]
 
     def _new_column(self, kind: Type) -> str:
         name = self._names.new()

@@ -82,6 +82,14 @@ class StateScanPlan:
     key: str = ""
     label: str = ""
 
+    @property
+    def merges_devices(self) -> bool:
+        """Whether the devices that agree in all labels that the query reads share their rows.
+
+        The query breaks ties between the first or last values of devices by value, which aggregation states do not.
+        """
+        return not self.ends and not any(Needs.ENDS in needs for needs in self.fields.values())
+
 
 @dataclass(frozen=True, slots=True)
 class DirectRead:

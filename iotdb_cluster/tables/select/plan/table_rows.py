@@ -20,7 +20,11 @@ class TableRows:
     @property
     def keeps_whole_devices(self) -> bool:
         """Whether the conditions keep either all or none of a device's rows in the time range."""
-        return not self.scan.filters and all(self.scan.is_per_device(test.sql) for test in self.remaining)
+        return not self.scan.filters and all(self.is_per_device(test.sql) for test in self.remaining)
+
+    def is_per_device(self, sql: str) -> bool:
+        """Return whether an expression has the same value for all rows of a device."""
+        return self.scan.is_per_device(sql)
 
 
 def table_rows(node: PlanNode) -> TableRows | None:

@@ -11,12 +11,21 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeAlias
 
+from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTION_NAMES
+from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTIONS
 from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction, internal_aggregate
+from iotdb_cluster.tables.select.calls import (
+    Parameter,
+    Partials,
+    SqlCall,
+    States,
+    TableSqlFunction,
+    X,
+    internal_aggregate,
+)
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.functions import FUNCTIONS, X
+from iotdb_cluster.tables.select.functions import FUNCTIONS
 from iotdb_cluster.tables.select.postgres.casts import is_number
 from iotdb_cluster.tables.select.postgres.numerics import (
     WHOLE,
@@ -68,7 +77,16 @@ def _exact_sum(apply: _Apply, value: SqlValue, *, is_derived: bool = False) -> S
             raise unsupported("DISTINCT in this aggregate of exact numbers (cast them to double precision)")
         return f"CAST({call.apply('sum', *call.sql)} AS {SQL_TYPES[kind]})"
 
-    return apply(replace(_COUNT, name="exact_sum", returns=kind, build=build), value)
+    def split(call: SqlCall, partials: Partials) -> str:
+        return f"sum({partials.aggregate(f'({build(call)})', kind)})"
+
+    def from_states(_call: SqlCall, states: States) -> str | None:
+        if not states.is_number_field(value):
+            return None
+        parts = (f"CAST({states.column(part, value, Needs.SUM)} AS HUGEINT)" for part in ("sum", "remainder"))
+        return f"CAST({states.merge('sum', ' + '.join(parts))} AS {SQL_TYPES[kind]})"
+
+    return apply(replace(internal_aggregate("exact_sum", kind, build), split=split, from_states=from_states), value)
 
 
 def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
@@ -194,8 +212,8 @@ _VARIANCES = {
 _UNCHANGED = (
     *("covar_pop", "covar_samp", "row_number", "rank", "dense_rank", "percent_rank", "cume_dist"),
     *("first_value", "last_value", "first", "last", "first_by", "last_by", "min_by", "max_by"),
-    *("bool_and", "bool_or", "mode", "median", "string_agg", *READING_FUNCTION_NAMES),
-    *(function.name for function in REGRESSIONS),
+    *("bool_and", "bool_or", "mode", "median", "string_agg"),
+    *(function.name for function in (*READING_FUNCTIONS, *REGRESSIONS)),
 )
 POSTGRES_AGGREGATES = {
     **{name: FUNCTIONS[name] for name in _UNCHANGED},

@@ -11,6 +11,7 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.arrays.elements import constant_elements
+from iotdb_cluster.tables.select.dialects import InfallibleCall
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import SqlCompiler
 from iotdb_cluster.tables.select.postgres.arithmetic import FLOAT_RANGE_FAILURE
@@ -74,6 +75,7 @@ _BINARY = {"power": _POWER, "atan2": "atan2(x, y)"}
 _NUMERIC_UNARY = ("ceil", "floor", "trunc", "round", "sign", "sqrt", "exp", "ln", "log", "trim_scale")
 _NUMERIC_BINARY = ("round", "trunc", "power", "log", "div")
 _ALIASES = {"ceiling": "ceil", "pow": "power", "log10": "log"}
+_INFALLIBLE = ("ceil", "ceiling", "floor", "sign", "cbrt", "atan", "atan2", "sinh", "cosh", "tanh", "asinh", "radians")
 _BITS: dict[Type, int] = {INT16: 16, INT32: 32, INT64: 64}
 
 
@@ -201,6 +203,7 @@ def bitwise_not(compiler: SqlCompiler, node: exp.BitwiseNot) -> SqlValue:
 
 MATH_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
     **dict.fromkeys((*_UNARY, *_BINARY, *_NUMERIC_UNARY, *_NUMERIC_BINARY, *_ALIASES), _call),
+    **dict.fromkeys(_INFALLIBLE, InfallibleCall(_call)),
     "gcd": _gcd_or_lcm,
     "lcm": _gcd_or_lcm,
     "scale": _scale,
