@@ -30,16 +30,13 @@ def bound_conditions(
     """Return the conditions for translated syntax nodes, whose names refer to `fields`."""
     # A field that is an expression may fail although the syntax tree shows only a column.
     computed = [field.value.sql for field in fields if not field.value.is_column]
-    return [
-        Condition(
-            test.sql,
-            test.facts,
-            node,
-            not any(sql in test.sql for sql in computed)
-            and all(_is_infallible(part, workspace) for part in node.walk()),
+
+    def can_fail(node: exp.Expr, test: SqlValue) -> bool:
+        return any(sql in test.sql for sql in computed) or not all(
+            _is_infallible(part, workspace) for part in node.walk()
         )
-        for node, test in tests
-    ]
+
+    return [Condition(test.sql, test.facts, node, can_fail(node, test)) for node, test in tests]
 
 
 def selects_devices(rows: PlanNode, condition: Condition) -> bool:

@@ -361,6 +361,20 @@ class EngineConnection:
         with self._call():
             return self._relation(sql, inputs).to_arrow_table()
 
+    def try_table(self, sql: str, inputs: Mapping[str, EngineInput]) -> pa.Table | None:
+        """Return the result of a small query that only serves to read less, or None if a value makes it fail.
+
+        The main query reports that failure if it reaches the same value.
+        """
+        self._vector_count = sql.count(f"'{COORDINATOR_MARK}")
+        with self._call():
+            try:
+                return self._relation(sql, inputs).to_arrow_table()
+            except (duckdb.DataError, duckdb.InvalidInputException):
+                if self._failures:
+                    raise
+                return None
+
     def interrupt(self) -> None:
         """Make the current call fail soon. Safe on any thread; it has no effect on a call that begins later."""
         with self._closing:

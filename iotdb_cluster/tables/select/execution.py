@@ -24,6 +24,7 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.scans import DeviceList, TableReader
+from iotdb_cluster.tables.select.device_selection import device_input
 from iotdb_cluster.tables.select.dialects import SqlDialect
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.errors import shorten, too_complex
@@ -37,7 +38,6 @@ from iotdb_cluster.tables.select.inputs import (
     Read,
     Reads,
     SparseWindowsError,
-    device_input,
     open_input,
 )
 from iotdb_cluster.tables.select.literals import QueryText, split_statement
@@ -203,7 +203,9 @@ class Execution:
         try:
             for planned in query.scans:
                 scan = planned.within(*self._options.time_range) if self._options.time_range else planned
-                opened = yield from open_input(scan, self._reader, self._connection, may_decline=not unreduced)
+                opened = yield from open_input(
+                    scan, self._reader, self._connection, query.statement, may_decline=not unreduced
+                )
                 inputs[scan.name] = opened
         except SparseWindowsError:
             others = tuple(rule for rule in rules if rule is not aggregate_from_states)

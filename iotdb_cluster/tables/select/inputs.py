@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Column, Int64Array
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
-from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.storage.statistics.states import run_starts
-from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import LABEL_TYPE, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.fragments import DEVICE, TIME, FragmentConditions
 from iotdb_cluster.tables.scans import (
     AggregateScan,
@@ -31,12 +28,13 @@ from iotdb_cluster.tables.scans import (
     TableReader,
     TableScan,
 )
+from iotdb_cluster.tables.select.device_selection import select_devices
 from iotdb_cluster.tables.select.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.engine import EngineConnection, EngineInput
+from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.temporal.bins import Bins
 from iotdb_cluster.tables.select.temporal.units import DAY_US
-from iotdb_cluster.tables.select.types import BOOLEAN, STRING
 from iotdb_cluster.tables.select.window_grid import RowTimeProbe, WindowGrid
 
 T = TypeVar("T")
@@ -60,12 +58,6 @@ UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of 
 UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
-SELECTIONS_CACHE_BYTES = 8 * MIB
-
-# Entries keep the label arrays whose ids are in their keys. The cached list of a table's devices reuses its arrays.
-_selections: Cache[Hashable, tuple[list[pa.Array], Int64Array]] = Cache(
-    "table_device_filters", bytes_max=SELECTIONS_CACHE_BYTES
-)
 
 
 class SparseWindowsError(Exception):
@@ -131,7 +123,7 @@ class _MemoryCursor:
 
 
 def open_input(
-    plan: ScanPlan, reader: TableReader, connection: EngineConnection, *, may_decline: bool
+    plan: ScanPlan, reader: TableReader, connection: EngineConnection, statement: QueryText, *, may_decline: bool
 ) -> Reads[OpenInput]:
     """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError.
 
@@ -151,7 +143,7 @@ def open_input(
     tested = [label for test in plan.device_tests for label in test.labels.values()]
     tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
     wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
-    devices = _filter_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection)
+    devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
     labels = {name: column for name, column in columns.items() if column in devices.labels}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
     is_empty = plan.low > plan.high or not len(devices)
@@ -244,31 +236,6 @@ def _build_input(
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
     return OpenInput(plan, devices, schema, open_cursor, convert)
-
-
-def device_input(devices: DeviceList, labels: Mapping[str, str]) -> EngineInput:
-    """Return a table with each device's position as `device`, and its labels under the keys of `labels`."""
-    arrays = [integer_array(np.arange(len(devices))), *(devices.labels[label] for label in labels.values())]
-    batch = pa.RecordBatch.from_arrays(arrays, names=["device", *labels])
-    return EngineInput(batch.schema, lambda: iter((batch,)))
-
-
-def _filter_devices(devices: DeviceList, plan: ScanPlan, connection: EngineConnection) -> DeviceList:
-    labels = {name: label for test in plan.device_tests for name, label in test.labels.items()}
-    arrays = [devices.labels[label] for label in (*plan.choices, *labels.values())]
-    for label, strings in plan.choices.items():
-        wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in strings]), STRING)
-        matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
-        devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
-    if not plan.device_tests or not len(devices):
-        return devices
-    sql = f"SELECT device FROM devices WHERE {' AND '.join(test.condition.sql for test in plan.device_tests)}"
-    key = sql, *plan.choices.values(), *map(id, arrays)
-    if (cached := _selections.get(key)) is None:
-        cached = arrays, np.sort(to_int64(connection.table(sql, {"devices": device_input(devices, labels)})[0]))
-        chars = len(sql) + sum(KIB // 8 + len(text) for strings in plan.choices.values() for text in strings)
-        _selections.put(key, cached, KIB + chars + cached[1].nbytes + sum(a.get_total_buffer_size() for a in arrays))
-    return devices.take(cached[1])
 
 
 def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[WindowGrid]:

@@ -20,6 +20,7 @@ from iotdb_cluster.tables.select.types import (
     DOUBLE,
     FLOAT,
     FLOATS,
+    INSTANTS,
     INT64,
     NUMBERS,
     STRING,
@@ -31,6 +32,7 @@ from iotdb_cluster.tables.select.types import (
 )
 from iotdb_cluster.tables.select.values import (
     NO_FACTS,
+    ColumnComparison,
     ConditionFacts,
     SqlValue,
     bind,
@@ -89,6 +91,7 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
     larger = left if symbol[0] == ">" else right
     may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and larger.constant is None
     bounds = value_bounds(symbol, left, right)
+    sides = left, right
     left, right = comparable(left, right, calendar, f"the comparison {symbol}")
 
     def without_nan(first: SqlValue, second: SqlValue) -> str:  # DuckDB orders NaN above all numbers
@@ -97,7 +100,7 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
         return f"{first.sql} {symbol} {second.sql} AND (NOT isnan({high.sql}){unknown})"
 
     sql = evaluate_once((left, right), without_nan) if may_be_nan else f"{left.sql} {symbol} {right.sql}"
-    facts = comparison_facts(symbol, left, right)
+    facts = comparison_facts(symbol, sides, (left, right))
     return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
 
 
@@ -116,10 +119,10 @@ def quantified(
     symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str, calendar: Calendar
 ) -> SqlValue:
     """Compare a value with ALL or ANY of the rows of a subquery."""
-    value, column = comparable(value, column, calendar, "a comparison with a subquery")
-    if symbol in ("=", "<>") or value.type not in FLOATS:
-        quantifier = "ALL" if is_all else "ANY"
-        return computed_value(f"{value.sql} {symbol} {quantifier} (SELECT {column.sql} FROM {relation})", BOOLEAN)
+    converted = comparable(value, column, calendar, "a comparison with a subquery")
+    if symbol in ("=", "<>") or converted[0].type not in FLOATS:
+        return with_each_row(symbol, is_all, value, converted, relation)
+    value, column = converted
     # One row decides. NaN fails every comparison and sorts last, so max() finds it for ALL and min() avoids it for ANY.
     sign = "-" * (symbol[0] == "<")
     deciding = f"{sign}{'max' if is_all else 'min'}({sign}{column.sql})"
@@ -149,19 +152,41 @@ def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound,
     bounds[name] = max(low, current[0]), min(high, current[1])
 
 
-def comparison_facts(symbol: str, column: SqlValue, other: SqlValue) -> ConditionFacts:
+def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence[SqlValue]) -> ConditionFacts:
+    """Return the facts of a comparison whose `sides` were `converted` to one type. A constant must be on the right."""
+    column, other = converted
+    if other.constant is None:
+        mirrored = _column_comparisons(sides[1], other, MIRRORED[symbol], column)
+        return ConditionFacts(comparisons=(*_column_comparisons(sides[0], column, symbol, other), *mirrored))
     if not column.is_column or symbol == "<>":
         return NO_FACTS
-    if other.is_column and symbol == "=":
-        return ConditionFacts(equal=(column.sql, other.sql))
     bound = other.constant
-    if bound is not None and column.type in STRING_TYPES and symbol == "=":
+    if column.type in STRING_TYPES and symbol == "=":
         return ConditionFacts(choices={column.sql: frozenset((bound,))}, exact=True)
-    if bound is None or column.type not in (TIMESTAMP, INT64):
+    if column.type not in (TIMESTAMP, INT64):
         return NO_FACTS
     low = {"=": bound, ">=": bound, ">": bound + 1}.get(symbol, INT64_MIN)
     high = {"=": bound, "<=": bound, "<": bound - 1}.get(symbol, INT64_MAX)
     return ConditionFacts({column.sql: (low, high)}, exact=True)
+
+
+def _column_comparisons(
+    column: SqlValue, converted: SqlValue, symbol: str, other: SqlValue, rows: str = ""
+) -> tuple[ColumnComparison, ...]:
+    """Return the comparison if it can bound the times or the devices of a scan."""
+    is_time = column.type is TIMESTAMP and other.type in INSTANTS and symbol != "<>"
+    is_label = column.type in STRING_TYPES and converted.sql == column.sql and symbol == "="
+    if not column.is_column or not (is_time or is_label):
+        return ()
+    return (ColumnComparison(column.sql, converted, symbol, other, rows, is_whole=not rows),)
+
+
+def with_each_row(symbol: str, is_all: bool, value: SqlValue, converted: Sequence[SqlValue], relation: str) -> SqlValue:
+    """Return DuckDB's own ALL or ANY. `converted` are the value and the subquery's column in one type."""
+    left, right = converted
+    comparisons = () if is_all else _column_comparisons(value, left, symbol, right, relation)
+    sql = f"{left.sql} {symbol} {'ALL' if is_all else 'ANY'} (SELECT {right.sql} FROM {relation})"
+    return computed_value(sql, BOOLEAN, ConditionFacts(comparisons=comparisons))
 
 
 def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRules) -> SqlValue:
@@ -206,7 +231,8 @@ def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
             choices[name] = choices.get(name, strings) & strings
     sql = " AND ".join(condition(value, "AND").sql for value in conditions)
     exact = all(value.facts.exact for value in conditions)
-    return computed_value(sql or "true", BOOLEAN, ConditionFacts(ranges, choices, exact, bounds=bounds))
+    comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
+    return computed_value(sql or "true", BOOLEAN, ConditionFacts(ranges, choices, exact, comparisons, bounds))
 
 
 def any_of(conditions: Sequence[SqlValue]) -> SqlValue:

@@ -46,7 +46,7 @@ def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Seq
         )
         return f"CASE {' '.join(cases)} ELSE {rules.compare(symbol, *last).sql} END"
 
-    facts = replace(rules.compare(f"{symbol[0]}=", *pairs[0]).facts, exact=False)
+    facts = replace(all_of([rules.compare(f"{symbol[0]}=", *pairs[0])]).facts, exact=False)
     return computed_value(evaluate_once([*left, *right], first_difference), BOOLEAN, facts)
 
 

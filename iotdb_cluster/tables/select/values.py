@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
-from typing import Any
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
@@ -44,19 +44,39 @@ _VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+|volatile_subquery)\(")
 _NAME = re.compile(r"\bc[0-9]+\b")
 
 
+class ColumnComparison(NamedTuple):
+    """A comparison of a time or string column with an `other` value that is not a constant.
+
+    `converted` is the column as it is compared. With `rows`, the comparison holds for some row of that subquery. If it
+    `is_whole`, the condition is nothing more.
+    """
+
+    column: str
+    converted: SqlValue
+    symbol: str
+    other: SqlValue
+    rows: str = ""
+    is_whole: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class ConditionFacts:
     """The constraints on columns that a condition implies, keyed by column name.
 
-    `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `equal` names two equal
-    columns. `bounds` are inclusive limits of numeric columns, which may be wider than the condition's.
+    `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
+    limits of numeric columns, which may be wider than the condition's.
     """
 
     ranges: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     choices: Mapping[str, frozenset[str]] = field(default_factory=dict)
     exact: bool = False
-    equal: tuple[str, str] | None = None
+    comparisons: tuple[ColumnComparison, ...] = ()
     bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+
+    @property
+    def present_columns(self) -> set[str]:
+        """The columns that are not null if the condition is true."""
+        return {*self.ranges, *self.choices, *self.bounds, *(each.column for each in self.comparisons)}
 
 
 NO_FACTS = ConditionFacts()
@@ -226,6 +246,11 @@ def condition(value: SqlValue, context: str) -> SqlValue:
 def is_volatile(sql: str) -> bool:
     """Return whether SQL calls a function that DuckDB considers to have side effects."""
     return _VOLATILE.search(sql) is not None
+
+
+def may_be_random(sql: str) -> bool:
+    """Return whether two evaluations of an expression over the same row can differ."""
+    return "random(" in sql or "volatile_subquery(" in sql
 
 
 def names_in(sql: str) -> list[str]:

@@ -82,10 +82,13 @@ PLANS = {
         "columns: i", "row filter: (d BETWEEN 2 AND 5) AND (3 > d) AND (i < 1 OR l > 2)", "value ranges: d [2, 3]",
     ],
     "SELECT 1 FROM m LEFT JOIN n USING (time) WHERE m.time < 9 AND n.site = 'x'": [
-        "columns: time", "time range: time <= 8", "columns: time, site", "time range: time <= 8",
+        "columns: time", "time range: time <= 8",
+        "columns: time", "time range: time <= 8", "device filter: site IN ('x')",
     ],
     "SELECT 1 FROM m ASOF JOIN n ON m.time > n.time WHERE n.time > 9": ["columns: time", "columns: time"],
-    "SELECT i FROM m WHERE CAST(unit AS INT32) > 1": ["columns: unit, i"],
+    "SELECT i FROM m WHERE CAST(unit AS INT32) > 1": [
+        "columns: unit, i", "device filter: (CAST(unit AS INT32) > 1)",
+    ],
     "SELECT /*+ NO_PUSHDOWN */ count(*) FROM m WHERE time > 5": ["columns: time"],
 }
 # fmt: on

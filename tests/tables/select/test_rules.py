@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.select import execution
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from tests.support.memory_tables import MemoryTables
@@ -27,7 +28,17 @@ READS = {
         "SELECT * FROM (SELECT time, sum(kw) FROM readings GROUP BY 1) g WHERE time = @50": [2],
         "SELECT code, kw FROM readings r JOIN alarms a ON r.site < a.meter OR code > 0 WHERE floor(kw) > 9": [8, 3],
     },
-    "share_time_ranges": {
+    "simplify_outer_joins": {
+        "SELECT code, kw FROM alarms a LEFT JOIN readings r ON a.meter <> r.meter WHERE r.time >= @190": [3, METERS],
+        "SELECT code, kw FROM alarms a FULL JOIN readings r USING (time) WHERE r.meter = 'm2'": [3, TIMES],
+    },
+    "preselect_devices": {
+        "SELECT kw FROM readings WHERE substr(meter, 2) = '1'": [TIMES],
+        "SELECT kw FROM readings WHERE CAST(substr(meter, 2) AS INTEGER) % 3 = 0": [2 * TIMES],
+        f"SELECT * FROM (SELECT upper(meter) AS m, lag(kw) {BY_METER} FROM readings) s WHERE m = 'M1'": [TIMES],
+    },
+    "share_join_keys": {
+        "SELECT kw FROM readings r LEFT JOIN readings o USING (meter, kw) WHERE r.meter = 'm1'": [TIMES, TIMES],
         "SELECT kw FROM alarms a JOIN readings r ON a.time = r.time WHERE a.time = @50": [1, METERS],
     },
     "read_end_rows": {
@@ -45,6 +56,9 @@ READS = {
 }
 # Queries in which a rule must leave all readings to the coordinator.
 FULL_READS = [
+    "SELECT kw, code FROM readings r LEFT JOIN alarms a ON a.meter = r.meter AND a.meter = 'm1'",
+    "SELECT code FROM alarms a LEFT JOIN readings r ON a.meter <> r.meter WHERE r.time >= @190 OR r.time IS NULL",
+    "SELECT code FROM readings r LEFT JOIN alarms a ON a.time = r.time AND code = 1 WHERE kw IS NULL OR code > 0",
     f"SELECT d FROM (SELECT time, kw - lag(kw) {BY_METER} AS d FROM readings) s WHERE time > @100",
     f"SELECT * FROM (SELECT meter, lag(kw) {BY_METER} AS d, count(*) OVER () AS n FROM readings) s WHERE meter = 'm2'",
     RANKED.format("rank", "site", "meter", "= 1"),
@@ -123,6 +137,18 @@ def test_any_subset_of_the_rules_gives_the_same_result():
     queries = random_queries.Queries(rng)
     for _ in range(100):
         check_same_result(tables.query, queries.query(), tuple(rule for rule in RULES if rng.random() < 0.6))
+
+
+def test_a_device_condition_fails_only_for_rows_that_the_query_tests(db):
+    text = "SELECT code FROM alarms WHERE CAST(substr(meter, 2) AS INTEGER) = 4"
+    assert db.query(f"{text} AND time > 60")[1] == [(2,)]
+    with pytest.raises(CallerError, match="one"):
+        db.query(text)
+
+
+def test_an_outer_join_keeps_the_unmatched_rows_that_a_condition_allows(db):
+    text = "SELECT code, kw FROM alarms a {} JOIN readings r USING (time, meter) WHERE code > 1 ORDER BY 1"
+    assert db.query(text.format("LEFT"))[1] == db.query(text.format("FULL"))[1] == [(2, None), (3, None)]
 
 
 def test_a_subquery_reads_the_computed_keys_of_its_enclosing_query(db):

@@ -7,14 +7,31 @@ from collections.abc import Sequence
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.operators import narrow_bounds
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.plan.nodes import Filter, Join, PlanNode, SetOperation, TableRead
-from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns, source_column, tested_inputs
+from iotdb_cluster.tables.select.plan.nodes import (
+    Filter,
+    Join,
+    JoinKind,
+    PlanNode,
+    SetOperation,
+    TableRead,
+    defined_columns,
+)
+from iotdb_cluster.tables.select.plan.passages import (
+    passages,
+    reached_nodes,
+    scanned_columns,
+    source_column,
+    tested_inputs,
+)
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, DevicePredicate, ScanPlan
+from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, ScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
 from iotdb_cluster.tables.select.values import names_in
 
 BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, per scan
+
+# By whether they keep the unmatched rows of the left and the right side.
+_JOIN_KINDS = {(kind.keeps_left, kind.keeps_right): kind for kind in JoinKind if kind is not JoinKind.CROSS}
 
 
 def push_conditions(plan: QueryPlan) -> None:
@@ -26,23 +43,59 @@ def push_conditions(plan: QueryPlan) -> None:
                 _push(side, condition)
 
 
-def share_time_ranges(plan: QueryPlan) -> None:
-    """Give a scan the time range of another whose times it must equal."""
+def simplify_outer_joins(plan: QueryPlan) -> None:
+    """Stop an outer join from returning unmatched rows that a later condition discards, so that conditions pass it."""
+    nodes = list(plan.top_down())
+    if not any(isinstance(node, Join) and (node.kind.keeps_left or node.kind.keeps_right) for node in nodes):
+        return
+    for node in nodes:
+        for tested, condition in tested_inputs(node):
+            for below, arrived in reached_nodes(tested, condition):
+                if isinstance(below, Join) and below.kind is not JoinKind.CROSS:
+                    present = arrived.facts.present_columns
+                    keeps_left = below.kind.keeps_left and present.isdisjoint(defined_columns(below.right))
+                    keeps_right = below.kind.keeps_right and present.isdisjoint(defined_columns(below.left))
+                    below.kind = _JOIN_KINDS[keeps_left, keeps_right]
+
+
+def preselect_devices(plan: QueryPlan) -> None:
+    """Try the conditions on tags and attributes that can fail on the device list too, before any rows are read."""
+    for node in plan.top_down():
+        tests = [(node, each) for each in node.scan.filters] if isinstance(node, TableRead) else tested_inputs(node)
+        for tested, condition in tests:
+            for below, arrived in reached_nodes(tested, condition):
+                if not (
+                    isinstance(below, TableRead) and below.scan.is_stored and arrived.is_whole and arrived.can_fail
+                ):
+                    continue
+                if names_in(arrived.sql) and below.scan.is_per_device(arrived.sql):
+                    below.scan.test_devices(arrived, is_optional=True)
+
+
+def share_join_keys(plan: QueryPlan) -> None:
+    """Give a scan the time range or the tag values of another, if their columns must be equal."""
     links = []
     for node in plan.top_down():
         for tested, condition in tested_inputs(node):
-            equal = condition.facts.equal
-            for target, source in (equal, equal[::-1]) if equal else ():
-                sources = list(filter(None, (source_column(side, source) for side in node.inputs())))
-                links += [
-                    (scan, other)
-                    for scan, name in scanned_columns(tested, target)
-                    for other, other_name in sources
-                    if scan.is_time(name) and other.is_time(other_name)
-                ]
-    while wider := [(scan, other) for scan, other in links if scan.low < other.low or scan.high > other.high]:
-        for scan, other in wider:
-            scan.narrow(other.low, other.high)
+            for each in condition.facts.comparisons:
+                if each.symbol == "=" and each.other.is_column and each.converted.is_column and not each.rows:
+                    sources = list(filter(None, (source_column(side, each.other.sql) for side in node.inputs())))
+                    links += [
+                        (*target, *source) for target in scanned_columns(tested, each.column) for source in sources
+                    ]
+    has_changed = True
+    while has_changed:
+        has_changed = sum(_share(*link) for link in links) > 0
+
+
+def _share(scan: ScanPlan, name: str, source: ScanPlan, source_name: str) -> bool:
+    """Restrict a scan's column to the values that another's can have. Return whether that excludes anything new."""
+    before = scan.low, scan.high, dict(scan.choices)
+    if scan.is_time(name) and source.is_time(source_name):
+        scan.narrow(source.low, source.high)
+    elif scan.is_label(name) and (strings := source.choices.get(source.columns[source_name].name)) is not None:
+        scan.choose(scan.columns[name].name, strings)
+    return before != (scan.low, scan.high, scan.choices)
 
 
 def _without_pushed_conditions(node: PlanNode) -> PlanNode:
@@ -84,11 +137,10 @@ def _apply(scan: ScanPlan, condition: Condition) -> bool:
             narrow_bounds(scan.bounds, scan.columns[name].name, *pair)
     if facts.exact and all(map(scan.is_time, facts.ranges)) and all(map(scan.is_label, facts.choices)):
         return True
-    if not (condition.is_movable and names_in(condition.sql) and scan.is_local(condition.sql)):
+    if condition.can_fail or not (condition.is_whole and names_in(condition.sql) and scan.is_local(condition.sql)):
         return False
     if scan.is_per_device(condition.sql):
-        labels = {name: scan.columns[name].name for name in names_in(condition.sql)}
-        scan.device_tests.append(DevicePredicate(condition, labels))
+        scan.test_devices(condition)
         return True
     return _add_filters(scan, [condition])
 

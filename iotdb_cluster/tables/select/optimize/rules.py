@@ -10,7 +10,12 @@ from typing import TypeAlias
 
 from iotdb_cluster.tables.select.optimize.calendar_windows import unroll_calendar_windows
 from iotdb_cluster.tables.select.optimize.columns import drop_unused_columns
-from iotdb_cluster.tables.select.optimize.conditions import push_conditions, share_time_ranges
+from iotdb_cluster.tables.select.optimize.conditions import (
+    preselect_devices,
+    push_conditions,
+    share_join_keys,
+    simplify_outer_joins,
+)
 from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine
 from iotdb_cluster.tables.select.optimize.distinct import push_distinct
 from iotdb_cluster.tables.select.optimize.limits import push_limits
@@ -23,8 +28,10 @@ Rule: TypeAlias = Callable[[QueryPlan], None]
 
 RULES: tuple[Rule, ...] = (
     # Which rows and columns are needed.
+    simplify_outer_joins,
     push_conditions,
-    share_time_ranges,
+    preselect_devices,
+    share_join_keys,
     drop_unused_columns,
     # In which form the scans return them. These rules must see all conditions of a scan.
     read_end_rows,

@@ -12,39 +12,48 @@ from iotdb_cluster.tables.select.values import NO_FACTS, ConditionFacts, names_i
 
 T = TypeVar("T")
 Renaming: TypeAlias = Callable[[str], str | None]
-"""Returns the column of an input that holds the values of an output column, or None if there is none."""
+"""Returns the expression over an input that has the values of an output column, or None if there is none."""
+RENAMED_CHARS_MAX = 65_536  # length of a condition in which columns were replaced with their expressions
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
     """One of the conditions that a row must all satisfy. `node` is its syntax for EXPLAIN, if the query spells it.
 
-    A condition that `is_movable` cannot fail, so it may run for rows that the query would never test. Of any other,
-    only the `facts` may be applied early.
+    A condition that `can_fail` must not decide the result for rows that the query would never test. Unless it
+    `is_whole`, only its `facts` are valid.
     """
 
     sql: str
     facts: ConditionFacts = NO_FACTS
     node: exp.Expr | None = None
-    is_movable: bool = False
+    can_fail: bool = True
+    is_whole: bool = True
 
     def renamed(self, renaming: Renaming) -> Condition:
-        """Return what the condition says about the columns of an input. It stays movable if they are all there."""
-        mentioned = names_in(self.sql)
-        names = {name: column for name in mentioned if (column := renaming(name)) is not None}
-        is_whole = names.keys() >= set(mentioned)
+        """Return what the condition says about the rows of an input. It stays whole if all its columns are there."""
+        mentioned, facts = names_in(self.sql), self.facts
+        replaced = {name: sql for name in {*mentioned, *facts.present_columns} if (sql := renaming(name)) is not None}
+        columns = {name: sql for name, sql in replaced.items() if names_in(sql) == [sql]}
+        added_chars = sum(len(replaced[name]) for name in mentioned if name in replaced and name not in columns)
+        is_whole = self.is_whole and replaced.keys() >= set(mentioned)
+        is_whole &= not added_chars or len(self.sql) + added_chars <= RENAMED_CHARS_MAX
 
-        def kept(facts: Mapping[str, T]) -> dict[str, T]:
-            return {column: fact for name, fact in facts.items() if (column := renaming(name)) is not None}
+        def kept(by_column: Mapping[str, T]) -> dict[str, T]:
+            return {columns[name]: fact for name, fact in by_column.items() if name in columns}
 
-        facts = self.facts
         ranges, choices = kept(facts.ranges), kept(facts.choices)
         # Two outputs can be the same input column, of whose facts only one is then kept.
         is_exact = facts.exact and len(ranges) + len(choices) == len(facts.ranges) + len(facts.choices)
-        equal = (names[facts.equal[0]], names[facts.equal[1]]) if facts.equal and is_whole else None
+        comparisons = tuple(
+            each._replace(column=columns[each.column], is_whole=False)
+            for each in facts.comparisons
+            if each.column in columns
+        )
         return Condition(
-            substitute(self.sql, names),
-            ConditionFacts(ranges, choices, is_exact, equal, kept(facts.bounds)),
+            substitute(self.sql, replaced) if is_whole else self.sql,
+            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds)),
             self.node,
-            self.is_movable and is_whole,
+            self.can_fail or added_chars > 0,
+            is_whole,
         )

@@ -405,3 +405,8 @@ def subtree(root: PlanNode) -> Iterator[PlanNode]:
     while pending:
         yield (node := pending.pop())
         pending += node.inputs()
+
+
+def defined_columns(root: PlanNode) -> set[str]:
+    """Return the names of the columns that a node and those below it define."""
+    return {name for node in subtree(root) for name in node.new_columns()}

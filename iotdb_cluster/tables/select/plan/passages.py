@@ -111,14 +111,10 @@ def source_column(node: PlanNode, name: str) -> tuple[ScanPlan, str] | None:
     return next(scanned_columns(node, name, lambda below: isinstance(below, SetOperation)), None)
 
 
-def _is_passed(value: SqlValue, *, is_compared: bool) -> bool:
-    return value.is_column and (not is_compared or value.type in _IDENTICAL_IF_EQUAL)
-
-
 def _columns_of(outputs: Mapping[str, SqlValue], *, are_compared: bool) -> Renaming:
     def renaming(name: str) -> str | None:
         value = outputs.get(name)
-        return value.sql if value is not None and _is_passed(value, is_compared=are_compared) else None
+        return None if value is None or (are_compared and value.type not in _IDENTICAL_IF_EQUAL) else value.sql
 
     return renaming
 
@@ -130,5 +126,7 @@ def _side_of(node: SetOperation, index: int) -> Passage:
 
 def _shared_keys(partitions: Iterable[Sequence[SqlValue]]) -> Renaming:
     """Return the columns by which all these partitions are formed, so that a condition on them keeps whole ones."""
-    keys = [{key.sql for key in partition if _is_passed(key, is_compared=True)} for partition in partitions]
+    keys = [
+        {key.sql for key in partition if key.is_column and key.type in _IDENTICAL_IF_EQUAL} for partition in partitions
+    ]
     return lambda name: name if all(name in each for each in keys) else None

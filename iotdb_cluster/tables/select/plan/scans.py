@@ -24,10 +24,14 @@ ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
 
 @dataclass(frozen=True, slots=True)
 class DevicePredicate:
-    """A condition on tags and attributes. `labels` maps the columns of the condition to their names in the table."""
+    """A condition on tags and attributes. `labels` maps the columns of the condition to their names in the table.
+
+    One that `is_optional` is applied again later, and is skipped if it fails for any device.
+    """
 
     condition: Condition
     labels: dict[str, str]
+    is_optional: bool = False
 
 
 @dataclass(slots=True)
@@ -185,6 +189,11 @@ class ScanPlan:
 
     def narrow(self, low: int, high: int) -> None:
         self.low, self.high = max(self.low, low), min(self.high, high)
+
+    def test_devices(self, condition: Condition, *, is_optional: bool = False) -> None:
+        """Read only the devices that satisfy a condition on their tags and attributes."""
+        labels = {name: self.columns[name].name for name in names_in(condition.sql)}
+        self.device_tests.append(DevicePredicate(condition, labels, is_optional))
 
     def choose(self, label: str, strings: frozenset[str]) -> None:
         """Read only the devices whose tag or attribute has one of these values."""

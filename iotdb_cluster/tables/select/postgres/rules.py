@@ -210,7 +210,7 @@ class PostgresRules(TypeRules):
         if left.type is TIMESTAMP and right.type in DATE_TIMES and right.constant is not None:
             return self._compare_time(symbol, left, right)
         first, second = self.comparable(left, right, symbol)
-        facts = comparison_facts(symbol, first, second)
+        facts = comparison_facts(symbol, (left, right), (first, second))
         if is_number(right.type) and right.constant is not None:
             facts = replace(facts, bounds=value_bounds(symbol, left, constant(float(right.constant), DOUBLE)))
         return computed_value(f"{first.sql} {symbol} {second.sql}", BOOLEAN, facts)
@@ -230,10 +230,7 @@ class PostgresRules(TypeRules):
         return is_within if symbol == "=" else computed_value(f"NOT {is_within.sql}", BOOLEAN)
 
     def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str) -> SqlValue:
-        value, column = self.comparable(value, column, symbol)
-        return computed_value(
-            f"{value.sql} {symbol} {'ALL' if is_all else 'ANY'} (SELECT {column.sql} FROM {relation})", BOOLEAN
-        )
+        return operators.with_each_row(symbol, is_all, value, self.comparable(value, column, symbol), relation)
 
     def condition(self, value: SqlValue, context: str) -> SqlValue:
         if not converts_implicitly(value, BOOLEAN):
