@@ -42,8 +42,8 @@ from iotdb_cluster.tables.select.inputs import (
 )
 from iotdb_cluster.tables.select.literals import QueryText, split_statement
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
-from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
 from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
 from iotdb_cluster.tables.select.plan.scans import DirectRead, WindowRead
 from iotdb_cluster.tables.select.planner import Translation, translate
 from iotdb_cluster.tables.select.scopes import ColumnScope, RelationField, Workspace
@@ -124,7 +124,7 @@ class Execution:
 
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
         """Start the query and return its first rows. Raises CallerError."""
-        query, inputs = yield from self._open(text, self._options.rules)
+        query, inputs = yield from self._open(text, NO_FALLBACKS)
         self.columns, self.types, statement = query.columns, query.types, query.statement
         self._connection.python_functions = query.python_functions
         if statement.analyze or not statement.explain:
@@ -174,16 +174,16 @@ class Execution:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
-    def _translation(self, text: str, rules: tuple[Rule, ...], unreduced: frozenset[str]) -> Translation:
+    def _translation(self, text: str, fallbacks: Fallbacks) -> Translation:
         options, lookup = self._options, self._reader.table
         context = options.dialect, options.database, options.calendar, options.pushdown
-        key = text, options.parameters, context, rules, unreduced
+        key = text, options.parameters, context, options.rules, fallbacks
         query = _translations.get(key)
         # The lookup also checks this user's privileges.
         if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
             return query
         workspace = options.workspace(options.dialect.split(text))
-        query = translate(workspace, lookup, rules, unreduced)
+        query = translate(workspace, lookup, options.rules, fallbacks)
         length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
         if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
             chars = 2 * len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
@@ -192,28 +192,25 @@ class Execution:
             )
         return query
 
-    def _open(
-        self, text: str, rules: tuple[Rule, ...], unreduced: frozenset[str] = frozenset()
-    ) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
+    def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
         """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
 
         Each of the two fallbacks removes its own cause, so there are at most three attempts.
         """
-        query, inputs = self._translation(text, rules, unreduced), {}
+        query, inputs = self._translation(text, fallbacks), {}
         try:
             for planned in query.scans:
                 scan = planned.within(*self._options.time_range) if self._options.time_range else planned
                 opened = yield from open_input(
-                    scan, self._reader, self._connection, query.statement, may_decline=not unreduced
+                    scan, self._reader, self._connection, query.statement, may_decline=not fallbacks.unreduced
                 )
                 inputs[scan.name] = opened
         except SparseWindowsError:
-            others = tuple(rule for rule in rules if rule is not aggregate_from_states)
-            return (yield from self._open(text, others, unreduced))
+            return (yield from self._open(text, fallbacks._replace(uses_states=False)))
         if query.statement.analyze or not query.statement.explain:
             declined = yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
             if declined:
-                return (yield from self._open(text, rules, declined))
+                return (yield from self._open(text, fallbacks._replace(unreduced=declined)))
         return query, inputs
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:

@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.generate.queries import query_sql
 from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parser import parse
-from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.system_access import PythonFunction
@@ -46,12 +46,12 @@ def translate(
     workspace: Workspace,
     lookup: Callable[[str | None, str], Table],
     rules: Sequence[Rule] = RULES,
-    unreduced: frozenset[str] = frozenset(),
+    fallbacks: Fallbacks = NO_FALLBACKS,
 ) -> Translation:
-    """Plan the workspace's statement. The fragments of the `unreduced` scans do not aggregate. Raises CallerError."""
+    """Plan the workspace's statement. Raises CallerError."""
     try:
         plan, labels, tables = bind_query(workspace, parse(workspace.statement), lookup)
-        plan.unreduced = unreduced
+        plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():
             rule(plan)
         sql = query_sql(plan)

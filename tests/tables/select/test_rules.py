@@ -50,12 +50,32 @@ READS = {
     "push_distinct": {
         "SELECT DISTINCT site FROM readings": [METERS],
     },
+    "aggregate_from_states": {
+        "SELECT code, (SELECT max(time) FROM readings r WHERE r.meter = a.meter) FROM alarms a": [3, METERS],
+        "SELECT avg(kw) FROM readings WHERE meter NOT IN (SELECT meter FROM alarms)": [METERS, 3],
+    },
+    "aggregate_before_joins": {
+        "SELECT code, sum(kw), count(*), min(code) FROM alarms JOIN readings USING (meter) GROUP BY 1": [3, METERS],
+        "SELECT code, count(code), avg(kw) FROM readings r LEFT JOIN alarms a ON r.meter < a.meter GROUP BY 1":
+            [METERS, 3],
+        "SELECT site, code, max(kw), avg(kw) FROM readings, alarms WHERE kw > 2 GROUP BY 1, 2": [4, 3],
+        "table: SELECT date_bin(100ms, r.time), last(kw, r.time) FROM readings r, alarms a WHERE r.meter < a.meter "
+        "GROUP BY 1": [2 * METERS, 3],
+    },
     "push_limits": {
+        "postgres: SELECT code, x.* FROM alarms a, LATERAL (SELECT time, kw FROM readings r WHERE r.meter = a.meter "
+        "ORDER BY time DESC LIMIT 1) x": [3, METERS],
+        "SELECT code, (SELECT sum(kw) FROM (SELECT kw FROM readings r WHERE r.meter <> a.meter AND site = 's0' "
+        "ORDER BY time, meter LIMIT 3) x) FROM alarms a": [3, 9],
         "SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2": [2],
     },
 }
 # Queries in which a rule must leave all readings to the coordinator.
 FULL_READS = [
+    "SELECT code, count(*), sum(kw) FROM alarms a LEFT JOIN readings r ON a.meter < r.meter OR code > 2 GROUP BY 1",
+    "SELECT code, sum(kw) FROM alarms a JOIN readings r ON kw <> code GROUP BY 1",
+    "SELECT sum(kw * code) FROM alarms, readings",
+    "SELECT code, (SELECT sum(kw) FROM readings r WHERE r.kw > a.code) FROM alarms a",
     "SELECT kw, code FROM readings r LEFT JOIN alarms a ON a.meter = r.meter AND a.meter = 'm1'",
     "SELECT code FROM alarms a LEFT JOIN readings r ON a.meter <> r.meter WHERE r.time >= @190 OR r.time IS NULL",
     "SELECT code FROM readings r LEFT JOIN alarms a ON a.time = r.time AND code = 1 WHERE kw IS NULL OR code > 0",

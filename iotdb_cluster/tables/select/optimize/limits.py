@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from iotdb_cluster.tables.fragments import TIME
+from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
@@ -26,13 +25,13 @@ def push_limits(plan: QueryPlan) -> None:
             source = source.input
         count = max(node.limit + node.offset, 1)
         if (rows := table_rows(source)) is not None:
-            _limit_rows(plan, rows, node.order, count)
+            _limit_rows(plan, node, rows, count)
         elif isinstance(source, Aggregate) and node.order:
             _limit_groups(plan, source, node.order[0], count)
 
 
-def _limit_rows(plan: QueryPlan, rows: TableRows, order: Sequence[OrderTerm], count: int) -> None:
-    scan = rows.scan
+def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> None:
+    scan, order = rows.scan, node.order
     key = next((key for key in order if not scan.is_per_device(key.sql)), None)
     if key is not None and not scan.is_time(key.sql):
         is_portable = all(scan.is_local(term.sql) and not is_volatile(term.sql) for term in order)
@@ -42,7 +41,10 @@ def _limit_rows(plan: QueryPlan, rows: TableRows, order: Sequence[OrderTerm], co
             scan.top = TopRows(terms, count)
         return
     newest = key is not None and key.descending
-    if count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
+    is_correlated = not all(scan.is_local(test.sql) for test in rows.remaining)
+    if count == 1 and key is not None and is_correlated and rows.keeps_whole_devices:  # as in LATERAL
+        read_end_row(plan, node, rows, newest=newest)
+    elif count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
         scan.rows_each = -count if newest else count
         scan.rows_max = 0 if order or rows.remaining else count
     if order and key is order[0] and not rows.remaining:

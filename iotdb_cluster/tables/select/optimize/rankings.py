@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.optimize.states import end_row_fields
-from iotdb_cluster.tables.select.plan.nodes import Compute, PlanNode, TableRead, UnaryNode, Window
+from iotdb_cluster.tables.select.optimize.states import read_end_row
+from iotdb_cluster.tables.select.plan.nodes import Window
 from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inputs
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX
-from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows, without_computed_columns
+from iotdb_cluster.tables.select.plan.table_rows import table_rows, without_computed_columns
 from iotdb_cluster.tables.select.values import substitute
 
 _RANKINGS = ("row_number", "rank", "dense_rank")
@@ -47,19 +46,6 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
         return
     newest = by is None or by.descending
     if highest == 1:
-        _read_latest_values(plan, window, rows, newest=newest)
+        read_end_row(plan, window, rows, newest=newest)
     else:
         scan.rows_each = -highest if newest else highest
-
-
-def _read_latest_values(plan: QueryPlan, window: Window, rows: TableRows, *, newest: bool) -> None:
-    """Make a scan return each device's last or first values, and compute the fields of that row from them."""
-    scan, used = rows.scan, plan.used_columns()
-    fields = [name for name, column in scan.columns.items() if name in used and column.category is Category.FIELD]
-    columns = end_row_fields(plan, rows, fields, newest=newest)
-    reader: PlanNode = window
-    while isinstance(reader, UnaryNode):
-        if columns and isinstance(reader.input, TableRead):
-            reader.input = Compute(reader.input, columns)
-            return
-        reader = reader.input

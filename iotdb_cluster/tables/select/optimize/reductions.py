@@ -27,29 +27,35 @@ PARTIAL_COLUMNS_MAX = 256
 def aggregate_in_fragments(plan: QueryPlan) -> None:
     """Let the data groups filter and aggregate the rows of a table, and merge their results."""
     for node in plan.top_down():
-        if isinstance(node, Aggregate) and node.step is AggregateStep.ALL and not node.windows:
-            rows = table_rows(node.input)
-            if rows is not None and rows.scan.name not in plan.unreduced:
-                _push_reduction(plan, node, rows)
+        if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
+            push_reduction(plan, node, rows)
+            if rows.scan.reduction is not None:
+                node.input = TableRead(rows.scan)
 
 
-def _push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+    """Move the `remaining` conditions and a part of an aggregation into a fragment, if possible."""
     scan = rows.scan
+    if node.step is not AggregateStep.ALL or node.windows or scan.name in plan.fallbacks.unreduced:
+        return
     keys = {name: SqlValue(sql, node.keys[name].type) for name, sql in node.key_sql.items()}
-    expressions = [*node.key_sql.values(), *(call.sql for call in node.calls), *(test.sql for test in rows.remaining)]
-    if sum(map(len, expressions)) > FRAGMENT_CHARS_MAX or not all(map(scan.is_local, expressions)):
+    pushed = [
+        *(sql for sql in node.key_sql.values() if not rows.is_per_device(sql)),
+        *(call.sql for call in node.calls if not ignores_repeats(call, rows)),
+        *(test.sql for test in rows.remaining),
+    ]
+    if sum(map(len, pushed)) > FRAGMENT_CHARS_MAX or not all(map(scan.is_local, pushed)):
         return
     values = [*keys.values(), *(value for aggregate in node.calls for value in aggregate.call.values)]
     if any(value.type is None for value in values):
         return
     splitter = _Splitter(plan.names)
-    key_sql = {name: key.sql if scan.is_per_device(key.sql) else splitter.key(key) for name, key in keys.items()}
+    key_sql = {name: key.sql if rows.is_per_device(key.sql) else splitter.key(key) for name, key in keys.items()}
     merged = [call.pick or call.sql if ignores_repeats(call, rows) else splitter.split(call) for call in node.calls]
     if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
         return
     scan.reduction = splitter.reduction
     scan.filters += rows.remaining
-    node.input = TableRead(scan)
     node.key_sql = key_sql
     node.columns = dict(zip(node.columns, filter(None, merged), strict=True))
     node.windows = splitter.windows

@@ -18,6 +18,7 @@ from iotdb_cluster.tables.select.optimize.conditions import (
 )
 from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine
 from iotdb_cluster.tables.select.optimize.distinct import push_distinct
+from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_before_joins
 from iotdb_cluster.tables.select.optimize.limits import push_limits
 from iotdb_cluster.tables.select.optimize.rankings import read_end_rows
 from iotdb_cluster.tables.select.optimize.reductions import aggregate_in_fragments
@@ -39,6 +40,7 @@ RULES: tuple[Rule, ...] = (
     aggregate_from_states,
     unroll_calendar_windows,
     aggregate_in_fragments,
+    aggregate_before_joins,
     push_limits,
     # How the plan runs.
     bypass_engine,

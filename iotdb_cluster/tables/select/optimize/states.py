@@ -9,7 +9,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, UnaryNode
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
@@ -27,7 +27,7 @@ def aggregate_from_states(plan: QueryPlan) -> None:
 def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     """Rewrite an aggregation over rows to one over states, if possible. Labels and the time keep their names."""
     scan = rows.scan
-    if node.windows or not rows.keeps_whole_devices:
+    if not plan.fallbacks.uses_states or node.windows or not rows.keeps_whole_devices:
         return
     windows = [key.sql for key in node.keys.values() if not rows.is_per_device(key.sql)]
     if (partials := _windowed_plan(plan, rows, windows)) is None:
@@ -66,7 +66,7 @@ def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[str]) -> Sta
 def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan) -> bool:
     """Return whether the scan has one row for each window of each of the query's groups of devices."""
     scan, keys = rows.scan, {key.sql for key in node.keys.values()}
-    if not keys or node.has_subtotals or any(ignores_repeats(call, rows) for call in node.calls):
+    if not keys or node.has_subtotals or rows.joined or any(ignores_repeats(call, rows) for call in node.calls):
         return False
     if all(name in keys for name, column in scan.columns.items() if column.category is Category.TAG):
         return True
@@ -76,12 +76,21 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan
     return partials.merges_devices and has_plain_keys and not reads_labels and not rows.remaining
 
 
-def end_row_fields(plan: QueryPlan, rows: TableRows, fields: Sequence[str], *, newest: bool) -> dict[str, str]:
-    """Make a scan return only each device's last or first values. Return the expression for each field of that row."""
-    scan, end = rows.scan, "last" if newest else "first"
+def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest: bool) -> None:
+    """Make the scan below `reader` return each device's last or first values, and compute that row from them."""
+    scan, used = rows.scan, plan.used_columns()
+    end = "last" if newest else "first"
     scan.partials = StateScanPlan(scan.time, None, ends=(end,))
     states = _States(plan.names, rows, scan.partials, are_merged=False)
-    return {name: states.in_end_row(end, column_value(name, scan.columns[name].type), scan.time) for name in fields}
+    fields = {
+        name: states.in_end_row(end, column_value(name, column.type), scan.time)
+        for name, column in scan.columns.items()
+        if name in used and column.category is Category.FIELD
+    }
+    while isinstance(reader.input, UnaryNode):
+        reader = reader.input
+    if fields:
+        reader.input = Compute(reader.input, fields)
 
 
 def unmerged_columns(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from iotdb_cluster.tables.select.plan.nodes import PlanNode, TableRead
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
@@ -13,12 +14,22 @@ from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, names_in
 
 
+class Fallbacks(NamedTuple):
+    """What an earlier attempt to run a query found unsuitable for the data."""
+
+    uses_states: bool = True
+    unreduced: frozenset[str] = frozenset()  # the scans whose fragments must not aggregate
+
+
+NO_FALLBACKS = Fallbacks()
+
+
 @dataclass(slots=True)
 class QueryPlan:
     """A tree of relations, and what binding has learned about its expressions.
 
-    `results` are the columns of `root`, converted for the client if `converts_results`. `unreduced` names the scans
-    whose fragments must not aggregate. With `direct`, the query may not need DuckDB.
+    `results` are the columns of `root`, converted for the client if `converts_results`. With `direct`, the query
+    may not need DuckDB.
     """
 
     root: PlanNode
@@ -29,7 +40,7 @@ class QueryPlan:
     time_keys: TimeKeys
     calendar: Calendar
     now: int
-    unreduced: frozenset[str] = frozenset()
+    fallbacks: Fallbacks = NO_FALLBACKS
     direct: DirectRead | WindowRead | None = None
 
     def top_down(self) -> Iterator[PlanNode]:

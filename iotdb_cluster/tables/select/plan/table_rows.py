@@ -8,23 +8,36 @@ from dataclasses import dataclass
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, TableRead
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.values import may_be_random, names_in
 
 
 @dataclass(frozen=True, slots=True)
 class TableRows:
-    """The rows of a stored table that pass the conditions of its scan, and those `remaining` for the coordinator."""
+    """The rows of a stored table that pass the conditions of its scan, and those `remaining` for the coordinator.
+
+    `joined` are columns of other relations, with which either all or none of a device's rows are paired.
+    """
 
     scan: ScanPlan
     remaining: Sequence[Condition]
+    joined: frozenset[str] = frozenset()
 
     @property
     def keeps_whole_devices(self) -> bool:
-        """Whether the conditions keep either all or none of a device's rows in the time range."""
-        return not self.scan.filters and all(self.is_per_device(test.sql) for test in self.remaining)
+        """Whether the conditions keep either all or none of a device's rows in the time range.
+
+        They may read subqueries and the columns of enclosing queries.
+        """
+        return not self.scan.filters and not any(self.varies_within_devices(test.sql) for test in self.remaining)
+
+    def varies_within_devices(self, sql: str) -> bool:
+        """Return whether an expression reads the time or a field of the table, or is random."""
+        scan = self.scan
+        return may_be_random(sql) or any(name in scan.columns and not scan.is_label(name) for name in names_in(sql))
 
     def is_per_device(self, sql: str) -> bool:
-        """Return whether an expression has the same value for all rows of a device."""
-        return self.scan.is_per_device(sql)
+        """Return whether an expression reads only tags, attributes and `joined` columns."""
+        return all(self.scan.is_label(name) or name in self.joined for name in names_in(sql))
 
 
 def table_rows(node: PlanNode) -> TableRows | None:

@@ -1,0 +1,56 @@
+"""The rule that aggregates a table before it is joined."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from iotdb_cluster.tables.select.optimize.reductions import push_reduction
+from iotdb_cluster.tables.select.optimize.states import push_states
+from iotdb_cluster.tables.select.plan.nodes import (
+    Aggregate,
+    AggregateStep,
+    Filter,
+    Join,
+    PlanNode,
+    TableRead,
+    defined_columns,
+)
+from iotdb_cluster.tables.select.plan.passages import passages
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
+
+
+def aggregate_before_joins(plan: QueryPlan) -> None:
+    """Let a table return partial aggregates if it is joined only by tags and attributes.
+
+    The join then repeats or drops each of them just as it would all the rows that it stands for.
+    """
+    for node in plan.top_down():
+        if not isinstance(node, Aggregate) or table_rows(node.input) is not None:
+            continue
+        for read in _joined_tables(node.input):
+            rows = TableRows(read.scan, (), frozenset(defined_columns(node.input) - read.scan.columns.keys()))
+            expressions = (sql for below in plan.subqueries.walk(node.input) for sql in below.expressions())
+            if not any(map(rows.varies_within_devices, expressions)):
+                push_states(plan, node, rows)
+                if _reads_plain_columns(plan, node, rows):
+                    push_reduction(plan, node, rows)
+            if node.step is not AggregateStep.ALL:
+                break
+
+
+def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> bool:
+    """Return whether a fragment would compute nothing that could fail for a row that the join drops."""
+    keys = [key for key in node.keys.values() if key.sql not in plan.time_keys.bins and not rows.is_per_device(key.sql)]
+    values = [*keys, *(value for call in node.calls for value in call.call.values)]
+    has_filter = any(call.call.filter for call in node.calls)
+    return not has_filter and all(value.is_column or value.constant is not None for value in values)
+
+
+def _joined_tables(node: PlanNode) -> Iterator[TableRead]:
+    """Yield the tables that are only filtered and joined, and that no outer join pads with nulls."""
+    if isinstance(node, TableRead) and node.scan.is_stored:
+        yield node
+    elif isinstance(node, Filter | Join):
+        for passage in passages(node):
+            yield from _joined_tables(passage.input)
