@@ -16,12 +16,9 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.device_selection import device_input
@@ -41,10 +38,11 @@ from iotdb_cluster.tables.select.inputs import (
     open_input,
 )
 from iotdb_cluster.tables.select.literals import QueryText, split_statement
+from iotdb_cluster.tables.select.opening import DeclinedScansError, InputOpener
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parser import parse
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
-from iotdb_cluster.tables.select.plan.scans import DirectRead, WindowRead
+from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.planner import Translation, translate
 from iotdb_cluster.tables.select.scopes import ColumnScope, RelationField, Workspace
 from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
@@ -126,7 +124,6 @@ class Execution:
         """Start the query and return its first rows. Raises CallerError."""
         query, inputs = yield from self._open(text, NO_FALLBACKS)
         self.columns, self.types, statement = query.columns, query.types, query.statement
-        self._connection.python_functions = query.python_functions
         if statement.analyze or not statement.explain:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.plan.direct, next(iter(inputs.values()), None)
@@ -186,7 +183,8 @@ class Execution:
         query = translate(workspace, lookup, options.rules, fallbacks)
         length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
         if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
-            chars = 2 * len(query.sql) + sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
+            chars = 2 * len(query.sql) + sum(map(len, query.probes.values()))
+            chars += sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
             _translations.put(
                 key, query, 100 * length + chars + SCAN_BYTES * len(query.scans) + COLUMN_BYTES * query.plan.names.count
             )
@@ -197,20 +195,25 @@ class Execution:
 
         Each of the two fallbacks removes its own cause, so there are at most three attempts.
         """
-        query, inputs = self._translation(text, fallbacks), {}
+        query, time_range = self._translation(text, fallbacks), self._options.time_range
+        self._connection.python_functions = query.python_functions
+        scans = [scan.within(*time_range) for scan in query.scans] if time_range else query.scans
+
+        def open_scan(scan: ScanPlan) -> Reads[OpenInput]:
+            may_decline = not fallbacks.unreduced
+            return open_input(scan, self._reader, self._connection, query.statement, may_decline=may_decline)
+
         try:
-            for planned in query.scans:
-                scan = planned.within(*self._options.time_range) if self._options.time_range else planned
-                opened = yield from open_input(
-                    scan, self._reader, self._connection, query.statement, may_decline=not fallbacks.unreduced
-                )
-                inputs[scan.name] = opened
+            if query.statement.analyze or not query.statement.explain:
+                bytes_max = math.inf if self._read is None else READ_AHEAD_BYTES
+                return query, (yield from InputOpener(query, scans, self._connection, open_scan, bytes_max).open())
+            inputs = {}
+            for scan in scans:
+                inputs[scan.name] = yield from open_scan(scan)
         except SparseWindowsError:
             return (yield from self._open(text, fallbacks._replace(uses_states=False)))
-        if query.statement.analyze or not query.statement.explain:
-            declined = yield ClusterRead(_read_ahead(inputs, math.inf if self._read is None else READ_AHEAD_BYTES))
-            if declined:
-                return (yield from self._open(text, fallbacks._replace(unreduced=declined)))
+        except DeclinedScansError as declined:
+            return (yield from self._open(text, fallbacks._replace(unreduced=declined.names)))
         return query, inputs
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:
@@ -231,21 +234,6 @@ def _materialize(sql: str) -> str:
     """Wrap a query in an order-preserving sort, which consumes its whole input first and can spill."""
     numbered = f"SELECT *, row_number() OVER () AS result_row FROM ({sql})"
     return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
-
-
-def _read_ahead(inputs: Mapping[str, OpenInput], bytes_max: float) -> Steps[frozenset[str]]:
-    """Read the first batches of all inputs. Return the names of the declined ones; if any, nothing is kept."""
-    declined, held = set(), Reservation("the first rows of a table")
-    for name, opened in inputs.items():
-        try:
-            yield from opened.read_ahead(bytes_max, held)
-        except FragmentDeclinedError:
-            declined.add(name)
-    if declined:
-        held.release()
-        for opened in inputs.values():
-            opened.ahead.clear()
-    return frozenset(declined)
 
 
 def evaluate_devices(

@@ -48,9 +48,11 @@ def explanation(
     yield "Columns: " + ", ".join(f"{name} {kind.name}" for name, kind in query.columns)
     yield "Coordinator: " + (", ".join(query.operations) or "filter and project")
     yield from _tree_lines(query.plan)
-    for scan in query.scans:
+    for scan in (opened.plan for opened in inputs.values()):
         yield f"Scan {scan.table.full_name}"
         yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
+        if probed := dict.fromkeys(probe.column for probe in query.probes if probe.target == scan.name):
+            yield f"  Narrowed while running: {', '.join(probed)}"
         if scan.is_stored:
             yield f"  Devices selected: {inputs[scan.name].devices}"
         if rows is not None:

@@ -57,9 +57,8 @@ class Footprint:
         self._sizes = StringSizes(query.statement, len(set(names_in(query.sql))))
         self._operations = " ".join(query.operations)
         self._rows_max: float = math.inf  # upper bound for any intermediate result
-        if all(opened.is_complete for opened in inputs.values()) and not self._has(
-            "gap fill", EXPANSION, "grouping sets", "table function"
-        ):
+        is_complete = all(opened.is_complete for opened in inputs.values())
+        if is_complete and not self._has("gap fill", EXPANSION, "grouping sets", "table function"):
             self._rows_max = self._sizes.constant_rows * math.prod(opened.rows + 1 for opened in inputs.values())
         self._vector_rows = int(min(VECTOR_ROWS, self._rows_max))
         self._width = max(len(query.columns), sum(len(opened.schema) for opened in inputs.values()))
@@ -79,6 +78,10 @@ class Footprint:
         is_small = self._rows_max * (row_bytes + 8 * self._width) <= SMALL_DATA_BYTES
         batch_rows = min(VECTOR_ROWS if any(is_string) else BATCH_ROWS_MAX, BATCH_BYTES // row_bytes)
         return QueryProfile(max(1, batch_rows), self._width, [kind for _, kind in self._query.columns], is_small)
+
+    def release(self) -> None:
+        for reservation in (self._built, self._plan, self._vectors):
+            reservation.release()
 
     def track_inputs(self, sources: Mapping[str, EngineInput]) -> dict[str, EngineInput]:
         """Return inputs that reserve memory for each batch before DuckDB gets it."""

@@ -78,17 +78,23 @@ class OpenInput:
     rows: int = 0
     conditional: BatchCursor | None = None  # used for the first read instead of `open`, and may be declined
     _cursor: BatchCursor | None = None  # continues after `ahead`
+    _held: Reservation = field(default_factory=lambda: Reservation("the first rows of a table"))
 
-    def read_ahead(self, bytes_max: float, held: Reservation) -> Steps[None]:
-        """Read the first batches, and add their size to `held`. Raises FragmentDeclinedError."""
-        cursor, size_max = self.conditional or self.open(), held.size + bytes_max
-        while not self.is_complete and held.size < size_max:
+    def read_ahead(self, bytes_max: float) -> Steps[None]:
+        """Read the first batches. Raises FragmentDeclinedError."""
+        cursor = self.conditional or self.open()
+        while not self.is_complete and self._held.size < bytes_max:
             batch = yield from self._next(cursor)
             self.is_complete = batch is None
             if batch is not None:
                 self.ahead.append(batch)
-                held.add(batch.get_total_buffer_size())
+                self._held.add(batch.get_total_buffer_size())
         self._cursor = cursor
+
+    def discard(self) -> None:
+        """Free the batches that were read ahead. The input must not be read afterwards."""
+        self.ahead.clear()
+        self._held.release()
 
     def as_input(self, read: Read | None) -> EngineInput:
         def batches() -> Iterator[pa.RecordBatch]:
@@ -146,6 +152,8 @@ def open_input(
     devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
     labels = {name: column for name, column in columns.items() if column in devices.labels}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
+    if len(devices) and (plan.preceding is not None or plan.following is not None):
+        plan = yield ClusterRead(_within_nearest_rows(plan, extent))
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
 
@@ -178,6 +186,17 @@ def open_input(
     if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
+
+
+def _within_nearest_rows(plan: ScanPlan, extent: RowTimeProbe) -> Steps[ScanPlan]:
+    """Narrow a scan's time range as far as it keeps each device's row before `preceding` and after `following`."""
+    if (time := plan.preceding) is not None and plan.low < time and plan.low <= plan.high:
+        edges = yield from extent.edges(plan.low, min(time - 1, plan.high), newest=True)
+        plan = plan.within(int(edges.min(initial=time)), INT64_MAX)
+    if (time := plan.following) is not None and time < plan.high and plan.low <= plan.high:
+        edges = yield from extent.edges(max(time + 1, plan.low), plan.high, newest=False)
+        plan = plan.within(INT64_MIN, int(edges.max(initial=time)))
+    return plan
 
 
 def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:

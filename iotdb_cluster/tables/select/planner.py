@@ -11,10 +11,11 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.select.binder import TableName, bind_query
 from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.generate.fragments import fragment_of
-from iotdb_cluster.tables.select.generate.queries import query_sql
+from iotdb_cluster.tables.select.generate.queries import probe_sql, query_sql
 from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.scopes import Workspace
@@ -27,7 +28,7 @@ class Translation:
     """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
 
     `columns` have the nearest types that can be stored, and `types` the exact ones. `scans` have their fragments, and
-    only the columns that `sql` reads.
+    only the columns that `sql` reads. `probes` have their SQL.
     """
 
     statement: QueryText
@@ -36,6 +37,7 @@ class Translation:
     columns: Sequence[tuple[str, ClientType]]
     types: Sequence[Type]
     scans: Sequence[ScanPlan]
+    probes: Mapping[Probe, str]
     tables: Mapping[TableName, Table]
     operations: Sequence[str]
     is_reusable: bool
@@ -72,6 +74,7 @@ def translate(
         columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
         types=types,
         scans=scans,
+        probes={probe: probe_sql(plan, probe) for probe in plan.probes},
         tables=tables,
         operations=plan.operations(),
         is_reusable=not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used),

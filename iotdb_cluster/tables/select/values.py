@@ -248,9 +248,13 @@ def is_volatile(sql: str) -> bool:
     return _VOLATILE.search(sql) is not None
 
 
+def calls_random(sql: str) -> bool:
+    return "random(" in sql
+
+
 def may_be_random(sql: str) -> bool:
-    """Return whether two evaluations of an expression over the same row can differ."""
-    return "random(" in sql or "volatile_subquery(" in sql
+    """Return whether two evaluations of an expression over the same row can differ, perhaps in a subquery."""
+    return calls_random(sql) or "volatile_subquery(" in sql
 
 
 def names_in(sql: str) -> list[str]:

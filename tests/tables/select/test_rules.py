@@ -6,13 +6,14 @@ import re
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.tables.select import execution
+from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries
 
 METERS, TIMES = 6, 20
 ALL_ROWS = METERS * TIMES
+BATCH = 7  # rows that are read of a table before it is known to be large
 BY_METER = "OVER (PARTITION BY meter ORDER BY time)"
 RANKED = "SELECT * FROM (SELECT *, {}() OVER (PARTITION BY {} ORDER BY {}) AS n FROM readings) AS r WHERE n {}"
 
@@ -69,9 +70,33 @@ READS = {
         "ORDER BY time, meter LIMIT 3) x) FROM alarms a": [3, 9],
         "SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2": [2],
     },
+    "probe_small_sides": {
+        "SELECT kw FROM readings WHERE time = (SELECT max(time) FROM readings)": [METERS, METERS],
+        "SELECT avg(kw) FROM readings WHERE time > (SELECT max(time) FROM readings) - INTERVAL '15 ms'":
+            [2 * METERS, METERS],
+        "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM alarms WHERE code > 1)": [TIMES, 2],
+        "SELECT kw FROM readings WHERE time IN (SELECT time FROM alarms WHERE code > 9)": [0, 0],
+        "WITH b AS (SELECT @20 AS low, @35 AS high) SELECT kw FROM readings, b WHERE time BETWEEN low AND high":
+            [2 * METERS],
+        "SELECT h, kw FROM generate_series(@20, @40, INTERVAL '20 ms') AS s(h) "
+        "LEFT JOIN readings ON time >= h AND time < h + INTERVAL '5 ms'": [3 * METERS],
+        "SELECT code, kw FROM alarms a JOIN readings r ON a.meter = r.meter": [3, BATCH + 2 * TIMES],
+        "SELECT code, (SELECT sum(kw) FROM readings r WHERE r.time < a.time) FROM alarms a": [3, BATCH + 8 * METERS],
+        # These joins read their right side twice, to return all rows with the nearest time.
+        "table: SELECT code, kw FROM alarms a ASOF JOIN readings r ON a.meter = r.meter AND a.time > r.time":
+            [3, BATCH + 2 * 2 * 4],
+        "table: SELECT code, kw FROM alarms a ASOF LEFT JOIN readings r ON a.time <= r.time":
+            [3, BATCH + 2 * 4 * METERS],
+        "table: SELECT code, kw FROM alarms a ASOF JOIN readings r ON a.time >= r.time AND kw = code":
+            [3, BATCH + 2 * 8 * METERS],
+    },
 }
 # Queries in which a rule must leave all readings to the coordinator.
 FULL_READS = [
+    "SELECT kw, code FROM readings r LEFT JOIN alarms a ON a.meter = r.meter AND a.time = r.time",
+    "SELECT kw FROM readings WHERE time > ALL (SELECT time FROM alarms WHERE code > 9)",
+    "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM readings WHERE kw IS NULL OR kw > 0 AND site > 's0')",
+    "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM alarms ORDER BY code LIMIT 1)",
     "SELECT code, count(*), sum(kw) FROM alarms a LEFT JOIN readings r ON a.meter < r.meter OR code > 2 GROUP BY 1",
     "SELECT code, sum(kw) FROM alarms a JOIN readings r ON kw <> code GROUP BY 1",
     "SELECT sum(kw * code) FROM alarms, readings",
@@ -104,7 +129,13 @@ def db():
 @pytest.fixture(autouse=True)
 def short_read_ahead(monkeypatch):
     """Make the readings a large input, of which only one batch is read ahead."""
-    monkeypatch.setattr(execution, "READ_AHEAD_BYTES", 100)
+    read_ahead = OpenInput.read_ahead
+
+    def read_one_batch(opened, bytes_max):
+        is_large = opened.plan.table.name in ("readings", "m") and not (opened.plan.partials or opened.plan.reduction)
+        return read_ahead(opened, 1 if is_large else bytes_max)
+
+    monkeypatch.setattr(OpenInput, "read_ahead", read_one_batch)
 
 
 def in_dialects(db, text):

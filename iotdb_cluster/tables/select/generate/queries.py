@@ -33,9 +33,10 @@ from iotdb_cluster.tables.select.plan.nodes import (
     Window,
     With,
 )
+from iotdb_cluster.tables.select.plan.probes import PROBED_LABELS_MAX, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries, Subquery
-from iotdb_cluster.tables.select.types import NUMERIC
+from iotdb_cluster.tables.select.types import INSTANTS, NUMERIC
 from iotdb_cluster.tables.select.values import (
     SQL_CHARS_MAX,
     SqlValue,
@@ -50,6 +51,14 @@ def query_sql(plan: QueryPlan) -> str:
     """Return the SQL of a plan, which reads each scan by its name. Raises CallerError if it is too long."""
     sql = _Writer(plan.subqueries).relation(plan.root)
     return f"(SELECT {', '.join(value.sql for value in plan.results)} FROM {sql})" if plan.converts_results else sql
+
+
+def probe_sql(plan: QueryPlan, probe: Probe) -> str:
+    """Return a query for the least and greatest of a probe's times, or for its distinct strings."""
+    values = _Writer(plan.subqueries).relation(Select(probe.source, {"probed": probe.value}))
+    if probe.value.type in INSTANTS:
+        return f"SELECT min(probed), max(probed) FROM {values}"
+    return f"SELECT DISTINCT probed FROM {values} WHERE probed IS NOT NULL LIMIT {PROBED_LABELS_MAX + 1}"
 
 
 class _Writer:
@@ -204,8 +213,8 @@ class _Writer:
     def asof_join(self, node: AsofJoin) -> str:
         left, right = self.relation(node.left), self.relation(node.right)
         join = f"{node.kind.value} JOIN"
-        pairs = [(self._expression(a.sql), symbol, self._expression(b.sql)) for a, symbol, b in node.comparisons]
-        if _has_unique_matches(node):
+        pairs = [(self._expression(a.sql), symbol, self._expression(b.sql)) for a, symbol, b, _ in node.comparisons]
+        if not node.returns_ties or _has_unique_matches(node):
             return f"({left} ASOF {join} {right} ON {' AND '.join(map(' '.join, pairs))})"
         # Several rows can share the nearest time. DuckDB would pick any one of them; IoTDB returns all.
         keys = {f"nearest{next(self._numbers)}": pair for pair in pairs}
@@ -284,5 +293,5 @@ def _has_unique_matches(node: AsofJoin) -> bool:
         return False
     scan = node.right.scan
     tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
-    is_by_time = all(symbol == "=" or scan.is_time(right.sql) for _, symbol, right in node.comparisons)
-    return is_by_time and tags <= {right.sql for _, _, right in node.comparisons}
+    is_by_time = all(each.symbol == "=" or scan.is_time(each.right.sql) for each in node.comparisons)
+    return is_by_time and tags <= {each.right.sql for each in node.comparisons}

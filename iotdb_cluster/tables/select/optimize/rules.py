@@ -22,6 +22,7 @@ from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_bef
 from iotdb_cluster.tables.select.optimize.limits import push_limits
 from iotdb_cluster.tables.select.optimize.rankings import read_end_rows
 from iotdb_cluster.tables.select.optimize.reductions import aggregate_in_fragments
+from iotdb_cluster.tables.select.optimize.small_sides import probe_small_sides
 from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 
@@ -42,6 +43,7 @@ RULES: tuple[Rule, ...] = (
     aggregate_in_fragments,
     aggregate_before_joins,
     push_limits,
-    # How the plan runs.
+    # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
+    probe_small_sides,
     bypass_engine,
 )

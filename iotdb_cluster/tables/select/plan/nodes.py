@@ -329,22 +329,30 @@ class Join(BinaryNode):
 
 
 class Comparison(NamedTuple):
-    """A comparison of an expression over the left side of a join with one over the right side."""
+    """A comparison of an expression over the left side of a join with one over the right side.
+
+    `column` is set if `right` is a conversion of that time column.
+    """
 
     left: SqlValue
     symbol: str
     right: SqlValue
+    column: str = ""
 
 
 @dataclass(eq=False, slots=True)
 class AsofJoin(BinaryNode):
-    """Pairs each left row with all right rows of the nearest time. Exactly one of `comparisons` is not an equality."""
+    """Pairs each left row with the right rows of the nearest time: all if it `returns_ties`, and otherwise any one.
+
+    Exactly one of `comparisons` is not an equality.
+    """
 
     kind: JoinKind
     comparisons: Sequence[Comparison]
+    returns_ties: bool = True
 
     def expressions(self) -> Iterable[str]:
-        return (side.sql for left, _, right in self.comparisons for side in (left, right))
+        return (side.sql for each in self.comparisons for side in (each.left, each.right))
 
     def operations(self) -> Sequence[str]:
         return ("asof join",)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from iotdb_cluster.tables.select.plan.nodes import PlanNode, TableRead
+from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead
+from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries
 from iotdb_cluster.tables.select.temporal.keys import TimeKeys
@@ -42,6 +43,7 @@ class QueryPlan:
     now: int
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: DirectRead | WindowRead | None = None
+    probes: list[Probe] = field(default_factory=list)
 
     def top_down(self) -> Iterator[PlanNode]:
         """Yield all nodes, each before those whose columns it reads. The caller may change the current node."""
@@ -64,6 +66,24 @@ class QueryPlan:
     def used_columns(self) -> set[str]:
         """Return the names of the columns that the coordinator's expressions read."""
         return {name for node in self.top_down() for sql in node.expressions() for name in names_in(sql)}
+
+    def is_correlated(self, root: PlanNode) -> bool:
+        """Return whether a part of the plan reads columns of an enclosing query, or of the left side of a join."""
+        inside = list(self.subqueries.walk(root))
+        outer = {name for node in self.top_down() for name in node.new_columns()}
+        outer.difference_update(name for node in inside for name in node.new_columns())
+        reads = (sql for node in inside if not isinstance(node, SharedRead) for sql in node.expressions())
+        return any(name in outer for sql in reads for name in names_in(sql))
+
+    def subquery_holders(self) -> dict[PlanNode, PlanNode]:
+        """Map the root of each subquery to the node that evaluates it, if only one does and renames nothing."""
+        holders: dict[PlanNode, PlanNode] = {}
+        excluded = set()
+        for node in self.top_down():
+            for subquery in self.subqueries.of(node):
+                if holders.setdefault(subquery.root, node) is not node or subquery.renamings:
+                    excluded.add(subquery.root)
+        return {root: holder for root, holder in holders.items() if root not in excluded}
 
     def operations(self) -> list[str]:
         """Return the distinct names of what the coordinator does, from the bottom up."""

@@ -128,6 +128,7 @@ class ScanPlan:
 
     `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
     `device_tests` other conditions on them. For `rows_each` and `rows_max`, see `scans.RowScan`.
+    With `preceding` or `following`, a device's rows before or after that time are not needed, except the nearest.
     `fragment` is built last, from `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
     """
 
@@ -138,6 +139,8 @@ class ScanPlan:
     high: int = INT64_MAX
     choices: dict[str, frozenset[str]] = field(default_factory=dict)
     device_tests: list[DevicePredicate] = field(default_factory=list)
+    preceding: int | None = None
+    following: int | None = None
     rows_each: int = 0
     rows_max: int = 0
     limit: TimeLimit | None = None

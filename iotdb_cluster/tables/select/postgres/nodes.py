@@ -56,6 +56,7 @@ from iotdb_cluster.tables.select.values import (
     NULL,
     SqlValue,
     bind,
+    calls_random,
     check_comparable,
     comparison_key,
     computed_value,
@@ -225,7 +226,7 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
         return computed_value(evaluate_once((value, low, high), either), BOOLEAN)
     # The lower comparison guards the division. That repeats its operands, which must not multiply with nesting.
     is_nested = any(node.args[part].find(exp.Predicate, exp.Query) for part in ("this", "low"))
-    if is_nested or "random()" in value.sql + low.sql:
+    if is_nested or calls_random(value.sql + low.sql):
         return between(value, low, high, compiler.rules)
     lower, upper = compiler.rules.compare(">=", value, low), compiler.rules.compare("<=", value, high)
     return operators.all_of((lower, computed_value(f"if({lower.sql} = false, false, {upper.sql})", BOOLEAN)))
@@ -246,7 +247,7 @@ def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
     for index, test in enumerate(tests[1:], 1):
         guard = combine(tests[:index]).sql
         written = compiler.workspace.subqueries.with_expressions(guard)
-        if len(written) > GUARD_CHARS_MAX or "random()" in written:
+        if len(written) > GUARD_CHARS_MAX or calls_random(written):
             break
         guarded.append(computed_value(f"if({guard} = {decisive}, {decisive}, {test.sql})", BOOLEAN))
     return combine([*guarded, *tests[len(guarded) :]])

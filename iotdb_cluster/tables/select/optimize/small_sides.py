@@ -1,0 +1,124 @@
+"""The rule that evaluates a subquery or the small side of a join first, to narrow a large scan."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from iotdb_cluster.tables.select.operators import MIRRORED
+from iotdb_cluster.tables.select.plan.nodes import (
+    Aggregate,
+    AsofJoin,
+    Filter,
+    Join,
+    PlanNode,
+    Recursion,
+    Select,
+    SharedRead,
+    SingleRow,
+    TableRead,
+    Window,
+    defined_columns,
+)
+from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns, tested_inputs
+from iotdb_cluster.tables.select.plan.probes import Probe
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.types import INSTANTS, INT64, STRING_TYPES
+from iotdb_cluster.tables.select.values import SqlValue, calls_random, names_in
+
+COMPARISONS_MAX = 16  # that are considered in one query; each takes a walk over the plan, and may add a small query
+
+
+def probe_small_sides(plan: QueryPlan) -> None:
+    """Bound the times and devices of each scan by the values with which they are compared, where those come first."""
+    for comparison in islice(_comparisons(plan), COMPARISONS_MAX):
+        for scan, name in scanned_columns(comparison.tested, comparison.column):
+            _add_probe(plan, comparison, scan, name)
+
+
+class _Comparison(NamedTuple):
+    """A comparison without which a row of `tested` does not matter. One of the `sources` has the columns of `value`."""
+
+    tested: PlanNode
+    column: str
+    symbol: str
+    value: SqlValue
+    sources: Sequence[PlanNode]
+    is_subquery: bool = False  # the only source is the subquery of IN or ANY
+    finds_nearest: bool = False
+
+
+def _comparisons(plan: QueryPlan) -> Iterator[_Comparison]:
+    holders = plan.subquery_holders()
+    # Each node comes with the relations whose columns it may read as those of enclosing queries.
+    pending: list[tuple[PlanNode, tuple[PlanNode, ...]]] = [(plan.root, ())]
+    seen = set()
+    while pending:
+        node, outer = pending.pop()
+        inputs = node.inputs()
+        for tested, condition in tested_inputs(node):
+            for each in condition.facts.comparisons:
+                sources = [subquery.root for subquery in plan.subqueries.used_in(each.rows)] or (*inputs, *outer)
+                yield _Comparison(tested, each.column, each.symbol, each.other, sources, bool(each.rows))
+        if isinstance(node, AsofJoin):
+            yield from _asof_comparisons(node)
+        for index, source in enumerate(inputs):
+            pending.append((source, (*inputs[:index], *outer) if isinstance(node, Join) else outer))
+        for root in (subquery.root for subquery in plan.subqueries.of(node)):
+            if root not in seen:
+                seen.add(root)
+                pending.append((root, (*inputs, *outer) if root in holders else ()))
+
+
+def _asof_comparisons(node: AsofJoin) -> Iterator[_Comparison]:
+    # Each device's nearest row is a candidate only if nothing but the device decides whether a row matches.
+    scan = node.right.scan if isinstance(node.right, TableRead) else None
+    has_all_rows = scan is not None and not scan.filters
+    by_device = scan is not None and all(
+        each.symbol != "=" or scan.is_label(each.right.sql) for each in node.comparisons
+    )
+    for left, symbol, right, column in node.comparisons:
+        finds_nearest = symbol != "=" and has_all_rows and by_device
+        yield _Comparison(node.right, column or right.sql, MIRRORED[symbol], left, [node.left], False, finds_nearest)
+
+
+def _add_probe(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan, name: str) -> None:
+    value = comparison.value
+    is_label = scan.is_label(name) and comparison.symbol == "=" and value.type in STRING_TYPES
+    if not (is_label or (scan.is_time(name) and value.type in INSTANTS)) or not names_in(value.sql):
+        return
+    subqueries = plan.subqueries.used_in(value.sql)
+    columns = set(names_in(value.sql)) - {subquery.name for subquery in subqueries}
+    candidates = comparison.sources if comparison.is_subquery else _relations_with(columns, comparison.sources)
+    for source in candidates if columns else [SingleRow()]:
+        query = Select(source, {"": value})
+        nodes = list(plan.subqueries.walk(query))
+        inputs = frozenset(node.scan.name for node in nodes if isinstance(node, TableRead))
+        if scan.name not in inputs and all(map(_is_repeatable, nodes)) and not plan.is_correlated(query):
+            is_awaited = comparison.is_subquery or not columns or not inputs
+            column = scan.columns[name].name
+            plan.probes.append(
+                Probe(scan.name, column, comparison.symbol, value, source, inputs, is_awaited, comparison.finds_nearest)
+            )
+            return
+
+
+def _relations_with(columns: Collection[str], relations: Sequence[PlanNode]) -> Iterator[PlanNode]:
+    """Yield the relations that have all these columns, each followed by the parts of its joins that have them too."""
+    for node in relations:
+        if defined_columns(node).issuperset(columns):
+            yield node
+            if isinstance(node, Filter | Join):
+                yield from _relations_with(columns, [passage.input for passage in passages(node)])
+
+
+def _is_repeatable(node: PlanNode) -> bool:
+    """Return whether a node can run on its own, and returns the same rows whenever it gets the same input."""
+    if isinstance(node, Window | Recursion | SharedRead) or (isinstance(node, Select) and node.skips_rows):
+        return False
+    # Sums of floats, and lists, depend on the order of the rows.
+    calls = node.calls if isinstance(node, Aggregate) else ()
+    is_exact = all(call.function.ignores_repeats or call.pick or call.column.type is INT64 for call in calls)
+    return is_exact and not any(map(calls_random, node.expressions()))

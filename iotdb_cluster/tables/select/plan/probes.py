@@ -1,0 +1,29 @@
+"""Probes: small queries whose results narrow a scan before it is read."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from iotdb_cluster.tables.select.plan.nodes import PlanNode
+from iotdb_cluster.tables.select.values import SqlValue
+
+PROBED_LABELS_MAX = 10_000  # more values do not narrow a scan
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Probe:
+    """A row of the scan `target` is needed only if `column symbol value` holds for some row of `source`.
+
+    `column` is the time, a tag or an attribute, by its name in the table. `value` and `source` read only the scans in
+    `inputs`. The target waits for a probe that `is_awaited`; any other runs only if the target turns out to be large.
+    If the probe `finds_nearest`, only the row with the nearest time to each value is needed of each device.
+    """
+
+    target: str
+    column: str
+    symbol: str
+    value: SqlValue
+    source: PlanNode
+    inputs: frozenset[str]
+    is_awaited: bool = False
+    finds_nearest: bool = False
