@@ -15,6 +15,7 @@ METERS, TIMES = 6, 20
 ALL_ROWS = METERS * TIMES
 BATCH = 7  # rows that are read of a table before it is known to be large
 BY_METER = "OVER (PARTITION BY meter ORDER BY time)"
+NEAREST = "FROM readings r WHERE r.meter = a.meter AND r.time {} a.time ORDER BY r.time {} LIMIT 1"
 RANKED = "SELECT * FROM (SELECT *, {}() OVER (PARTITION BY {} ORDER BY {}) AS n FROM readings) AS r WHERE n {}"
 
 # fmt: off
@@ -69,6 +70,13 @@ READS = {
         "SELECT code, (SELECT sum(kw) FROM (SELECT kw FROM readings r WHERE r.meter <> a.meter AND site = 's0' "
         "ORDER BY time, meter LIMIT 3) x) FROM alarms a": [3, 9],
         "SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2": [2],
+    },
+    "join_lookups": {
+        f"SELECT code, (SELECT kw {NEAREST.format('<', 'DESC')}) FROM alarms a": [3, BATCH + 2 * 4],
+        f"SELECT code FROM alarms a WHERE EXISTS (SELECT kw {NEAREST.format('>=', 'ASC')})": [3, BATCH + 2 * 4],
+        "postgres: SELECT * FROM alarms a LEFT JOIN LATERAL (SELECT time, coalesce(kw, 0), code "
+        f"{NEAREST.format('<=', 'DESC')}) x ON true": [3, BATCH + 2 * 4],
+        f"postgres: SELECT kw FROM alarms a, LATERAL (SELECT kw {NEAREST.format('>', 'ASC')}) x": [3, BATCH + 2 * 4],
     },
     "probe_small_sides": {
         "SELECT kw FROM readings WHERE time = (SELECT max(time) FROM readings)": [METERS, METERS],
@@ -188,6 +196,29 @@ def test_any_subset_of_the_rules_gives_the_same_result():
     queries = random_queries.Queries(rng)
     for _ in range(100):
         check_same_result(tables.query, queries.query(), tuple(rule for rule in RULES if rng.random() < 0.6))
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        NEAREST.format("<=", "ASC"),
+        NEAREST.format("<=", "DESC") + " OFFSET 1",
+        NEAREST.format("<=", "DESC").replace("WHERE", "WHERE kw > 5 AND"),
+        NEAREST.format("<=", "DESC").replace("WHERE", "WHERE kw > code * 3 AND"),
+        NEAREST.format("<=", "DESC, kw").replace("r.meter = a.meter AND", ""),
+        NEAREST.format("<=", "DESC").replace("r.time <= a.time", "(r.time <= a.time AND kw > 5)"),
+        NEAREST.format("<=", "DESC").replace("r.time <= a.time", "(r.time, kw) < (a.time, 0)"),
+    ],
+)
+def test_variations_of_a_lookup_return_their_own_row(db, rows):
+    for run, text in in_dialects(db, f"SELECT code, (SELECT kw {rows}), (SELECT r.time {rows}) FROM alarms a"):
+        assert any(time is not None for _, _, time in check_same_result(run, text, ()))
+
+
+def test_a_recursion_can_step_through_times(db):
+    following = "SELECT time FROM readings WHERE time > t ORDER BY time LIMIT 1"
+    steps = f"SELECT timestamptz '1970-01-01Z' UNION ALL SELECT ({following}) FROM w WHERE t IS NOT NULL"
+    assert db.postgres_query(f"WITH RECURSIVE w(t) AS ({steps}) SELECT count(t) FROM w")[1] == [(TIMES,)]
 
 
 def test_a_device_condition_fails_only_for_rows_that_the_query_tests(db):

@@ -20,6 +20,7 @@ from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine
 from iotdb_cluster.tables.select.optimize.distinct import push_distinct
 from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_before_joins
 from iotdb_cluster.tables.select.optimize.limits import push_limits
+from iotdb_cluster.tables.select.optimize.lookups import join_lookups
 from iotdb_cluster.tables.select.optimize.rankings import read_end_rows
 from iotdb_cluster.tables.select.optimize.reductions import aggregate_in_fragments
 from iotdb_cluster.tables.select.optimize.small_sides import probe_small_sides
@@ -43,6 +44,7 @@ RULES: tuple[Rule, ...] = (
     aggregate_in_fragments,
     aggregate_before_joins,
     push_limits,
+    join_lookups,
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
     bypass_engine,

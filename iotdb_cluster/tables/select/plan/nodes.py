@@ -331,7 +331,7 @@ class Join(BinaryNode):
 class Comparison(NamedTuple):
     """A comparison of an expression over the left side of a join with one over the right side.
 
-    `column` is set if `right` is a conversion of that time column.
+    `column` may name the column of which `right` is a conversion.
     """
 
     left: SqlValue

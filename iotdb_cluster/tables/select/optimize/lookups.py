@@ -1,0 +1,109 @@
+"""The rule for subqueries that look up the row at, before or after a time."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.operators import MIRRORED
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import (
+    AsofJoin,
+    Comparison,
+    Compute,
+    Filter,
+    Join,
+    JoinKind,
+    PlanNode,
+    Recursion,
+    Select,
+    SingleRow,
+    TableRead,
+    defined_columns,
+)
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.table_rows import table_rows
+from iotdb_cluster.tables.select.types import BOOLEAN
+from iotdb_cluster.tables.select.values import constant, names_in
+
+_TRUE = constant(True, BOOLEAN).sql
+
+
+class _Lookup(NamedTuple):
+    """A subquery that returns the row of a scan with the nearest time among those that satisfy the `comparisons`."""
+
+    select: Select
+    scan: ScanPlan
+    comparisons: list[Comparison]
+
+    @property
+    def is_found(self) -> str:
+        return f"({self.scan.time} IS NOT NULL)"
+
+    def joined_to(self, rows: PlanNode, kind: JoinKind) -> AsofJoin:
+        return AsofJoin(rows, TableRead(self.scan), kind, self.comparisons, returns_ties=False)
+
+
+def join_lookups(plan: QueryPlan) -> None:
+    """Turn `time <= outer_time ORDER BY time DESC LIMIT 1` into an ASOF join, in LATERAL and in any subquery.
+
+    DuckDB would pair each outer row with all earlier rows before it takes the first.
+    """
+    nodes = list(plan.top_down())
+    if any(isinstance(node, Recursion) for node in nodes):  # DuckDB has no ASOF join in a recursive CTE
+        return
+    if any(isinstance(node, Select) and node.limit == 1 for node in nodes):
+        plan.replace_nodes(lambda node: _without_lateral(plan, node) if isinstance(node, Join) else node)
+        for root, holder in plan.subquery_holders().items():
+            if isinstance(holder, Compute | Filter | Select) and (lookup := _lookup(plan, root, holder.input)):
+                holder.input = lookup.joined_to(holder.input, JoinKind.LEFT)
+                # The subquery stays, and returns the joined row if there is one.
+                lookup.select.input = Filter(SingleRow(), [Condition(lookup.is_found)])
+                lookup.select.order = ()
+                lookup.select.limit = None
+
+
+def _without_lateral(plan: QueryPlan, join: Join) -> PlanNode:
+    if join.kind.keeps_right or any(condition.sql != _TRUE for condition in join.conditions):
+        return join
+    if (lookup := _lookup(plan, join.right, join.left)) is None:
+        return join
+    columns = {
+        name: value.sql if value.sql in lookup.scan.columns else f"(CASE WHEN {lookup.is_found} THEN {value.sql} END)"
+        for name, value in lookup.select.outputs.items()
+    }
+    joined = lookup.joined_to(join.left, JoinKind.LEFT if join.kind.keeps_left else JoinKind.INNER)
+    return Compute(joined, columns) if columns else joined
+
+
+def _lookup(plan: QueryPlan, node: PlanNode, outer: PlanNode) -> _Lookup | None:
+    """Return a subquery as a lookup for each row of `outer`, or None if it is not one."""
+    if not isinstance(node, Select) or node.limit != 1 or node.offset or node.is_distinct or not node.order:
+        return None
+    rows = table_rows(node.input)
+    if rows is None or not rows.scan.is_time(node.order[0].sql):
+        return None
+    scan, outer_columns = rows.scan, defined_columns(outer)
+    comparisons = list(filter(None, (_comparison(test, scan, outer_columns) for test in rows.remaining)))
+    nearest = [each for each in comparisons if each.symbol != "="]
+    if len(comparisons) < len(rows.remaining) or len(nearest) != 1:
+        return None
+    if nearest[0].symbol[0] != (">" if node.order[0].descending else "<"):
+        return None
+    # Times are compared in microseconds on the PostgreSQL port, which makes different rows tie if they are finer.
+    if nearest[0].right.sql != scan.time and plan.calendar.precision == "ns":
+        return None
+    tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
+    breaks_ties = len(node.order) > 1 and not tags <= {each.column for each in comparisons}
+    return None if breaks_ties or plan.is_correlated(outer) else _Lookup(node, scan, comparisons)
+
+
+def _comparison(condition: Condition, scan: ScanPlan, outer_columns: set[str]) -> Comparison | None:
+    """Return a condition as a comparison of the outer row with the scan's time or a string, if it is nothing more."""
+    for each in condition.facts.comparisons:
+        names = names_in(each.other.sql)
+        is_usable = scan.is_time(each.column) or (each.symbol == "=" and each.column in scan.columns)
+        if each.is_whole and is_usable and names and outer_columns.issuperset(names):
+            return Comparison(each.other, MIRRORED[each.symbol], each.converted, each.column)
+    return None
