@@ -10,6 +10,7 @@ from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries
+from tests.tables.select.combined_queries import CombinedQueries
 
 METERS, TIMES = 6, 20
 ALL_ROWS = METERS * TIMES
@@ -101,6 +102,8 @@ READS = {
 }
 # Queries in which a rule must leave all readings to the coordinator.
 FULL_READS = [
+    "SELECT sum(9 / CAST(substr(r.meter, 2) AS INTEGER)) FROM readings r JOIN alarms a "
+    "ON r.meter > a.meter AND code < 3",
     "SELECT kw, code FROM readings r LEFT JOIN alarms a ON a.meter = r.meter AND a.time = r.time",
     "SELECT kw FROM readings WHERE time > ALL (SELECT time FROM alarms WHERE code > 9)",
     "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM readings WHERE kw IS NULL OR kw > 0 AND site > 's0')",
@@ -188,14 +191,17 @@ def test_rows_that_affect_the_result_are_read(db, query):
         assert max(rows_read(run, text)) >= ALL_ROWS
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow(seconds=4)
 def test_any_subset_of_the_rules_gives_the_same_result():
     rng, tables = random.Random(11), MemoryTables()
-    for name, count in (("m", 150), ("n", 12)):
+    for name, count in (("m", 150), ("n", 15)):
         tables.create(name, random_queries.COLUMNS, random_queries.random_rows(rng, count))
-    queries = random_queries.Queries(rng)
+    queries, with_rows = CombinedQueries(rng), 0
     for _ in range(100):
-        check_same_result(tables.query, queries.query(), tuple(rule for rule in RULES if rng.random() < 0.6))
+        share = rng.choice((0, 0.7))
+        rules = tuple(rule for rule in RULES if rng.random() < share)
+        with_rows += bool(check_same_result(tables.query, queries.query(), rules))
+    assert with_rows > 50
 
 
 @pytest.mark.parametrize(
