@@ -53,7 +53,6 @@ from iotdb_cluster.tables.select.window_rows import window_rows
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
 SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
-COLUMN_BYTES = 256  # likewise for each column of a plan
 
 PLAN_TITLE = "QUERY PLAN"  # the column of EXPLAIN for PostgreSQL clients
 
@@ -126,7 +125,7 @@ class Execution:
         self.columns, self.types, statement = query.columns, query.types, query.statement
         if statement.analyze or not statement.explain:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
-            direct, first = query.plan.direct, next(iter(inputs.values()), None)
+            direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
                 self._run(_materialize(query.sql), sources, Footprint(query, inputs))
             elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
@@ -185,9 +184,7 @@ class Execution:
         if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
             chars = 2 * len(query.sql) + sum(map(len, query.probes.values()))
             chars += sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
-            _translations.put(
-                key, query, 100 * length + chars + SCAN_BYTES * len(query.scans) + COLUMN_BYTES * query.plan.names.count
-            )
+            _translations.put(key, query, 100 * length + chars + SCAN_BYTES * len(query.scans))
         return query
 
     def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:

@@ -13,32 +13,11 @@ from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.inputs import OpenInput
 from iotdb_cluster.tables.select.parser import to_sql
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.plan.nodes import (
-    Aggregate,
-    Compute,
-    Filter,
-    Recursion,
-    Select,
-    SharedRead,
-    SingleRow,
-    TableRead,
-    Values,
-    With,
-)
-from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.planner import Translation
 from iotdb_cluster.tables.select.temporal.bins import Bins
 
 _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
-_PLAIN_NODES: dict[type, str] = {
-    Aggregate: "finish aggregates",
-    Compute: "compute",
-    Filter: "filter",
-    Select: "project",
-    SingleRow: "single row",
-    Values: "values",
-}
 
 
 def explanation(
@@ -47,7 +26,7 @@ def explanation(
     """Yield the lines of the plan. `rows` is the size of the result, if the query was run."""
     yield "Columns: " + ", ".join(f"{name} {kind.name}" for name, kind in query.columns)
     yield "Coordinator: " + (", ".join(query.operations) or "filter and project")
-    yield from _tree_lines(query.plan)
+    yield from query.outline
     for scan in (opened.plan for opened in inputs.values()):
         yield f"Scan {scan.table.full_name}"
         yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
@@ -60,28 +39,6 @@ def explanation(
     if rows is not None:
         yield from counter_lines(counters)
         yield f"Rows: {rows}"
-
-
-def _tree_lines(plan: QueryPlan) -> Iterator[str]:
-    """Yield a line for each node, with its inputs and subqueries indented below it."""
-    numbers = {scan.name: number for number, scan in enumerate(plan.scans(), 1)}
-    shared: dict[str, int] = {}
-    listed = set()
-    pending = [(plan.root, 1, "")]
-    while pending:
-        node, depth, role = pending.pop()
-        if isinstance(node, TableRead):
-            text = f"scan {numbers[node.scan.name]} of {node.scan.table.full_name}"
-        elif isinstance(node, With | Recursion | SharedRead):
-            verb = "read" if isinstance(node, SharedRead) else "define" if isinstance(node, With) else "repeat"
-            text = f"{verb} CTE {shared.setdefault(node.name, len(shared) + 1)}"
-        else:
-            text = ", ".join(node.operations()) or _PLAIN_NODES[type(node)]
-        yield f"{'  ' * depth}{role}{text}"
-        roots = list(dict.fromkeys(each.root for each in plan.subqueries.of(node) if each.root not in listed))
-        listed.update(roots)
-        pending += [(root, depth + 1, "subquery: ") for root in reversed(roots)]
-        pending += [(source, depth + 1, "") for source in reversed(node.inputs())]
 
 
 def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:

@@ -54,7 +54,7 @@ class Footprint:
 
     def __init__(self, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
         self._query, self._inputs = query, inputs
-        self._sizes = StringSizes(query.statement, len(set(names_in(query.sql))))
+        self._sizes = StringSizes(query.statement, query.used_column_count)
         self._operations = " ".join(query.operations)
         self._rows_max: float = math.inf  # upper bound for any intermediate result
         is_complete = all(opened.is_complete for opened in inputs.values())

@@ -86,8 +86,8 @@ class InputOpener:
         plan = self._plans[probe.target]
         if result is None or len(result) > PROBED_LABELS_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
             return False
-        if probe.value.type in INSTANTS:
-            plan = _within_times(plan, probe, result, self._query.plan.calendar)
+        if probe.type in INSTANTS:
+            plan = _within_times(plan, probe, result, self._query.calendar)
         else:
             plan = replace(plan, choices=dict(plan.choices))  # the original belongs to a cached translation
             plan.choose(probe.column, frozenset(result[0].to_pylist()))
@@ -119,7 +119,7 @@ def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
     least, greatest = (column[0].as_py() for column in result.columns)
     if least is None:
         return plan.within(1, 0)
-    if probe.value.type is not TIMESTAMP:  # microseconds
+    if probe.type is not TIMESTAMP:  # microseconds
         least = _stored_time(least, calendar)
         greatest = _stored_time(greatest + 1, calendar)
     if probe.symbol == "=":

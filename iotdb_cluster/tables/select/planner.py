@@ -11,15 +11,17 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.select.binder import TableName, bind_query
 from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.generate.fragments import fragment_of
+from iotdb_cluster.tables.select.generate.outline import outline
 from iotdb_cluster.tables.select.generate.queries import probe_sql, query_sql
 from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parser import parse
 from iotdb_cluster.tables.select.plan.probes import Probe
-from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
-from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
+from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.scopes import Workspace
 from iotdb_cluster.tables.select.system_access import PythonFunction
+from iotdb_cluster.tables.select.times import Calendar
 from iotdb_cluster.tables.select.types import Type, client_type
 
 
@@ -28,18 +30,22 @@ class Translation:
     """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
 
     `columns` have the nearest types that can be stored, and `types` the exact ones. `scans` have their fragments, and
-    only the columns that `sql` reads. `probes` have their SQL.
+    only the columns that `sql` reads. `probes` have their SQL. It does not refer to the tree of the plan, through
+    which a cached translation would keep the session that made it.
     """
 
     statement: QueryText
-    plan: QueryPlan
+    calendar: Calendar
     sql: str
     columns: Sequence[tuple[str, ClientType]]
     types: Sequence[Type]
     scans: Sequence[ScanPlan]
     probes: Mapping[Probe, str]
     tables: Mapping[TableName, Table]
+    direct: DirectRead | WindowRead | None
     operations: Sequence[str]
+    outline: Sequence[str]
+    used_column_count: int
     is_reusable: bool
     python_functions: Mapping[str, PythonFunction]
 
@@ -69,14 +75,17 @@ def translate(
     types = [value.type for value in plan.results]
     return Translation(
         statement=workspace.statement,
-        plan=plan,
+        calendar=workspace.calendar,
         sql=sql,
         columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
         types=types,
         scans=scans,
         probes={probe: probe_sql(plan, probe) for probe in plan.probes},
         tables=tables,
+        direct=plan.direct,
         operations=plan.operations(),
+        outline=list(outline(plan)) if workspace.statement.explain else (),
+        used_column_count=len(used),
         is_reusable=not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used),
         python_functions=workspace.rules.system.functions,
     )

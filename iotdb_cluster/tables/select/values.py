@@ -133,12 +133,12 @@ class ColumnNames:
     """Allocates the column names of one statement."""
 
     def __init__(self) -> None:
-        self.count = 0
+        self._count = 0
         self._results = 0
 
     def new(self) -> str:
-        self.count += 1
-        return f"c{self.count}"
+        self._count += 1
+        return f"c{self._count}"
 
     def new_result(self) -> str:
         """Return a name for a column of the statement's result.

@@ -33,7 +33,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
     Window,
     With,
 )
-from iotdb_cluster.tables.select.plan.probes import PROBED_LABELS_MAX, Probe
+from iotdb_cluster.tables.select.plan.probes import PROBED, PROBED_LABELS_MAX, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries, Subquery
 from iotdb_cluster.tables.select.types import INSTANTS, NUMERIC
@@ -55,10 +55,10 @@ def query_sql(plan: QueryPlan) -> str:
 
 def probe_sql(plan: QueryPlan, probe: Probe) -> str:
     """Return a query for the least and greatest of a probe's times, or for its distinct strings."""
-    values = _Writer(plan.subqueries).relation(Select(probe.source, {"probed": probe.value}))
-    if probe.value.type in INSTANTS:
-        return f"SELECT min(probed), max(probed) FROM {values}"
-    return f"SELECT DISTINCT probed FROM {values} WHERE probed IS NOT NULL LIMIT {PROBED_LABELS_MAX + 1}"
+    values = _Writer(plan.subqueries).relation(plan.probes[probe])
+    if probe.type in INSTANTS:
+        return f"SELECT min({PROBED}), max({PROBED}) FROM {values}"
+    return f"SELECT DISTINCT {PROBED} FROM {values} WHERE {PROBED} IS NOT NULL LIMIT {PROBED_LABELS_MAX + 1}"
 
 
 class _Writer:

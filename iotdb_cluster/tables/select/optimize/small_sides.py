@@ -22,7 +22,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
     defined_columns,
 )
 from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns, tested_inputs
-from iotdb_cluster.tables.select.plan.probes import Probe
+from iotdb_cluster.tables.select.plan.probes import PROBED, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.types import INSTANTS, INT64, STRING_TYPES
@@ -93,15 +93,14 @@ def _add_probe(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan, name: s
     columns = set(names_in(value.sql)) - {subquery.name for subquery in subqueries}
     candidates = comparison.sources if comparison.is_subquery else _relations_with(columns, comparison.sources)
     for source in candidates if columns else [SingleRow()]:
-        query = Select(source, {"": value})
+        query = Select(source, {PROBED: value})
         nodes = list(plan.subqueries.walk(query))
         inputs = frozenset(node.scan.name for node in nodes if isinstance(node, TableRead))
         if scan.name not in inputs and all(map(_is_repeatable, nodes)) and not plan.is_correlated(query):
             is_awaited = comparison.is_subquery or not columns or not inputs
-            column = scan.columns[name].name
-            plan.probes.append(
-                Probe(scan.name, column, comparison.symbol, value, source, inputs, is_awaited, comparison.finds_nearest)
-            )
+            column, finds_nearest = scan.columns[name].name, comparison.finds_nearest
+            probe = Probe(scan.name, column, comparison.symbol, value.type, inputs, is_awaited, finds_nearest)
+            plan.probes[probe] = query
             return
 
 

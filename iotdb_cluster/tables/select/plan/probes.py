@@ -4,26 +4,25 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from iotdb_cluster.tables.select.plan.nodes import PlanNode
-from iotdb_cluster.tables.select.values import SqlValue
+from iotdb_cluster.tables.select.types import Type
 
+PROBED = "probed"  # the column of a probe's values
 PROBED_LABELS_MAX = 10_000  # more values do not narrow a scan
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Probe:
-    """A row of the scan `target` is needed only if `column symbol value` holds for some row of `source`.
+    """A row of the scan `target` is needed only if `column symbol value` holds for one of the values of a query.
 
-    `column` is the time, a tag or an attribute, by its name in the table. `value` and `source` read only the scans in
-    `inputs`. The target waits for a probe that `is_awaited`; any other runs only if the target turns out to be large.
-    If the probe `finds_nearest`, only the row with the nearest time to each value is needed of each device.
+    `column` is the time, a tag or an attribute, by its name in the table. The values have this `type`, and come from
+    the scans in `inputs`. The target waits for a probe that `is_awaited`; any other runs only if the target turns out
+    to be large. If the probe `finds_nearest`, only each device's row with the nearest time to each value is needed.
     """
 
     target: str
     column: str
     symbol: str
-    value: SqlValue
-    source: PlanNode
+    type: Type
     inputs: frozenset[str]
     is_awaited: bool = False
     finds_nearest: bool = False

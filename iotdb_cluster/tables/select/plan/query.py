@@ -30,7 +30,7 @@ class QueryPlan:
     """A tree of relations, and what binding has learned about its expressions.
 
     `results` are the columns of `root`, converted for the client if `converts_results`. With `direct`, the query
-    may not need DuckDB.
+    may not need DuckDB. `probes` have the queries for their values.
     """
 
     root: PlanNode
@@ -43,7 +43,7 @@ class QueryPlan:
     now: int
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: DirectRead | WindowRead | None = None
-    probes: list[Probe] = field(default_factory=list)
+    probes: dict[Probe, PlanNode] = field(default_factory=dict)
 
     def top_down(self) -> Iterator[PlanNode]:
         """Yield all nodes, each before those whose columns it reads. The caller may change the current node."""
