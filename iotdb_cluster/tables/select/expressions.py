@@ -40,7 +40,9 @@ from iotdb_cluster.tables.select.types import (
     ArrayType,
 )
 from iotdb_cluster.tables.select.values import (
+    NO_FACTS,
     NULL,
+    ConditionFacts,
     SqlValue,
     bind,
     check_comparable,
@@ -291,19 +293,25 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
 
 
 def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
-    return computed_value(f"NOT {condition(value, 'NOT').sql}", BOOLEAN) if negate else value
+    if not negate:
+        return value
+    test = value.facts.null_test
+    facts = NO_FACTS if test is None else ConditionFacts(null_test=(test[0], not test[1]))
+    return computed_value(f"NOT {condition(value, 'NOT').sql}", BOOLEAN, facts)
 
 
 def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
     value, other = compiler.value(node.this), node.expression
+    facts = NO_FACTS
     if isinstance(other, exp.Null):
         sql = f"{value.sql} IS NULL"
+        facts = ConditionFacts(null_test=(value.sql, True)) if value.is_column else NO_FACTS
     elif isinstance(other, exp.Boolean):
         test = compiler.rules.condition(value, "IS TRUE or IS FALSE")
         sql = f"{test.sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
     else:
         raise syntax_error("IS must be followed by [NOT] NULL, TRUE, FALSE or DISTINCT FROM")
-    return _negate_if(computed_value(sql, BOOLEAN), node.args.get("negate"))
+    return _negate_if(computed_value(sql, BOOLEAN, facts), node.args.get("negate"))
 
 
 def _like(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:

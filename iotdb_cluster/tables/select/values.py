@@ -64,7 +64,8 @@ class ConditionFacts:
     """The constraints on columns that a condition implies, keyed by column name.
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
-    limits of numeric columns, which may be wider than the condition's.
+    limits of numeric columns, which may be wider than the condition's. `null_test` is set if the condition only tests
+    that a column is null (True) or is not (False).
     """
 
     ranges: Mapping[str, tuple[int, int]] = field(default_factory=dict)
@@ -72,11 +73,13 @@ class ConditionFacts:
     exact: bool = False
     comparisons: tuple[ColumnComparison, ...] = ()
     bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    null_test: tuple[str, bool] | None = None
 
     @property
     def present_columns(self) -> set[str]:
         """The columns that are not null if the condition is true."""
-        return {*self.ranges, *self.choices, *self.bounds, *(each.column for each in self.comparisons)}
+        tested = () if self.null_test is None or self.null_test[1] else self.null_test[:1]
+        return {*self.ranges, *self.choices, *self.bounds, *tested, *(each.column for each in self.comparisons)}
 
 
 NO_FACTS = ConditionFacts()

@@ -10,6 +10,7 @@ class CombinedQueries(Queries):
 
     def query(self) -> str:
         forms = (self.ranked, self.windowed, self.joined_groups, self.paired, self.bounded, self.looked_up)
+        forms += (self.latest_present, self.first_pairs)
         return self.rng.choice((*forms, *forms, self.joined, self.nested, self.grouped, self.distinct))()
 
     def source(self, table: str) -> str:
@@ -37,6 +38,20 @@ class CombinedQueries(Queries):
         window = f"{function}() OVER (PARTITION BY {', '.join(pick(KEYS))} ORDER BY {order}{ties})"
         rank = pick(("r = 1", "r = 1", "r <= 2", "r BETWEEN 2 AND 4", "(r = 1 OR r = 3)", "r > 2"))
         return f"SELECT * FROM (SELECT *, {window} r FROM m{self.where()}) WHERE {rank} AND {self.test()}"
+
+    def latest_present(self) -> str:
+        pick = self.rng.choice
+        test = pick(
+            ("d IS NOT NULL", "d IS NOT NULL", "NOT s IS NULL", "d IS NULL", f"d IS NOT NULL AND {self.test()}")
+        )
+        order = f"site, time{pick(('', ' DESC'))}, unit"
+        column = pick(("d", "d", "s", "model"))
+        return f"SELECT DISTINCT ON (site) site, time, {column} FROM m WHERE {test} ORDER BY {order}"
+
+    def first_pairs(self) -> str:
+        order = self.rng.choice(("a.time DESC", "a.time", "a.d", "c.time DESC", "a.site, a.time DESC"))
+        columns = "a.time, a.site, a.unit, a.d, c.time, c.site, c.unit, c.i"
+        return f"SELECT {columns} {self.join(self.same_keys('a', 'c'))} ORDER BY {order}, {columns} LIMIT 4"
 
     def windowed(self) -> str:
         pick = self.rng.choice

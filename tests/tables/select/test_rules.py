@@ -34,6 +34,7 @@ READS = {
     "simplify_outer_joins": {
         "SELECT code, kw FROM alarms a LEFT JOIN readings r ON a.meter <> r.meter WHERE r.time >= @190": [3, METERS],
         "SELECT code, kw FROM alarms a FULL JOIN readings r USING (time) WHERE r.meter = 'm2'": [3, TIMES],
+        "SELECT code FROM alarms a LEFT JOIN readings r ON code > 0 WHERE kw IS NOT NULL": [3, 102],
     },
     "preselect_devices": {
         "SELECT kw FROM readings WHERE substr(meter, 2) = '1'": [TIMES],
@@ -49,6 +50,7 @@ READS = {
         RANKED.format("rank", "site", "time", "<= 4"): [4 * METERS],
         RANKED.format("dense_rank", "site", "time DESC, kw", "BETWEEN 2 AND 3"): [3 * METERS],
         "SELECT DISTINCT ON (site) site, time, kw FROM readings ORDER BY site, time DESC, meter": [METERS],
+        "SELECT DISTINCT ON (meter) time, kw FROM readings WHERE kw IS NOT NULL ORDER BY meter, time DESC": [METERS],
     },
     "push_distinct": {
         "SELECT DISTINCT site FROM readings": [METERS],
@@ -66,6 +68,8 @@ READS = {
         "GROUP BY 1": [2 * METERS, 3],
     },
     "push_limits": {
+        "SELECT kw, code FROM readings r LEFT JOIN alarms USING (meter) ORDER BY kw DESC NULLS LAST, r.time LIMIT 2":
+            [2, 3],
         "postgres: SELECT code, x.* FROM alarms a, LATERAL (SELECT time, kw FROM readings r WHERE r.meter = a.meter "
         "ORDER BY time DESC LIMIT 1) x": [3, METERS],
         "SELECT code, (SELECT sum(kw) FROM (SELECT kw FROM readings r WHERE r.meter <> a.meter AND site = 's0' "
@@ -102,6 +106,7 @@ READS = {
 }
 # Queries in which a rule must leave all readings to the coordinator.
 FULL_READS = [
+    "SELECT kw FROM readings r JOIN alarms a ON r.meter < a.meter ORDER BY kw DESC NULLS LAST LIMIT 1",
     "SELECT sum(9 / CAST(substr(r.meter, 2) AS INTEGER)) FROM readings r JOIN alarms a "
     "ON r.meter > a.meter AND code < 3",
     "SELECT kw, code FROM readings r LEFT JOIN alarms a ON a.meter = r.meter AND a.time = r.time",

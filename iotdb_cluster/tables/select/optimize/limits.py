@@ -5,7 +5,7 @@ from __future__ import annotations
 from iotdb_cluster.tables.fragments import TIME
 from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.ordering import OrderTerm, order_by
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Select
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
@@ -20,14 +20,23 @@ def push_limits(plan: QueryPlan) -> None:
     for node in plan.top_down():
         if not isinstance(node, Select) or node.limit is None or node.is_distinct:
             continue
-        source = node.input
-        while isinstance(source, Compute):
-            source = source.input
+        source = _repeated_rows(node.input)
         count = max(node.limit + node.offset, 1)
         if (rows := table_rows(source)) is not None:
             _limit_rows(plan, node, rows, count)
         elif isinstance(source, Aggregate) and node.order:
             _limit_groups(plan, source, node.order[0], count)
+
+
+def _repeated_rows(node: PlanNode) -> PlanNode:
+    """Return the lowest node of which each row gives at least one row of `node`."""
+    while True:
+        if isinstance(node, Compute):
+            node = node.input
+        elif isinstance(node, Join) and node.kind in (JoinKind.LEFT, JoinKind.RIGHT):
+            node = node.left if node.kind.keeps_left else node.right
+        else:
+            return node
 
 
 def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> None:
@@ -42,7 +51,7 @@ def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> N
         return
     newest = key is not None and key.descending
     is_correlated = not all(scan.is_local(test.sql) for test in rows.remaining)
-    if count == 1 and key is not None and is_correlated and rows.keeps_whole_devices:  # as in LATERAL
+    if count == 1 and key is not None and is_correlated:  # as in LATERAL
         read_end_row(plan, node, rows, newest=newest)
     elif count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
         scan.rows_each = -count if newest else count

@@ -32,7 +32,7 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
     (column,) = window.columns.values()
     source, computed = without_computed_columns(window.input)
     rows = table_rows(source)
-    if column.function not in _RANKINGS or highest > ROWS_EACH_MAX or rows is None or not rows.keeps_whole_devices:
+    if column.function not in _RANKINGS or highest > ROWS_EACH_MAX or rows is None:
         return
     scan = rows.scan
 
@@ -47,5 +47,5 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
     newest = by is None or by.descending
     if highest == 1:
         read_end_row(plan, window, rows, newest=newest)
-    else:
+    elif rows.keeps_whole_devices:
         scan.rows_each = -highest if newest else highest

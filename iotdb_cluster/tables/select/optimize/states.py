@@ -9,7 +9,8 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.picks import RowPick
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, UnaryNode
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, UnaryNode
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
@@ -77,20 +78,41 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan
 
 
 def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest: bool) -> None:
-    """Make the scan below `reader` return each device's last or first values, and compute that row from them."""
+    """Make the scan below `reader` return each device's last or first values, and compute that row from them.
+
+    This is possible without a row filter, or with IS NOT NULL on the only field that is read.
+    """
     scan, used = rows.scan, plan.used_columns()
-    end = "last" if newest else "first"
-    scan.partials = StateScanPlan(scan.time, None, ends=(end,))
-    states = _States(plan.names, rows, scan.partials, are_merged=False)
     fields = {
-        name: states.in_end_row(end, column_value(name, column.type), scan.time)
+        name: column_value(name, column.type)
         for name, column in scan.columns.items()
         if name in used and column.category is Category.FIELD
     }
+    required = _required_field(scan)
+    if scan.filters and (required is None or fields.keys() - {required}):
+        return
+    if any(rows.varies_within_devices(test.sql) for test in rows.remaining):
+        return
+    end = "last" if newest else "first"
+    scan.partials = StateScanPlan(scan.time if required is None else plan.names.new(), None, ends=(end,))
+    states = _States(plan.names, rows, scan.partials, are_merged=False)
     while isinstance(reader.input, UnaryNode):
         reader = reader.input
-    if fields:
-        reader.input = Compute(reader.input, fields)
+    if required is not None:
+        field = column_value(required, scan.columns[required].type)
+        time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
+        scan.filters = []
+        present = Filter(reader.input, [Condition(f"({time} IS NOT NULL)")])
+        reader.input = Compute(present, {scan.time: time, required: value})
+    elif fields:
+        values = {name: states.in_end_row(end, field, scan.time) for name, field in fields.items()}
+        reader.input = Compute(reader.input, values)
+
+
+def _required_field(scan: ScanPlan) -> str | None:
+    """Return a field if the scan's only row filter is that it is not null."""
+    test = scan.filters[0].facts.null_test if len(scan.filters) == 1 else None
+    return test[0] if test is not None and not test[1] and scan.category_of(test[0]) is Category.FIELD else None
 
 
 def unmerged_columns(

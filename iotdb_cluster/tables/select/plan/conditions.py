@@ -50,9 +50,11 @@ class Condition:
             for each in facts.comparisons
             if each.column in columns
         )
+        test = facts.null_test
+        null_test = (columns[test[0]], test[1]) if test is not None and test[0] in columns else None
         return Condition(
             substitute(self.sql, replaced) if is_whole else self.sql,
-            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds)),
+            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds), null_test),
             self.node,
             self.can_fail or added_chars > 0,
             is_whole,
