@@ -11,7 +11,7 @@ from pathlib import Path
 
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.query.functions.reference import reference_page
-from iotdb_cluster.tables.select.reference import reference_page as table_reference_page
+from iotdb_cluster.tables.select.functions.reference import reference_page as table_reference_page
 
 ROOT = Path(__file__).parents[2]
 

@@ -27,8 +27,8 @@ from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.query import codec
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.tables.select import decimals
-from iotdb_cluster.tables.select.byte_codecs import BYTE_CODECS
+from iotdb_cluster.tables.select.expressions import decimals
+from iotdb_cluster.tables.select.functions.byte_codecs import BYTE_CODECS
 from tests.support import memory_tables
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -95,6 +95,20 @@ SUBPACKAGES = {
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
     "cluster.coordinator": "access schema read write admin tables",
 }
+# The parts of `tables.select`, with those that each may import besides `errors` and `expressions`.
+QUERY_STAGES: dict[str, set[str]] = {
+    "errors": set(),
+    "expressions": set(),
+    "functions": set(),
+    "parse": set(),
+    "plan": set(),
+    "bind": {"functions", "parse", "plan"},
+    "postgres": {"functions", "parse", "plan", "bind"},
+    "optimize": {"plan"},
+    "generate": {"functions", "parse", "plan"},
+    "planner": {"parse", "plan", "bind", "optimize", "generate"},
+    "execute": {"functions", "parse", "plan", "bind", "postgres", "optimize", "generate", "planner"},
+}
 SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
@@ -241,6 +255,14 @@ def test_subpackages_import_only_lower_ones() -> None:
         for index, name in enumerate(order):
             assert not graph[name] & set(order[index:]), f"{package}.{name} imports a higher subpackage"
         TopologicalSorter(graph).prepare()  # raises CycleError for a cycle through one of the package's own modules
+
+
+def test_stages_of_a_table_query_import_one_way() -> None:
+    graph = imports_between_children("tables.select")
+    assert graph.keys() == QUERY_STAGES.keys()
+    for stage, imported in graph.items():
+        assert imported <= QUERY_STAGES[stage] | {"errors", "expressions"}, stage
+    TopologicalSorter(graph).prepare()
 
 
 def test_common_imports_no_other_package() -> None:

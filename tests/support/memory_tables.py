@@ -24,12 +24,12 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import unknown_table
 from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, LatestScan
-from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
-from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
-from iotdb_cluster.tables.select.footprint import built_string_bytes
+from iotdb_cluster.tables.select.execute.engine import Engine, EngineInput, EngineLimits
+from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
+from iotdb_cluster.tables.select.execute.footprint import built_string_bytes
+from iotdb_cluster.tables.select.execute.postgres import PostgresExecution, result_columns
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
-from iotdb_cluster.tables.select.postgres.execution import PostgresExecution, result_columns
 
 NOW_MS = 1_750_000_000_000
 

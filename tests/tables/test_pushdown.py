@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables import fragment_scans, state_scans
 from iotdb_cluster.tables.fragments import FragmentConditions
-from iotdb_cluster.tables.select import fragment_execution, inputs
+from iotdb_cluster.tables.select.execute import fragment_execution, inputs
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 

@@ -13,11 +13,11 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.rollups.windows import RollupWindows
-from iotdb_cluster.tables.select.execution import TableQueryOptions
-from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.bind.scopes import GroupedSelect, Workspace
+from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
+from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.planner import translate
-from iotdb_cluster.tables.select.scopes import GroupedSelect, Workspace
-from iotdb_cluster.tables.select.values import names_in
 
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort")
 _OPERATION_NAMES = {

@@ -7,7 +7,7 @@ import numpy as np
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.temporal.bins import LISTED_YEARS_MAX, Bins
+from iotdb_cluster.tables.select.expressions.temporal.bins import LISTED_YEARS_MAX, Bins
 
 _DAY_S = 86_400
 _YEAR_S = 366 * _DAY_S

@@ -1,5 +1,5 @@
-"""SELECT in table sessions: sqlglot parses it, `translator` generates SQL from it, and DuckDB runs that over scans.
+"""SELECT over tables, in five stages: parse, bind, optimize, generate and execute. See docs/design/table-queries.md.
 
-`execution` is the entry point. It loads both libraries, so import it only when a query needs it, on a worker thread.
-See docs/design/table-queries.md.
+`execute.execution` is the entry point. It loads sqlglot and DuckDB, so import it only when a query needs it, on a
+worker thread.
 """

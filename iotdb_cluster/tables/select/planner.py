@@ -8,21 +8,21 @@ from dataclasses import dataclass, replace
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.select.binder import TableName, bind_query
+from iotdb_cluster.tables.select.bind.queries import TableName, bind_query
+from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import too_complex
+from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import Type, client_type
 from iotdb_cluster.tables.select.generate.fragments import fragment_of
 from iotdb_cluster.tables.select.generate.outline import outline
 from iotdb_cluster.tables.select.generate.queries import probe_sql, query_sql
-from iotdb_cluster.tables.select.literals import QueryText
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
-from iotdb_cluster.tables.select.parser import parse
+from iotdb_cluster.tables.select.parse.literals import QueryText
+from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
-from iotdb_cluster.tables.select.scopes import Workspace
-from iotdb_cluster.tables.select.system_access import PythonFunction
-from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import Type, client_type
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.tables.select.engine import Engine, EngineLimits
+from iotdb_cluster.tables.select.execute.engine import Engine, EngineLimits
 from tests.support.memory_tables import MemoryTables
 
 _random = random.Random(1)

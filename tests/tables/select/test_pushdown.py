@@ -9,8 +9,8 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.tables.scans import FragmentScan
-from iotdb_cluster.tables.select import execution
-from iotdb_cluster.tables.select.engine import EngineConnection
+from iotdb_cluster.tables.select.execute import execution
+from iotdb_cluster.tables.select.execute.engine import EngineConnection
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries
 

@@ -21,7 +21,7 @@ from iotdb_cluster.query.requests import RunningQuery
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.native_calls import NativeCalls
 from iotdb_cluster.runtime.world import Pool, real_world
-from iotdb_cluster.tables.select.engine import Engine, EngineLimits, QueryProfile
+from iotdb_cluster.tables.select.execute.engine import Engine, EngineLimits, QueryProfile
 
 SORT = "SELECT range FROM range(3000000) ORDER BY range % 1000, range"
 SHAPE = QueryProfile(2, 1, [ClientType.INT64], is_small=False)

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.tables.select.inputs import OpenInput
+from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries

@@ -13,12 +13,12 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Moved
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.tables.select.engine import Engine, EngineInput, EngineLimits
-from iotdb_cluster.tables.select.literals import split_statement
+from iotdb_cluster.tables.select.bind.scopes import Workspace
+from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.tables.select.execute.engine import Engine, EngineInput, EngineLimits
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.parse.literals import split_statement
 from iotdb_cluster.tables.select.planner import translate
-from iotdb_cluster.tables.select.scopes import Workspace
-from iotdb_cluster.tables.select.table_dialect import TABLE_DIALECT
-from iotdb_cluster.tables.select.times import Calendar
 from tests.support import memory_tables
 from tests.support.memory_tables import MemoryTables
 

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.tables.select.functions import FUNCTIONS
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from tests.support.memory_tables import MemoryTables
 
 BERLIN = ZoneInfo("Europe/Berlin")

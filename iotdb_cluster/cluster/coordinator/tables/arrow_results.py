@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.postgres_queries import PostgresColumn
 from iotdb_cluster.rpc.handler import ResultSet
-from iotdb_cluster.tables.select.postgres.execution import ArrowRows
+from iotdb_cluster.tables.select.execute.postgres import ArrowRows
 
 
 class ArrowResult:

@@ -18,11 +18,11 @@ from iotdb_cluster.runtime.tasks import Tasks, shielded
 from iotdb_cluster.runtime.world import Pool
 
 if TYPE_CHECKING:
-    from iotdb_cluster.tables.select.engine import Engine, EngineConnection
+    from iotdb_cluster.tables.select.execute.engine import Engine, EngineConnection
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.queries_engine")
 
-MODULES = ("iotdb_cluster.tables.select.execution", "iotdb_cluster.cluster.coordinator.tables.reader")
+MODULES = ("iotdb_cluster.tables.select.execute.execution", "iotdb_cluster.cluster.coordinator.tables.reader")
 SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
 SPILL_STEP_BYTES_MAX = 4 * GIB  # how much one query may spill between two samples
@@ -125,7 +125,7 @@ class EnginePool:
                 files.remove_tree(f"{directory}/{name}")
 
     def _start(self, number: int, memory_bytes: int) -> Engine:
-        from iotdb_cluster.tables.select.engine import Engine, EngineLimits
+        from iotdb_cluster.tables.select.execute.engine import Engine, EngineLimits
 
         if not self._node.world.workers.has_threads:  # simulated disks do not exist for DuckDB
             return Engine(EngineLimits(memory_bytes))
@@ -153,7 +153,7 @@ class EnginePool:
             self._is_sampling = False
 
     async def _sample(self) -> None:
-        from iotdb_cluster.tables.select.engine import out_of_disk
+        from iotdb_cluster.tables.select.execute.engine import out_of_disk
 
         workers = self._node.world.workers
         changed = [lease for lease in self._leases if lease.measured_fetches != lease.query.fetches]

@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 
     from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
     from iotdb_cluster.tables.scans import DeviceList, TableReader
-    from iotdb_cluster.tables.select.engine import EngineConnection
-    from iotdb_cluster.tables.select.execution import Execution, TableQueryOptions
-    from iotdb_cluster.tables.select.inputs import ClusterRead, Read, Reads
+    from iotdb_cluster.tables.select.execute.engine import EngineConnection
+    from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
+    from iotdb_cluster.tables.select.execute.inputs import ClusterRead, Read, Reads
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
 STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
@@ -57,7 +57,7 @@ class TableQueries:
 
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
             from iotdb_cluster.cluster.coordinator.tables.reader import ClusterTableReader
-            from iotdb_cluster.tables.select.execution import Execution
+            from iotdb_cluster.tables.select.execute.execution import Execution
 
             options = self._options(call, start_ms, target_id=target_id)
             return Execution(connection, ClusterTableReader(self._node, call.session, start_ms), options, read)
@@ -72,7 +72,7 @@ class TableQueries:
         """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(now_ms)`."""
 
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
-            from iotdb_cluster.tables.select.execution import Execution
+            from iotdb_cluster.tables.select.execute.execution import Execution
 
             return Execution(
                 connection, reader_at(start_ms), self._options(call, start_ms, time_range=time_range), read
@@ -94,7 +94,7 @@ class TableQueries:
         """Run a query of the PostgreSQL dialect to its first rows. Raises CallerError."""
         await self._load_postgres()
         from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
-        from iotdb_cluster.tables.select.postgres.execution import PostgresExecution, result_columns
+        from iotdb_cluster.tables.select.execute.postgres import PostgresExecution, result_columns
 
         columns: list[PostgresColumn] = []
 
@@ -113,7 +113,7 @@ class TableQueries:
     ) -> QueryDescription:
         """Translate a PostgreSQL query without running it. `oids` are the declared parameter types, 0 to infer one."""
         await self._load_postgres()
-        from iotdb_cluster.tables.select.postgres.execution import describe
+        from iotdb_cluster.tables.select.execute.postgres import describe
 
         async def compute(runner: QueryStepRunner) -> QueryDescription:
             needed = min(self._engines.memory_bytes_max, STATEMENT_BYTES_PER_CHAR * len(call.text))
@@ -145,7 +145,7 @@ class TableQueries:
         return PostgresReader(self._node, call.session, start_ms), options
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
-        from iotdb_cluster.tables.select.execution import TableQueryOptions
+        from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
@@ -168,7 +168,7 @@ class TableQueries:
 
         async def compute(runner: QueryStepRunner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
             lease = await self._lease(call, runner)
-            from iotdb_cluster.tables.select.execution import evaluate_devices
+            from iotdb_cluster.tables.select.execute.execution import evaluate_devices
 
             calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, lease.connection.interrupt)
             arguments = lease.connection, context, devices, where, expressions, unreadable

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
-from iotdb_cluster.tables.select.literals import QueryText
-from iotdb_cluster.tables.select.ordering import order_by
-from iotdb_cluster.tables.select.picks import select_with_picks
+from iotdb_cluster.tables.select.expressions.ordering import order_by
+from iotdb_cluster.tables.select.expressions.picks import select_with_picks
+from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
+from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
+from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.string_sizes import StringSizes
-from iotdb_cluster.tables.select.types import TIMESTAMP
-from iotdb_cluster.tables.select.values import names_in
 
 SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 

@@ -8,9 +8,18 @@ from typing import Any
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.errors import too_complex
-from iotdb_cluster.tables.select.group_windows import GroupWindow
-from iotdb_cluster.tables.select.ordering import order_by
-from iotdb_cluster.tables.select.picks import RowPick, select_with_picks
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.ordering import order_by
+from iotdb_cluster.tables.select.expressions.picks import RowPick, select_with_picks
+from iotdb_cluster.tables.select.expressions.types import INSTANTS, NUMERIC
+from iotdb_cluster.tables.select.expressions.values import (
+    SQL_CHARS_MAX,
+    SqlValue,
+    comparison_key,
+    is_volatile,
+    names_in,
+    substitute,
+)
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
     AggregateStep,
@@ -36,15 +45,6 @@ from iotdb_cluster.tables.select.plan.nodes import (
 from iotdb_cluster.tables.select.plan.probes import PROBED, PROBED_LABELS_MAX, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries, Subquery
-from iotdb_cluster.tables.select.types import INSTANTS, NUMERIC
-from iotdb_cluster.tables.select.values import (
-    SQL_CHARS_MAX,
-    SqlValue,
-    comparison_key,
-    is_volatile,
-    names_in,
-    substitute,
-)
 
 
 def query_sql(plan: QueryPlan) -> str:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.tables.select.expressions.values import substitute
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, Window
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
-from iotdb_cluster.tables.select.values import substitute
 
 
 def unroll_calendar_windows(plan: QueryPlan) -> None:

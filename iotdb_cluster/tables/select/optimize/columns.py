@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.tables.select.expressions.values import names_in
 from iotdb_cluster.tables.select.plan.nodes import Compute, PlanNode, Select, SharedRead, Window
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.values import names_in
 
 
 def drop_unused_columns(plan: QueryPlan) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.operators import narrow_bounds
+from iotdb_cluster.tables.select.expressions.operators import narrow_bounds
+from iotdb_cluster.tables.select.expressions.values import names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     Filter,
@@ -26,7 +27,6 @@ from iotdb_cluster.tables.select.plan.passages import (
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, ScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
-from iotdb_cluster.tables.select.values import names_in
 
 BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, per scan
 

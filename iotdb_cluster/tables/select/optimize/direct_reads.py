@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
+from iotdb_cluster.tables.select.expressions.types import DOUBLE, TIMESTAMP, DecimalType
+from iotdb_cluster.tables.select.expressions.values import substitute
 from iotdb_cluster.tables.select.optimize.states import unmerged_columns
-from iotdb_cluster.tables.select.ordering import OrderTerm
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Select, TableRead
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
-from iotdb_cluster.tables.select.types import DOUBLE, TIMESTAMP, DecimalType
-from iotdb_cluster.tables.select.values import substitute
 
 
 def bypass_engine(plan: QueryPlan) -> None:

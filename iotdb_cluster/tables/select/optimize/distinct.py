@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.expressions.values import SqlValue, names_in, substitute
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, PlanNode, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import StateScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows, without_computed_columns
-from iotdb_cluster.tables.select.values import SqlValue, names_in, substitute
 
 
 def push_distinct(plan: QueryPlan) -> None:

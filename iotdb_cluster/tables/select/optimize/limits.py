@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from iotdb_cluster.tables.fragments import TIME
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
+from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.select.expressions.values import is_volatile, names_in
 from iotdb_cluster.tables.select.optimize.states import read_end_row
-from iotdb_cluster.tables.select.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
-from iotdb_cluster.tables.select.temporal.bins import Bins
-from iotdb_cluster.tables.select.values import is_volatile, names_in
 
 TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
 

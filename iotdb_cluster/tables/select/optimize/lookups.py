@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.operators import MIRRORED
+from iotdb_cluster.tables.select.expressions.operators import MIRRORED
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN
+from iotdb_cluster.tables.select.expressions.values import constant, names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     AsofJoin,
@@ -24,8 +26,6 @@ from iotdb_cluster.tables.select.plan.nodes import (
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
-from iotdb_cluster.tables.select.types import BOOLEAN
-from iotdb_cluster.tables.select.values import constant, names_in
 
 _TRUE = constant(True, BOOLEAN).sql
 

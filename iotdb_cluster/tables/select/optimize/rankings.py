@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.tables.select.expressions.values import substitute
 from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.plan.nodes import Window
 from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inputs
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX
 from iotdb_cluster.tables.select.plan.table_rows import table_rows, without_computed_columns
-from iotdb_cluster.tables.select.values import substitute
 
 _RANKINGS = ("row_number", "rank", "dense_rank")
 

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
-from iotdb_cluster.tables.select.group_windows import GroupWindow
-from iotdb_cluster.tables.select.optimize.states import ignores_repeats
-from iotdb_cluster.tables.select.picks import Ranking, RowPick
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, TableRead
-from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, Reduction
-from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
+from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     SQL_TYPES,
     STRING,
     Type,
     client_type,
 )
-from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, column_value, names_in, substitute
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value, names_in, substitute
+from iotdb_cluster.tables.select.optimize.states import ignores_repeats
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, TableRead
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, Reduction
+from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
 
 PARTIAL_COLUMNS_MAX = 256
 

@@ -6,7 +6,9 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-from iotdb_cluster.tables.select.operators import MIRRORED
+from iotdb_cluster.tables.select.expressions.operators import MIRRORED
+from iotdb_cluster.tables.select.expressions.types import INSTANTS, INT64, STRING_TYPES
+from iotdb_cluster.tables.select.expressions.values import SqlValue, calls_random, names_in
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
     AsofJoin,
@@ -25,8 +27,6 @@ from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns,
 from iotdb_cluster.tables.select.plan.probes import PROBED, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.types import INSTANTS, INT64, STRING_TYPES
-from iotdb_cluster.tables.select.values import SqlValue, calls_random, names_in
 
 COMPARISONS_MAX = 16  # that are considered in one query; each takes a walk over the plan, and may add a small query
 

@@ -7,15 +7,15 @@ from dataclasses import replace
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.calls import SqlAggregate, SqlCall
-from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
+from iotdb_cluster.tables.select.expressions.picks import RowPick
+from iotdb_cluster.tables.select.expressions.types import DATE, NUMBERS, TIMESTAMP
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value, names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, UnaryNode
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
-from iotdb_cluster.tables.select.types import DATE, NUMBERS, TIMESTAMP
-from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, column_value, names_in
 
 
 def aggregate_from_states(plan: QueryPlan) -> None:

@@ -8,7 +8,7 @@ from typing import TypeAlias, TypeVar
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.values import NO_FACTS, ConditionFacts, names_in, substitute
+from iotdb_cluster.tables.select.expressions.values import NO_FACTS, ConditionFacts, names_in, substitute
 
 T = TypeVar("T")
 Renaming: TypeAlias = Callable[[str], str | None]

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from iotdb_cluster.tables.select.calls import SqlAggregate
-from iotdb_cluster.tables.select.group_windows import GroupWindow
-from iotdb_cluster.tables.select.ordering import OrderTerm
-from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.expressions.calls import SqlAggregate
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
+from iotdb_cluster.tables.select.expressions.picks import RowPick
+from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.temporal.bins import Bins
-from iotdb_cluster.tables.select.values import SqlValue
 
 EXPANSION = "expand sets"
 TABLE_FUNCTION = "window table function"

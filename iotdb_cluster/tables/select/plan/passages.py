@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, DATE, INTEGERS, STRING_TYPES, TIMESTAMP
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.conditions import Condition, Renaming
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -22,8 +24,6 @@ from iotdb_cluster.tables.select.plan.nodes import (
     With,
 )
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.types import BLOB, BOOLEAN, DATE, INTEGERS, STRING_TYPES, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue
 
 # Equal values of other types can differ, as 0.0 and -0.0 do, so a condition could split their group.
 _IDENTICAL_IF_EQUAL = frozenset((*STRING_TYPES, *INTEGERS, TIMESTAMP, DATE, BOOLEAN, BLOB))

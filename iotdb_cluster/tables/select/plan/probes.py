@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from iotdb_cluster.tables.select.types import Type
+from iotdb_cluster.tables.select.expressions.types import Type
 
 PROBED = "probed"  # the column of a probe's values
 PROBED_LABELS_MAX = 10_000  # more values do not narrow a scan

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, names_in
 from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead
 from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries
-from iotdb_cluster.tables.select.temporal.keys import TimeKeys
-from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.values import ColumnNames, SqlValue, names_in
 
 
 class Fallbacks(NamedTuple):

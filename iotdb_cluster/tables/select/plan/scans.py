@@ -12,11 +12,11 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.fragments import Fragment
-from iotdb_cluster.tables.select.ordering import OrderTerm
-from iotdb_cluster.tables.select.picks import RowPick
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
+from iotdb_cluster.tables.select.expressions.picks import RowPick
+from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.select.expressions.values import names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.temporal.bins import Bins
-from iotdb_cluster.tables.select.values import names_in
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
 ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device

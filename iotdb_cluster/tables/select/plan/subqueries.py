@@ -10,8 +10,8 @@ import re
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, is_volatile, names_in, substitute
 from iotdb_cluster.tables.select.plan.nodes import PlanNode
-from iotdb_cluster.tables.select.values import ColumnNames, is_volatile, names_in, substitute
 
 _REFERENCE = re.compile(r"\((?:volatile_)?subquery\((c[0-9]+)[c0-9, ]*\)\)")
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from iotdb_cluster.tables.select.expressions.values import may_be_random, names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, TableRead
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.values import may_be_random, names_in
 
 
 @dataclass(frozen=True, slots=True)

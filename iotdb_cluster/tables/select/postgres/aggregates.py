@@ -13,9 +13,8 @@ from typing import TypeAlias
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.aggregates.readings import READING_FUNCTIONS
-from iotdb_cluster.tables.select.aggregates.regression import REGRESSIONS
-from iotdb_cluster.tables.select.calls import (
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions.calls import (
     Parameter,
     Partials,
     SqlCall,
@@ -24,21 +23,8 @@ from iotdb_cluster.tables.select.calls import (
     X,
     internal_aggregate,
 )
-from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.postgres.casts import is_number
-from iotdb_cluster.tables.select.postgres.numerics import (
-    WHOLE,
-    fixed_scale,
-    from_text,
-    numeric_operation,
-    numeric_text,
-    python_operation,
-    scale_sql,
-)
-from iotdb_cluster.tables.select.postgres.rules import PostgresRules, no_function
-from iotdb_cluster.tables.select.temporal.intervals import interval_of, interval_parts
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_of, interval_parts
+from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
     DOUBLE,
@@ -55,7 +41,28 @@ from iotdb_cluster.tables.select.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.tables.select.values import SqlValue, bind, comparison_key, computed_value, evaluate_once, failure
+from iotdb_cluster.tables.select.expressions.values import (
+    SqlValue,
+    bind,
+    comparison_key,
+    computed_value,
+    evaluate_once,
+    failure,
+)
+from iotdb_cluster.tables.select.functions.aggregates.readings import READING_FUNCTIONS
+from iotdb_cluster.tables.select.functions.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.postgres.casts import is_number
+from iotdb_cluster.tables.select.postgres.numerics import (
+    WHOLE,
+    fixed_scale,
+    from_text,
+    numeric_operation,
+    numeric_text,
+    python_operation,
+    scale_sql,
+)
+from iotdb_cluster.tables.select.postgres.rules import PostgresRules, no_function
 
 # A NUMERIC that does not fit `_SHORT` is added in three parts of this length: one before the point, and two after it.
 PART_DIGITS = 24

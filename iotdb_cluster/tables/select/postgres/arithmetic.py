@@ -6,9 +6,9 @@ import math
 import operator
 from collections.abc import Callable
 
+from iotdb_cluster.tables.select.expressions.types import DOUBLE
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant, evaluate_once, failure
 from iotdb_cluster.tables.select.postgres.text_input import integer_constant
-from iotdb_cluster.tables.select.types import DOUBLE
-from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant, evaluate_once, failure
 
 
 def _quotient(left: int, right: int) -> int:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.string_functions import string_parameter
-from iotdb_cluster.tables.select.types import BLOB, INT32, STRING
-from iotdb_cluster.tables.select.values import SqlValue, bind, failure
+from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, STRING
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, failure
+from iotdb_cluster.tables.select.functions.strings import string_parameter
 
 _DECODERS = {
     "hex": ("([0-9a-fA-F]{2})*", "unhex"),

@@ -11,37 +11,13 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.casts import INTEGER_TEXT
-from iotdb_cluster.tables.select.decimals import NUMERIC_DIGITS_MAX, calculate
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.postgres.numerics import (
-    ALL_INTEGERS,
-    NUMERIC_TEXT,
-    from_text,
-    numeric_operation,
-    numeric_text,
-    to_fixed,
-    to_varying,
-)
-from iotdb_cluster.tables.select.postgres.text_input import (
-    BLANKS,
-    DAY_MICROS,
-    EPOCH_DATE,
-    FALSE_WORDS,
-    TRUE_WORDS,
-    float_constant,
-    instant_of,
-    integer_constant,
-    out_of_range,
-    parse_input,
-    wall_clock_of,
-)
-from iotdb_cluster.tables.select.postgres.text_output import text_of
-from iotdb_cluster.tables.select.postgres.type_names import postgres_type, sql_name
-from iotdb_cluster.tables.select.temporal.arithmetic import add_interval
-from iotdb_cluster.tables.select.temporal.intervals import interval_text_sql, parse_interval
-from iotdb_cluster.tables.select.times import Calendar, floor_div, floor_mod
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.casts import INTEGER_TEXT
+from iotdb_cluster.tables.select.expressions.decimals import NUMERIC_DIGITS_MAX, calculate
+from iotdb_cluster.tables.select.expressions.temporal.arithmetic import add_interval
+from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_text_sql, parse_interval
+from iotdb_cluster.tables.select.expressions.times import Calendar, floor_div, floor_mod
+from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
     CHAR,
@@ -66,7 +42,39 @@ from iotdb_cluster.tables.select.types import (
     Type,
     is_numeric,
 )
-from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, failure, text_sql, widen
+from iotdb_cluster.tables.select.expressions.values import (
+    SqlValue,
+    bind,
+    computed_value,
+    constant,
+    failure,
+    text_sql,
+    widen,
+)
+from iotdb_cluster.tables.select.postgres.numerics import (
+    ALL_INTEGERS,
+    NUMERIC_TEXT,
+    from_text,
+    numeric_operation,
+    numeric_text,
+    to_fixed,
+    to_varying,
+)
+from iotdb_cluster.tables.select.postgres.text_input import (
+    BLANKS,
+    DAY_MICROS,
+    EPOCH_DATE,
+    FALSE_WORDS,
+    TRUE_WORDS,
+    float_constant,
+    instant_of,
+    integer_constant,
+    out_of_range,
+    parse_input,
+    wall_clock_of,
+)
+from iotdb_cluster.tables.select.postgres.text_output import text_of
+from iotdb_cluster.tables.select.postgres.type_names import postgres_type, sql_name
 
 DATE_TIMES = (DATE, LOCAL_TIMESTAMP, TIMESTAMP, MICRO_TIMESTAMP)
 

@@ -6,11 +6,13 @@ import re
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.arrays.syntax import with_arrays
-from iotdb_cluster.tables.select.dialects import SqlDialect
-from iotdb_cluster.tables.select.expressions import COMMON_NODES
-from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.grouping_sets import grouping_mask
+from iotdb_cluster.tables.select.bind.arrays.syntax import with_arrays
+from iotdb_cluster.tables.select.bind.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.expressions import COMMON_NODES
+from iotdb_cluster.tables.select.bind.grouping_sets import grouping_mask
+from iotdb_cluster.tables.select.bind.row_comparisons import with_row_comparisons
+from iotdb_cluster.tables.select.bind.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.postgres.aggregates import POSTGRES_AGGREGATES
 from iotdb_cluster.tables.select.postgres.json.dialect import with_json
 from iotdb_cluster.tables.select.postgres.lexer import split_query
@@ -22,8 +24,6 @@ from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
 from iotdb_cluster.tables.select.postgres.system.dialect import with_system_catalog
 from iotdb_cluster.tables.select.postgres.time_functions import OTHER_TIME_CALLS, overlaps
-from iotdb_cluster.tables.select.row_comparisons import with_row_comparisons
-from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
 
 
 def _message(text: str) -> str:

@@ -10,10 +10,10 @@ from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex
-from iotdb_cluster.tables.select.literals import LiteralToken, QueryText, query_text
+from iotdb_cluster.tables.select.parse.literals import LiteralToken, QueryText, query_text
+from iotdb_cluster.tables.select.parse.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
 from iotdb_cluster.tables.select.postgres.names import encode_name, truncated_name
 from iotdb_cluster.tables.select.postgres.parser import POSTGRES_GRAMMAR, POSTGRES_OPERATORS
-from iotdb_cluster.tables.select.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
 
 _TOKEN = re.compile(
     rf"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)

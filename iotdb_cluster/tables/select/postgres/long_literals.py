@@ -5,10 +5,10 @@ from __future__ import annotations
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.arrays.elements import parse_array
-from iotdb_cluster.tables.select.constants import LITERAL_CHARS_MAX
-from iotdb_cluster.tables.select.types import ArrayType, Type
-from iotdb_cluster.tables.select.values import SqlValue
+from iotdb_cluster.tables.select.bind.constants import LITERAL_CHARS_MAX
+from iotdb_cluster.tables.select.expressions.arrays import parse_array
+from iotdb_cluster.tables.select.expressions.types import ArrayType, Type
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 
 ARRAY_CHARS_MAX = 1 * MIB
 ARRAY_ELEMENTS_MAX = 32_768

@@ -10,10 +10,29 @@ from typing import Any
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.arrays.elements import constant_elements
-from iotdb_cluster.tables.select.dialects import InfallibleCall
+from iotdb_cluster.tables.select.bind.dialects import InfallibleCall
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.expressions.arrays import constant_elements
+from iotdb_cluster.tables.select.expressions.types import (
+    DOUBLE,
+    INT16,
+    INT32,
+    INT64,
+    NUMERIC,
+    SQL_TYPES,
+    ArrayType,
+    Type,
+    is_numeric,
+)
+from iotdb_cluster.tables.select.expressions.values import (
+    SqlValue,
+    bind,
+    computed_value,
+    constant,
+    evaluate_once,
+    failure,
+)
 from iotdb_cluster.tables.select.postgres.arithmetic import FLOAT_RANGE_FAILURE
 from iotdb_cluster.tables.select.postgres.casts import is_number
 from iotdb_cluster.tables.select.postgres.numerics import numeric_operation, numeric_text, scale_sql
@@ -26,18 +45,6 @@ from iotdb_cluster.tables.select.postgres.rules import (
     rules_of,
     shared_type,
 )
-from iotdb_cluster.tables.select.types import (
-    DOUBLE,
-    INT16,
-    INT32,
-    INT64,
-    NUMERIC,
-    SQL_TYPES,
-    ArrayType,
-    Type,
-    is_numeric,
-)
-from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, evaluate_once, failure
 
 
 def _logarithm(name: str) -> str:

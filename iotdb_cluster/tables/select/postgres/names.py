@@ -10,7 +10,7 @@ import re
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.parser import Conversion
+from iotdb_cluster.tables.select.parse.parser import Conversion
 
 NAME_BYTES_MAX = 63
 UNNAMED = "?column?"

@@ -13,31 +13,18 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, syntax_error
-from iotdb_cluster.tables.select import operators
-from iotdb_cluster.tables.select.arrays.functions import concatenate_arrays
-from iotdb_cluster.tables.select.constants import integer_literal, literal_of
-from iotdb_cluster.tables.select.errors import shorten, unsupported
-from iotdb_cluster.tables.select.expressions import (
+from iotdb_cluster.tables.select.bind.constants import integer_literal, literal_of
+from iotdb_cluster.tables.select.bind.expressions import (
     COMMON_NODES,
     COMPARISONS,
     SqlCompiler,
     call_function,
     visible_fields,
 )
-from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.operators import any_of, between
-from iotdb_cluster.tables.select.parser import Conversion, UnaryPlus, operands, unsupported_node
-from iotdb_cluster.tables.select.postgres.casts import apply_modifiers, is_number
-from iotdb_cluster.tables.select.postgres.math_functions import bitwise_not
-from iotdb_cluster.tables.select.postgres.names import decode_names
-from iotdb_cluster.tables.select.postgres.numerics import fixed_scale
-from iotdb_cluster.tables.select.postgres.patterns import PATTERN_NODES
-from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, rules_of, shared_type
-from iotdb_cluster.tables.select.postgres.strings import concatenate
-from iotdb_cluster.tables.select.postgres.text_input import parse_input
-from iotdb_cluster.tables.select.postgres.type_names import sql_name, type_of_name, type_of_oid
-from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions import operators
+from iotdb_cluster.tables.select.expressions.operators import any_of, between
+from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DOUBLE,
     FLOATS,
@@ -52,7 +39,7 @@ from iotdb_cluster.tables.select.types import (
     fits,
     is_numeric,
 )
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.expressions.values import (
     NULL,
     SqlValue,
     bind,
@@ -64,6 +51,19 @@ from iotdb_cluster.tables.select.values import (
     evaluate_once,
     names_in,
 )
+from iotdb_cluster.tables.select.functions.arrays import concatenate_arrays
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
+from iotdb_cluster.tables.select.postgres.casts import apply_modifiers, is_number
+from iotdb_cluster.tables.select.postgres.math_functions import bitwise_not
+from iotdb_cluster.tables.select.postgres.names import decode_names
+from iotdb_cluster.tables.select.postgres.numerics import fixed_scale
+from iotdb_cluster.tables.select.postgres.patterns import PATTERN_NODES
+from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, rules_of, shared_type
+from iotdb_cluster.tables.select.postgres.strings import concatenate
+from iotdb_cluster.tables.select.postgres.text_input import parse_input
+from iotdb_cluster.tables.select.postgres.type_names import sql_name, type_of_name, type_of_oid
+from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
 
 PARAMETERS_MAX = 65_535
 GUARD_CHARS_MAX = 500  # length of a condition that may be repeated to protect a later operand

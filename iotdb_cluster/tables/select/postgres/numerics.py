@@ -11,8 +11,14 @@ from contextlib import suppress
 from decimal import Decimal
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.tables.select.decimals import SIGNIFICANT_DIGITS, SPECIAL_KEYS, calculate, checked_decimal, scale_of
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.decimals import (
+    SIGNIFICANT_DIGITS,
+    SPECIAL_KEYS,
+    calculate,
+    checked_decimal,
+    scale_of,
+)
+from iotdb_cluster.tables.select.expressions.types import (
     DOUBLE,
     FLOAT,
     FLOATS,
@@ -24,7 +30,7 @@ from iotdb_cluster.tables.select.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.tables.select.values import NumericDerivation, SqlValue, bind, computed_value, constant
+from iotdb_cluster.tables.select.expressions.values import NumericDerivation, SqlValue, bind, computed_value, constant
 
 DECIMAL_SCALE_MAX = 18  # leaves room for any bigint before the point
 ALL_INTEGERS = (INT16, *INTEGERS)

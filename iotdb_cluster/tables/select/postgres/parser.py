@@ -11,7 +11,7 @@ from sqlglot.tokenizer_core import TokenType
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.parser import (
+from iotdb_cluster.tables.select.parse.parser import (
     INTERVAL_FIELDS,
     OPERATOR_TOKEN,
     Conversion,

@@ -10,18 +10,15 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.arrays.elements import ELEMENT_BYTES, with_reservation
-from iotdb_cluster.tables.select.arrays.expansion import array_rows
-from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.arrays.expansion import array_rows
+from iotdb_cluster.tables.select.bind.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.operators import all_of, any_of, like
-from iotdb_cluster.tables.select.postgres.regexes import Regex, translate_regex
-from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
-from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.string_functions import replace_matches
-from iotdb_cluster.tables.select.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.expressions.arrays import ELEMENT_BYTES, with_reservation
+from iotdb_cluster.tables.select.expressions.operators import all_of, any_of, like
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
+from iotdb_cluster.tables.select.expressions.values import (
     NULL,
     SqlValue,
     bind,
@@ -31,6 +28,9 @@ from iotdb_cluster.tables.select.values import (
     text_sql,
     widen,
 )
+from iotdb_cluster.tables.select.functions.strings import replace_matches
+from iotdb_cluster.tables.select.postgres.regexes import Regex, translate_regex
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
 
 GROUPS_MAX = 9
 

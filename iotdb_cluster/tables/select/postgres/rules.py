@@ -11,29 +11,16 @@ from functools import cached_property
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select import operators
-from iotdb_cluster.tables.select.arrays.elements import map_elements, reserve_copy
-from iotdb_cluster.tables.select.calls import TableSqlFunction
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import shorten, unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.operators import MIRRORED, comparison_facts, value_bounds
-from iotdb_cluster.tables.select.postgres.arithmetic import float_arithmetic, integer_arithmetic
-from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, convert, is_number
-from iotdb_cluster.tables.select.postgres.long_literals import LongLiterals, check_use
-from iotdb_cluster.tables.select.postgres.numerics import (
-    ALL_INTEGERS,
-    WHOLE,
-    fixed_scale,
-    numeric_constant,
-    numeric_operation,
-    numeric_text,
-    to_fixed,
-)
-from iotdb_cluster.tables.select.postgres.type_names import sql_name
-from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
-from iotdb_cluster.tables.select.temporal.intervals import interval_parts
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions import operators
+from iotdb_cluster.tables.select.expressions.arrays import map_elements, reserve_copy
+from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
+from iotdb_cluster.tables.select.expressions.operators import MIRRORED, comparison_facts, value_bounds
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
+from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_parts
+from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     CHAR,
     DOUBLE,
@@ -58,7 +45,7 @@ from iotdb_cluster.tables.select.types import (
     Type,
     is_numeric,
 )
-from iotdb_cluster.tables.select.values import (
+from iotdb_cluster.tables.select.expressions.values import (
     SqlValue,
     bind,
     check_comparable,
@@ -66,6 +53,19 @@ from iotdb_cluster.tables.select.values import (
     computed_value,
     constant,
 )
+from iotdb_cluster.tables.select.postgres.arithmetic import float_arithmetic, integer_arithmetic
+from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, convert, is_number
+from iotdb_cluster.tables.select.postgres.long_literals import LongLiterals, check_use
+from iotdb_cluster.tables.select.postgres.numerics import (
+    ALL_INTEGERS,
+    WHOLE,
+    fixed_scale,
+    numeric_constant,
+    numeric_operation,
+    numeric_text,
+    to_fixed,
+)
+from iotdb_cluster.tables.select.postgres.type_names import sql_name
 
 # Within each of these, a type converts implicitly to all that follow it.
 _LADDERS: tuple[tuple[Type, ...], ...] = (

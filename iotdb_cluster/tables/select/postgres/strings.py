@@ -9,22 +9,22 @@ from functools import partial
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler, call_function
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler, call_function
-from iotdb_cluster.tables.select.functions import FUNCTIONS
-from iotdb_cluster.tables.select.postgres.bytea import BYTEA_FUNCTIONS
-from iotdb_cluster.tables.select.postgres.patterns import matching_substring
-from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
-from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.string_functions import (
+from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.functions.strings import (
     STRING_FUNCTIONS,
     STRING_GROWTH_BYTES_MAX,
     limit_growth,
     string_parameter,
 )
-from iotdb_cluster.tables.select.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
-from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, constant, failure
+from iotdb_cluster.tables.select.postgres.bytea import BYTEA_FUNCTIONS
+from iotdb_cluster.tables.select.postgres.patterns import matching_substring
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
 
 _BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
 

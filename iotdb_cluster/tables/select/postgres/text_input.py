@@ -12,10 +12,8 @@ import numpy as np
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten
-from iotdb_cluster.tables.select.postgres.numerics import ALL_INTEGERS, NUMERIC_TEXT, numeric_constant
-from iotdb_cluster.tables.select.postgres.type_names import postgres_type
-from iotdb_cluster.tables.select.temporal.zones import region_named
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.temporal.zones import region_named
+from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
     DATE,
@@ -29,7 +27,9 @@ from iotdb_cluster.tables.select.types import (
     Type,
     fits,
 )
-from iotdb_cluster.tables.select.values import SqlValue, constant
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
+from iotdb_cluster.tables.select.postgres.numerics import ALL_INTEGERS, NUMERIC_TEXT, numeric_constant
+from iotdb_cluster.tables.select.postgres.type_names import postgres_type
 
 DAY_MICROS = 86_400 * 10**6
 EPOCH_DATE = date(1970, 1, 1)

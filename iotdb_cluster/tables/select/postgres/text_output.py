@@ -5,9 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from iotdb_cluster.common.postgres_doubles import MIDPOINT_RANGE
-from iotdb_cluster.tables.select.postgres.numerics import numeric_text
-from iotdb_cluster.tables.select.times import Calendar
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     FLOAT,
     FLOATS,
@@ -16,7 +15,8 @@ from iotdb_cluster.tables.select.types import (
     NUMERIC,
     TIME_OF_DAY,
 )
-from iotdb_cluster.tables.select.values import SqlValue, bind
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind
+from iotdb_cluster.tables.select.postgres.numerics import numeric_text
 
 
 def text_of(value: SqlValue, calendar: Calendar) -> str:

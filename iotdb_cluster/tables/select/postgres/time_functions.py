@@ -5,12 +5,20 @@ from __future__ import annotations
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import syntax_error
-from iotdb_cluster.tables.select.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.temporal.translations import POSTGRES_TIME_CALLS
+from iotdb_cluster.tables.select.expressions.types import (
+    BOOLEAN,
+    DATE,
+    INT32,
+    INTERVAL,
+    MICRO_TIMESTAMP,
+    TIME_OF_DAY,
+    TIMESTAMP,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, evaluate_once
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, apply_modifiers
 from iotdb_cluster.tables.select.postgres.rules import no_function
-from iotdb_cluster.tables.select.temporal.translations import POSTGRES_TIME_CALLS
-from iotdb_cluster.tables.select.types import BOOLEAN, DATE, INT32, INTERVAL, MICRO_TIMESTAMP, TIME_OF_DAY, TIMESTAMP
-from iotdb_cluster.tables.select.values import SqlValue, bind, computed_value, evaluate_once
 
 # The periods run from `s` to `e` and from `t` to `f`. Only the end is null if one bound is.
 _OVERLAPS = (

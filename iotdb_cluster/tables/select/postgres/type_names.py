@@ -7,7 +7,7 @@ import re
 from iotdb_cluster.common.postgres_types import COLUMN_TYPES, TYPES_BY_NAME, TYPES_BY_OID, PostgresType
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.types import (
     CHAR,
     INDEXED_ELEMENT,
     INT16,
@@ -29,7 +29,7 @@ from iotdb_cluster.tables.select.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.tables.select.values import SqlValue
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 
 _TYPES: dict[str, Type] = {
     **{entry.name: kind for kind, entry in COLUMN_TYPES.items()},

@@ -8,11 +8,11 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler, visible_fields
+from iotdb_cluster.tables.select.bind.scopes import RelationField
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler, visible_fields
-from iotdb_cluster.tables.select.scopes import RelationField
-from iotdb_cluster.tables.select.types import BOOLEAN
-from iotdb_cluster.tables.select.values import SqlValue, constant
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
 
 
 class WholeRow(NamedTuple):

@@ -7,11 +7,11 @@ from datetime import UTC
 import pytest
 
 from iotdb_cluster.common.postgres_queries import BoundParameter
+from iotdb_cluster.tables.select.bind.scopes import Workspace
+from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.planner import translate
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.tables.select.postgres.lexer import split_query
-from iotdb_cluster.tables.select.scopes import Workspace
-from iotdb_cluster.tables.select.times import Calendar
 from tests.support.memory_tables import MemoryTables
 
 
@@ -57,7 +57,7 @@ def test_an_aggregating_cte_is_read_once(db):
 
 
 def test_common_numeric_arithmetic_does_not_call_python(db, monkeypatch):
-    monkeypatch.delattr("iotdb_cluster.tables.select.engine.calculate_text")
+    monkeypatch.delattr("iotdb_cluster.tables.select.execute.engine.calculate_text")
     text = "SELECT round((x::numeric / 7 + 1) * 1.5, 2), floor(-x::numeric / 2) FROM t WHERE k = 'b'"
     assert db.postgres_query(text)[1] == [("2.14", "-2")]
 

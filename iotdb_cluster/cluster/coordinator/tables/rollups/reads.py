@@ -26,7 +26,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.rollups.analysis import RollupPlan, plan_rollup
 from iotdb_cluster.tables.scans import DeviceFilter
-from iotdb_cluster.tables.select.window_grid import RowTimeProbe
+from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe
 
 FETCH_ROWS = 100_000
 COPIES = 3  # of the rows, at the peak of their comparison

@@ -10,24 +10,16 @@ from functools import partial
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.arrays.elements import build_array, constant_elements, map_elements
-from iotdb_cluster.tables.select.arrays.expansion import RowSet, array_rows
-from iotdb_cluster.tables.select.arrays.functions import ARRAY_AGG, array_to_string, typed_argument
-from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
-from iotdb_cluster.tables.select.calls import Parameter
-from iotdb_cluster.tables.select.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.tables.select.bind.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, is_number
-from iotdb_cluster.tables.select.postgres.json import documents
-from iotdb_cluster.tables.select.postgres.json.rules import JsonRules
-from iotdb_cluster.tables.select.postgres.names import decode_names
-from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
-from iotdb_cluster.tables.select.postgres.type_names import sql_name
-from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
-from iotdb_cluster.tables.select.rules import TypeRules
-from iotdb_cluster.tables.select.scopes import Workspace
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.arrays import build_array, constant_elements, map_elements
+from iotdb_cluster.tables.select.expressions.calls import Parameter
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INT32,
     JSON,
@@ -39,7 +31,15 @@ from iotdb_cluster.tables.select.types import (
     Type,
     type_name,
 )
-from iotdb_cluster.tables.select.values import SqlValue, computed_value, constant
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
+from iotdb_cluster.tables.select.functions.arrays import ARRAY_AGG, array_to_string, typed_argument
+from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, is_number
+from iotdb_cluster.tables.select.postgres.json import documents
+from iotdb_cluster.tables.select.postgres.json.rules import JsonRules
+from iotdb_cluster.tables.select.postgres.names import decode_names
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
+from iotdb_cluster.tables.select.postgres.type_names import sql_name
+from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
 
 _TAKE_ROWS = ("row_to_json", "to_json", "to_jsonb", "json_agg", "jsonb_agg")
 

@@ -11,8 +11,8 @@ from typing import Any, NoReturn
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.errors import postgres_error, semantic_error
-from iotdb_cluster.tables.select.decimals import checked_decimal
 from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.expressions.decimals import checked_decimal
 
 _BLANKS = " \t\n\r"
 _SEPARATORS = re.compile(f"[{_BLANKS},:]*")

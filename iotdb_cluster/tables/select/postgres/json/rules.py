@@ -8,12 +8,12 @@ from functools import cache
 from typing import Any
 
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN, JSON, JSON_TYPES, JSONB, STRING, STRING_TYPES, Type
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
 from iotdb_cluster.tables.select.postgres.casts import is_number
 from iotdb_cluster.tables.select.postgres.json import documents
 from iotdb_cluster.tables.select.postgres.numerics import from_text
 from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
-from iotdb_cluster.tables.select.types import BOOLEAN, JSON, JSON_TYPES, JSONB, STRING, STRING_TYPES, Type
-from iotdb_cluster.tables.select.values import SqlValue, constant
 
 
 @cache  # equal calls must get equal SQL; the keys are module-level functions

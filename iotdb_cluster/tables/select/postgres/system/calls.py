@@ -13,17 +13,13 @@ from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS
 from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG
-from iotdb_cluster.tables.select.arrays.elements import element_type, output_text
-from iotdb_cluster.tables.select.arrays.expansion import RowSet, array_rows
-from iotdb_cluster.tables.select.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.tables.select.bind.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.postgres.numerics import WHOLE
-from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, is_unknown, no_function
-from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
-from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_name, type_of_oid
-from iotdb_cluster.tables.select.scopes import Workspace
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.arrays import element_type, output_text
+from iotdb_cluster.tables.select.expressions.types import (
     INDEXED_ELEMENT,
     INT16,
     INT32,
@@ -36,7 +32,11 @@ from iotdb_cluster.tables.select.types import (
     QueryType,
     Type,
 )
-from iotdb_cluster.tables.select.values import NULL, SqlValue, computed_value, constant, widen
+from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, widen
+from iotdb_cluster.tables.select.postgres.numerics import WHOLE
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, is_unknown, no_function
+from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
+from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_name, type_of_oid
 
 _RECORD_FIELDS: dict[str, Type] = {"x": INT16, "n": INT32}
 

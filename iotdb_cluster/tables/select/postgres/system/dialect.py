@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.postgres.system.calls import SYSTEM_CALLS, qualified_value
 from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
 from iotdb_cluster.tables.select.postgres.system.scans import system_relation

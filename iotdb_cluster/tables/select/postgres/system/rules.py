@@ -7,12 +7,10 @@ from dataclasses import replace
 from typing import Any
 
 from iotdb_cluster.tables.pg_catalog.object_names import OBJECT_CLASSES
-from iotdb_cluster.tables.select.arrays.elements import build_array, reserve_copy
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.postgres.rules import PostgresRules
-from iotdb_cluster.tables.select.postgres.type_names import postgres_type
-from iotdb_cluster.tables.select.temporal.intervals import parse_interval
-from iotdb_cluster.tables.select.types import (
+from iotdb_cluster.tables.select.expressions.arrays import build_array, reserve_copy
+from iotdb_cluster.tables.select.expressions.temporal.intervals import parse_interval
+from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INDEXED_ELEMENT,
     INTERVAL,
@@ -23,7 +21,9 @@ from iotdb_cluster.tables.select.types import (
     STRING_TYPES,
     Type,
 )
-from iotdb_cluster.tables.select.values import NULL, SqlValue, computed_value, constant, widen
+from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, widen
+from iotdb_cluster.tables.select.postgres.rules import PostgresRules
+from iotdb_cluster.tables.select.postgres.type_names import postgres_type
 
 
 class CatalogRules(PostgresRules):

@@ -15,13 +15,13 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG, SYSTEM_RELATIONS, CatalogRelation
 from iotdb_cluster.tables.pg_catalog.rows import KEYWORD_RELATION, column_batches
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
-from iotdb_cluster.tables.select.expressions import SqlCompiler
-from iotdb_cluster.tables.select.parser import allow_only
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.scopes import Relation, RelationField, Workspace
+from iotdb_cluster.tables.select.expressions.types import INTERVAL, OID, SQL_TYPES, STRING, ArrayType, client_type
+from iotdb_cluster.tables.select.expressions.values import SqlValue
+from iotdb_cluster.tables.select.parse.parser import allow_only
 from iotdb_cluster.tables.select.plan.nodes import TableRead
 from iotdb_cluster.tables.select.postgres.type_names import type_of_oid
-from iotdb_cluster.tables.select.scopes import Relation, RelationField, Workspace
-from iotdb_cluster.tables.select.types import INTERVAL, OID, SQL_TYPES, STRING, ArrayType, client_type
-from iotdb_cluster.tables.select.values import SqlValue
 
 _RELATION_NAMES = frozenset(name for _, name in SYSTEM_RELATIONS)
 _FUNCTION_RELATIONS = {

@@ -1,0 +1,22 @@
+"""Plans the columns that are computed before the expressions that read them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from iotdb_cluster.tables.select.bind.expressions import AddedColumn
+from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.plan.nodes import Compute, PlanNode, Window, WindowColumn
+
+
+def with_added_columns(node: PlanNode, columns: Mapping[str, AddedColumn]) -> PlanNode:
+    """Add columns, given by their SQL, to the rows of a node. Each may read those before it."""
+    layer: Compute | Window | None = None
+    for sql, (column, operation, partition) in columns.items():
+        if layer is None or layer.operation != operation or not layer.columns.keys().isdisjoint(names_in(sql)):
+            node = layer = Window(node, {}, operation) if operation else Compute(node, {})
+        if isinstance(layer, Window):
+            layer.columns[column.sql] = WindowColumn(sql, partition)
+        else:
+            layer.columns[column.sql] = sql
+    return node

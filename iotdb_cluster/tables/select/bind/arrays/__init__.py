@@ -1,0 +1,1 @@
+"""Binds the syntax of arrays, and set-returning functions."""

@@ -1,0 +1,70 @@
+"""Binds the conditions of filters and joins, and decides whether they can fail."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.bind.constants import literal_of
+from iotdb_cluster.tables.select.bind.dialects import InfallibleCall
+from iotdb_cluster.tables.select.bind.expressions import COMPARISONS
+from iotdb_cluster.tables.select.bind.scopes import RelationField, Workspace
+from iotdb_cluster.tables.select.expressions.values import SqlValue, names_in
+from iotdb_cluster.tables.select.parse.parser import Conversion, Operator
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import TABLE_FUNCTION, PlanNode, SetOperation, Window
+from iotdb_cluster.tables.select.plan.passages import scanned_columns
+
+_INFALLIBLE = (
+    *COMPARISONS,
+    exp.ILike,
+    *(exp.And, exp.Or, exp.Not, exp.Paren, exp.Column, exp.Identifier, exp.Literal, exp.Null, exp.Boolean),
+    *(exp.In, exp.Is, exp.Between, exp.Like, exp.Escape, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Case, exp.If),
+)
+
+
+def bound_conditions(
+    tests: Sequence[tuple[exp.Expr, SqlValue]], fields: Sequence[RelationField], workspace: Workspace
+) -> list[Condition]:
+    """Return the conditions for translated syntax nodes, whose names refer to `fields`."""
+    # A field that is an expression may fail although the syntax tree shows only a column.
+    computed = [field.value.sql for field in fields if not field.value.is_column]
+
+    def can_fail(node: exp.Expr, test: SqlValue) -> bool:
+        return any(sql in test.sql for sql in computed) or not all(
+            _is_infallible(part, workspace) for part in node.walk()
+        )
+
+    return [Condition(test.sql, test.facts, node, can_fail(node, test)) for node, test in tests]
+
+
+def selects_devices(rows: PlanNode, condition: Condition) -> bool:
+    """Return whether a condition reads only tags and attributes, and no union or window function lies in between."""
+
+    def is_opaque(node: PlanNode) -> bool:
+        return isinstance(node, SetOperation) or (isinstance(node, Window) and node.operation != TABLE_FUNCTION)
+
+    return all(
+        any(scan.is_label(column) for scan, column in scanned_columns(rows, name, is_opaque))
+        for name in names_in(condition.sql)
+    )
+
+
+def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
+    if (literal := literal_of(node, workspace)) is not None:
+        return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
+    if isinstance(node, exp.Anonymous):
+        if (call := workspace.dialect.calls.get(node.name.lower())) is not None:
+            return isinstance(call, InfallibleCall)
+        function = workspace.dialect.functions.get(node.name.lower())
+        return function is not None and not function.fallible
+    if isinstance(node, exp.Any | exp.All | exp.Array):  # a subquery within them is a node of its own
+        return True
+    if isinstance(node, exp.Neg):
+        return literal_of(node.this, workspace) is not None
+    if isinstance(node, Operator):
+        return "~" in node.args["symbol"] and isinstance(node.expression, exp.Literal)
+    if isinstance(node, Conversion):  # of a constant, which is folded
+        return workspace.dialect.is_postgres and isinstance(node.this, exp.Literal)
+    return type(node) in _INFALLIBLE

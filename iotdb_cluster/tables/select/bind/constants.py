@@ -1,0 +1,94 @@
+"""Converts the literals of a statement to values."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from sqlglot import exp
+
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.sql.times import duration_of, integer_of
+from iotdb_cluster.tables.ambiguous_dates import may_be_arithmetic
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.bind.scopes import Workspace
+from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.expressions.casts import coerce_to_time
+from iotdb_cluster.tables.select.expressions.types import (
+    BLOB,
+    DATE,
+    DOUBLE,
+    DURATION,
+    INT32,
+    INT64,
+    STRING,
+    TIMESTAMP,
+    fits,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
+from iotdb_cluster.tables.select.parse.literals import LiteralToken
+
+LITERAL_CHARS_MAX = 64 * KIB
+
+
+def literal_of(node: exp.Expr, workspace: Workspace) -> LiteralToken | None:
+    return workspace.statement.literals[int(node.name)] if isinstance(node, exp.Literal) else None
+
+
+def literal_value(literal: LiteralToken, workspace: Workspace, sign: str = "") -> SqlValue:
+    kind, text, _ = literal
+    if len(text) > LITERAL_CHARS_MAX:
+        raise semantic_error(f"a literal in a query may have at most {LITERAL_CHARS_MAX} characters")
+    if kind == "integer":
+        number = integer_of(sign + text) or 0
+        if not fits(number, INT64):
+            raise semantic_error(f"{shorten(text)} is out of the range of INT64")
+        return constant(number, INT32 if fits(number, INT32) else INT64)
+    if kind == "decimal":
+        return constant(float(text), DOUBLE)
+    if kind == "time":
+        time = constant(workspace.calendar.parse(text), TIMESTAMP)
+        return replace(time, ambiguous_text=text) if may_be_arithmetic(text) else time
+    if kind == "duration":
+        duration = duration_of(text, workspace.calendar.precision, calendar_years=True)
+        return replace(constant(duration.fixed, DURATION), months=duration.months)
+    content = text[text.index("'") + 1 : -1].replace("''", "'")
+    if kind == "blob":
+        digits = "".join(content.split())
+        if len(digits) % 2 or not re.fullmatch("[0-9a-fA-F]*", digits):
+            raise syntax_error(f"{shorten(text)} is not a BLOB: write two hexadecimal digits for each byte")
+        return constant(bytes.fromhex(digits), BLOB)
+    value = constant(content, STRING)
+    return (
+        value if kind == "string" else coerce_to_time(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
+    )
+
+
+def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:
+    """Return the value of an unsigned integer literal, or None for any other expression."""
+    literal = literal_of(node, workspace)
+    return integer_of(literal.text) if literal is not None and literal.kind == "integer" else None
+
+
+def position_literal(node: exp.Expr, workspace: Workspace) -> int | None:
+    """Return the select list position that a sort or group key denotes, or None if the key is an expression."""
+    if not workspace.dialect.is_postgres:
+        return integer_literal(node, workspace)
+    sign = 1
+    while isinstance(node, exp.Paren | exp.Neg):
+        node, sign = node.this, -sign if isinstance(node, exp.Neg) else sign
+    if (number := integer_literal(node, workspace)) is not None:
+        return sign * number
+    literal = literal_of(node, workspace)
+    if isinstance(node, exp.Null | exp.Boolean) or (literal is not None and literal.kind != "parameter"):
+        raise syntax_error("a constant in ORDER BY or GROUP BY must be a position: put names in double quotes")
+    return None
+
+
+def position(number: int, count: int, clause: str) -> int:
+    """Convert a 1-based select list position, as in ORDER BY 2, to an index. Raise if it is out of range."""
+    if not 1 <= number <= count:
+        raise semantic_error(
+            f"{clause} position {number} is not in the select list, which has {count} columns", "42P10"
+        )
+    return number - 1

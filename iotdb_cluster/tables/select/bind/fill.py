@@ -1,0 +1,162 @@
+"""Translates the FILL clause into window functions over the result."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from itertools import takewhile
+
+from sqlglot import exp
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.bind.constants import integer_literal, position
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.scopes import Workspace
+from iotdb_cluster.tables.select.expressions.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, ascending, order_by
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import (
+    AS_DURATION,
+    AS_NUMBER,
+    BLOB,
+    BOOLEAN,
+    DATE,
+    DURATION,
+    FLOATS,
+    INT64,
+    INTEGERS,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
+    SQL_TYPES,
+    STRING,
+    STRING_TYPES,
+    TIMESTAMP,
+    client_type,
+    fits,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
+from iotdb_cluster.tables.select.parse.parser import Fill
+
+
+def translate_fill(
+    node: Fill, columns: Sequence[SqlValue], order: Sequence[OrderTerm], compiler: SqlCompiler
+) -> tuple[list[str], list[OrderTerm]]:
+    """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
+    workspace, method = compiler.workspace, node.this
+    if method == "CONSTANT":
+        if node.args.get("time") or node.args.get("groups"):
+            raise syntax_error("FILL METHOD CONSTANT takes neither TIME_COLUMN nor FILL_GROUP")
+        value = compiler.value(node.args["constant"])
+        if value.constant is None and value.type is not None:
+            raise semantic_error("FILL METHOD CONSTANT needs a literal")
+        return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
+    groups = [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
+    bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
+    if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
+        raise semantic_error("TIME_BOUND needs a duration, such as 90m")
+    if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
+        return [_previous(column.sql, f"{order_by(order)} ROWS UNBOUNDED PRECEDING") for column in columns], list(order)
+    time = _time_column(node, columns, workspace)
+    keys = [ascending(time), *order] if groups or not order else list(order)
+    window = f"PARTITION BY {', '.join(group.sql for group in groups)}" if groups else ""
+    window += order_by(_in_time_order(keys, time) if method == "LINEAR" else keys)
+    is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
+    before = f"{window} ROWS UNBOUNDED PRECEDING"
+
+    def fill(column: SqlValue) -> str:
+        if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
+            return column.sql
+        if method == "LINEAR":
+            return _linear(column, time.sql, window)
+        if bound is None:
+            return _previous(column.sql, before)
+        previous_time = SqlValue(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
+        limit = workspace.rules.arithmetic("-" if is_backwards else "+", previous_time, bound).sql
+        low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
+        previous = _previous(f"CASE WHEN {time.sql} IS NOT NULL THEN {column.sql} END", before)
+        return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {low} AND {high} THEN {previous} END)"
+
+    return [fill(column) for column in columns], [*map(ascending, groups), *keys]
+
+
+def _in_time_order(keys: Sequence[OrderTerm], time: SqlValue) -> list[OrderTerm]:
+    """Return an order in which time ascends within each series.
+
+    The keys before the first TIMESTAMP identify a series. If there is no TIMESTAMP, the leading strings do.
+    """
+    has_time = any(key.type is TIMESTAMP for key in keys)
+    series = list(takewhile(lambda key: key.type is not TIMESTAMP if has_time else key.type in STRING_TYPES, keys))
+    return [*series, ascending(time), *keys[len(series) :]]
+
+
+def _column_at(node: exp.Expr, columns: Sequence[SqlValue], clause: str, workspace: Workspace) -> SqlValue:
+    number = integer_literal(node, workspace)
+    if number is None:
+        raise syntax_error(f"{clause} needs the position of a column")
+    return columns[position(number, len(columns), clause)]
+
+
+def _time_column(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) -> SqlValue:
+    if node.args.get("time"):
+        columns = [_column_at(node.args["time"], columns, "TIME_COLUMN", workspace)]
+    time = next((column for column in columns if column.type is TIMESTAMP), None)
+    if time is None:
+        raise semantic_error("this FILL needs a TIMESTAMP column: select one, or name it with TIME_COLUMN")
+    return time
+
+
+def _previous(sql: str, window: str) -> str:
+    return f"last_value({sql} IGNORE NULLS) OVER ({window})"
+
+
+def _time_of(column: str, time: str) -> str:
+    return f"CASE WHEN {column} IS NOT NULL THEN {time} END"
+
+
+def _linear(column: SqlValue, time: str, window: str) -> str:
+    kind, sql = client_type(column.type), column.sql
+    if column.type not in (*AS_NUMBER, TIMESTAMP, LOCAL_TIMESTAMP, DATE):
+        return sql
+    number = f"CAST({sql} - DATE '1970-01-01' AS DOUBLE)" if kind is DATE else f"CAST({sql} AS DOUBLE)"
+    value_and_time = f"CASE WHEN {time} IS NOT NULL THEN {number} END", _time_of(sql, time)
+    start, start_time = (_previous(part, f"{window} ROWS UNBOUNDED PRECEDING") for part in value_and_time)
+    after = f"{window} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING"
+    end, end_time = (f"first_value({part} IGNORE NULLS) OVER ({after})" for part in value_and_time)
+    value = f"{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))"
+    if kind is DATE:
+        value = f"DATE '1970-01-01' + CAST(floor({value}) AS INTEGER)"
+    else:
+        value = f"CAST({value if kind in FLOATS else f'trunc({value})'} AS {SQL_TYPES[kind]})"
+    return f"coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)"
+
+
+def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> str:
+    converted = (
+        None
+        if not {column.type, value.type} <= {*ClientType, DURATION}
+        else _convert_constant(value, client_type(column.type), calendar)
+    )
+    return column.sql if converted is None else f"coalesce({column.sql}, {converted.sql})"
+
+
+def _convert_constant(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue | None:
+    """Convert a FILL constant to a column's type; return None if impossible. Unlike CAST, this truncates decimals."""
+    source, number = value.type, value.constant
+    if source is STRING and target in INTEGERS and re.fullmatch(INTEGER_TEXT, number) and len(number) <= 20:
+        number = int(number)
+    elif source is STRING and target in FLOATS and re.fullmatch(DECIMAL_TEXT, number):
+        return cast(value, target, calendar, safe=True)
+    if target in (*INTEGERS, TIMESTAMP) and isinstance(number, int | float):
+        usable = math.isfinite(number) and fits(int(number), target if target in INTEGERS else INT64)
+        return constant(int(number), target) if usable else None
+    if (target is DATE and source not in (DATE, TIMESTAMP, *STRING_TYPES)) or (
+        source is BLOB and target in (BOOLEAN, DATE)
+    ):
+        return None
+    try:
+        return cast(value, target, calendar, safe=True)
+    except CallerError:  # the types have no conversion
+        return None

@@ -1,0 +1,85 @@
+"""The dialect of table sessions."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.select.bind.arrays.syntax import with_arrays
+from iotdb_cluster.tables.select.bind.column_patterns import matched_column
+from iotdb_cluster.tables.select.bind.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.expressions import COMMON_NODES, SqlCompiler, call_function
+from iotdb_cluster.tables.select.bind.grouping_sets import grouping_mask
+from iotdb_cluster.tables.select.bind.row_comparisons import with_row_comparisons
+from iotdb_cluster.tables.select.bind.temporal.fields import named_field
+from iotdb_cluster.tables.select.bind.temporal.translations import TIME_CALLS, TIME_NODES
+from iotdb_cluster.tables.select.expressions.operators import regex_search
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.temporal.table_rules import TableRules
+from iotdb_cluster.tables.select.expressions.types import BLOB, DATE, INT64, STRING
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
+from iotdb_cluster.tables.select.functions.binary import codec_sql
+from iotdb_cluster.tables.select.functions.registry import FUNCTION_ALIASES, FUNCTIONS
+from iotdb_cluster.tables.select.parse.literals import split_statement
+from iotdb_cluster.tables.select.parse.parser import operands
+
+
+def _label(node: exp.Expr) -> str | None:
+    inner = operands(node, exp.Paren)[0]
+    return inner.name if isinstance(inner, exp.Column) else None
+
+
+def _mod(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return compiler.rules.arithmetic("%", *compiler.arguments(node, 2))
+
+
+def _date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (time,), rules = compiler.arguments(node, 1), compiler.rules
+    return compiler.workspace.time_keys.record_cast(rules.cast(time, DATE), time, rules.calendar)
+
+
+def _of_string_or_blob(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate `lpad`, `rpad` or `reverse`, which work on the bytes of a BLOB."""
+    function, values = FUNCTIONS[node.name.lower()], compiler.arguments(node)
+    kinds = [value.type for value in values]
+    if function.name == "reverse" and kinds == [BLOB]:
+        return computed_value(codec_sql("reverse", values[0].sql), BLOB)
+    if len(kinds) != 3 or kinds[::2] != [BLOB, BLOB]:
+        return call_function(compiler, function, values)
+    data, fill = (computed_value(f"hex({value.sql})", STRING) for value in values[::2])
+    digits = compiler.rules.arithmetic("*", values[1], constant(2, INT64))
+    return computed_value(f"unhex({call_function(compiler, function, [data, digits, fill]).sql})", BLOB)
+
+
+def _search(symbol: str, _rules: TypeRules, value: SqlValue, pattern: SqlValue) -> SqlValue:
+    return regex_search(symbol, value, pattern)
+
+
+_SCALAR_DIALECT = SqlDialect(
+    split=split_statement,
+    rules=TableRules,
+    nodes={
+        **COMMON_NODES,
+        **TIME_NODES,
+    },
+    operators={
+        **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
+    },
+    functions={
+        **FUNCTIONS,
+        **{alias: FUNCTIONS[name] for alias, name in FUNCTION_ALIASES.items()},
+    },
+    calls={
+        **TIME_CALLS,
+        **dict.fromkeys(("lpad", "rpad", "reverse"), _of_string_or_blob),
+        **dict.fromkeys(("year", "quarter", "month", "week", "day", "hour", "minute", "second"), named_field),
+        "columns": matched_column,
+        "date": _date,
+        "grouping": grouping_mask,
+        "mod": _mod,
+    },
+    relations=(),
+    label=_label,
+)
+TABLE_DIALECT = with_arrays(with_row_comparisons(_SCALAR_DIALECT))

@@ -1,0 +1,1 @@
+"""Binds the syntax and the calls for times, intervals and time windows."""

@@ -1,0 +1,220 @@
+"""Translates the functions that build times, dates and intervals from numbers or from the clock."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from datetime import date
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions.temporal.arguments import constant_text, number_argument, time_argument
+from iotdb_cluster.tables.select.expressions.temporal.arithmetic import truncate_interval
+from iotdb_cluster.tables.select.expressions.temporal.bins import YEAR_2000_US
+from iotdb_cluster.tables.select.expressions.temporal.conversions import (
+    ZERO,
+    checked_time,
+    combine,
+    date_of,
+    instant_from,
+    micros_of,
+    modulo,
+    time_failure,
+    to_instant,
+    to_local,
+    with_repeatable,
+)
+from iotdb_cluster.tables.select.expressions.temporal.intervals import (
+    interval_of,
+    interval_parts,
+    interval_sql,
+    parse_interval,
+)
+from iotdb_cluster.tables.select.expressions.temporal.units import (
+    DAY_US,
+    HOUR_US,
+    MINUTE_US,
+    MONTH_DAYS,
+    SECOND_US,
+    UNITS,
+)
+from iotdb_cluster.tables.select.expressions.temporal.zones import zone_named
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import (
+    DATE,
+    DOUBLE,
+    INSTANTS,
+    INT64,
+    INTEGERS,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
+    TIME_OF_DAY,
+    TIMESTAMP,
+    type_name,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant
+from iotdb_cluster.tables.select.parse.parser import named_arguments
+
+_INTERVAL_ARGUMENTS = ("years", "months", "weeks", "days", "hours", "mins", "secs")
+
+
+def current_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate `now()` and the other functions that read the clock."""
+    if node.expressions:
+        raise unsupported(f"{node.name} with an argument")
+    workspace, name = compiler.workspace, node.name.lower()
+    calendar, now = workspace.calendar, constant(workspace.now, TIMESTAMP)
+    workspace.uses_now = True
+    start_ms = workspace.session.transaction_start_ms if workspace.session else None
+    if start_ms and name not in ("statement_timestamp", "clock_timestamp"):
+        now = constant(calendar.units_of(start_ms * 1_000), TIMESTAMP)
+    if name not in ("current_date", "localtimestamp", "localtime"):
+        return now
+    local = to_local(now, calendar)
+    return (
+        date_of(local)
+        if name == "current_date"
+        else modulo(local, DAY_US, TIME_OF_DAY)
+        if name == "localtime"
+        else local
+    )
+
+
+def _seconds_as_micros(seconds: SqlValue, base: int = 0) -> SqlValue:
+    """Round a DOUBLE to microseconds, relative to `base` seconds."""
+    if seconds.constant is not None and math.isfinite(micros := (seconds.constant - base) * 1e6):
+        return checked_time(round(micros) + base * SECOND_US, INT64)
+    return computed_value(f"CAST(({seconds.sql} - {base}) * 1e6 AS BIGINT) + {base * SECOND_US}", INT64)
+
+
+def from_epoch(compiler: SqlCompiler, seconds: SqlValue) -> SqlValue:
+    if (label := compiler.workspace.time_keys.epochs.get(seconds.sql)) is not None:
+        return label
+    seconds = number_argument(seconds, compiler.rules, "to_timestamp", DOUBLE)
+    return instant_from(_seconds_as_micros(seconds, YEAR_2000_US // SECOND_US), compiler.workspace.calendar)
+
+
+def within(number: SqlValue, low: int, high: int, name: str, calendar: Calendar) -> SqlValue:
+    """Return a field of a time, failing if it is outside a range."""
+    message = f"the {name} of a date or time is out of range"
+    if number.constant is None:
+        sql = f"CASE WHEN n NOT BETWEEN {low} AND {high} THEN {time_failure(message, calendar, '22008')} ELSE n END"
+        return computed_value(bind(sql, n=number.sql), INT64)
+    if not low <= number.constant <= high:
+        raise semantic_error(message, "22008")
+    return number
+
+
+def date_from_fields(year: SqlValue, month: SqlValue, day: SqlValue, calendar: Calendar) -> SqlValue:
+    year, message = within(year, 1, 9_999, "year", calendar), "the month or day of a date is out of range"
+    if None in (year.constant, month.constant, day.constant):
+        refusal = f"CASE WHEN y + m + d IS NOT NULL THEN {time_failure(message, calendar, '22008')} END"
+        sql = bind(f"coalesce(TRY(make_date(y, m, d)), {refusal})", y=year.sql, m=month.sql, d=day.sql)
+        return computed_value(sql, DATE)
+    try:
+        return constant(date(year.constant, month.constant, day.constant), DATE)
+    except (ValueError, OverflowError):
+        raise semantic_error(message, "22008") from None
+
+
+def clock_from_fields(hour: SqlValue, minute: SqlValue, micros: SqlValue, calendar: Calendar) -> SqlValue:
+    hour, minute = within(hour, 0, 23, "hour", calendar), within(minute, 0, 59, "minute", calendar)
+    return _elapsed(hour, minute, within(micros, 0, MINUTE_US - 1, "second", calendar))
+
+
+def _elapsed(hours: SqlValue, minutes: SqlValue, micros: SqlValue) -> SqlValue:
+    return combine(combine(combine(hours, "*", HOUR_US), "+", combine(minutes, "*", MINUTE_US)), "+", micros)
+
+
+def make_date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    year, month, day = (
+        number_argument(value, compiler.rules, "make_date", INT64) for value in compiler.arguments(node, 3)
+    )
+    return date_from_fields(year, month, day, compiler.workspace.calendar)
+
+
+def make_timestamp(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    rules, name, calendar = compiler.rules, node.name.lower(), compiler.workspace.calendar
+    values = compiler.arguments(node, 6, 6 + name.endswith("tz"))
+    year, month, day, hour, minute = (number_argument(value, rules, name, INT64) for value in values[:5])
+    clock = clock_from_fields(
+        hour, minute, _seconds_as_micros(number_argument(values[5], rules, name, DOUBLE)), calendar
+    )
+    local = combine(micros_of(date_from_fields(year, month, day, calendar), calendar), "+", clock, LOCAL_TIMESTAMP)
+    if len(values) == 7:  # unlike in AT TIME ZONE, a bare offset has the ISO sign
+        zone = constant_text(values[6], rules, "a time zone", "Europe/Berlin")
+        calendar = replace(calendar, zone=zone_named(zone, west_is_positive=zone[:1].isalpha()))
+    return to_instant(local, calendar) if name.endswith("tz") else local
+
+
+def make_interval(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    given = named_arguments(node, _INTERVAL_ARGUMENTS)
+    years, months, weeks, days, hours, minutes, seconds = (
+        number_argument(
+            compiler.value(given[name]), compiler.rules, "make_interval", DOUBLE if name == "secs" else INT64
+        )
+        if name in given
+        else ZERO
+        for name in _INTERVAL_ARGUMENTS
+    )
+    return interval_of(
+        combine(combine(years, "*", 12), "+", months),
+        combine(combine(weeks, "*", 7), "+", days),
+        _elapsed(hours, minutes, _seconds_as_micros(seconds)),
+    )
+
+
+def interval_literal(compiler: SqlCompiler, node: exp.Interval) -> SqlValue:
+    """Translate `INTERVAL '90 minutes'`, `INTERVAL '90' MINUTE` or `INTERVAL 90 MINUTE`."""
+    value, unit = compiler.value(node.this), UNITS[node.text("unit").lower() or "second"]
+    if not isinstance(value.constant, str) and (value.type not in INTEGERS or not node.args.get("unit")):
+        raise syntax_error("write an interval like INTERVAL '90 minutes' or INTERVAL 90 MINUTE")
+    interval = constant(parse_interval(str(value.constant), unit), INTERVAL)
+    return interval if unit == "second" else truncate_interval(interval, unit)
+
+
+def age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate `age`, the difference of two wall-clock times in months, days and time."""
+    calendar = compiler.workspace.calendar
+    times = [time_argument(value, compiler.rules, "age") for value in compiler.arguments(node, 1, 2)]
+    if len(times) == 1:
+        times.insert(0, current_time(compiler, exp.Anonymous(this="current_date")))
+    kinds = {time.type for time in times}
+    convert = to_local if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS) else to_instant
+
+    def build(end: SqlValue, start: SqlValue) -> SqlValue:
+        first, second = (f"make_timestamp({to_local(time, calendar).sql})" for time in (end, start))
+        is_negative = f"{micros_of(end, calendar).sql} < {micros_of(start, calendar).sql}"
+        # The time since the start of the month borrows the length of the earlier month.
+        rest = "(epoch_us(b) - epoch_us(date_trunc('month', b)) - epoch_us(a) + epoch_us(date_trunc('month', a)))"
+        borrow = f"CAST({rest} < 0 AS BIGINT)"
+        micros = f"({rest} + {borrow} * day(last_day(a)) * {DAY_US})"
+        months = f"s * (date_diff('month', a, b) - {borrow})"
+        sql = interval_sql(months, f"s * ({micros} // {DAY_US})", f"s * ({micros} % {DAY_US})")
+        earlier, later = f"if({is_negative}, {first}, {second})", f"if({is_negative}, {second}, {first})"
+        return computed_value(bind(sql, a=earlier, b=later, s=f"if({is_negative}, -1, 1)"), INTERVAL)
+
+    return with_repeatable([convert(time, calendar) for time in times], build)
+
+
+def justify(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate `justify_hours`, `justify_days` and `justify_interval`, which carry into the larger parts."""
+    name, (value,) = node.name.lower(), compiler.arguments(node, 1)
+    if value.type not in (INTERVAL, None) and not value.is_untyped:
+        raise semantic_error(f"{name} needs an interval, not {type_name(value.type)}", "42883")
+
+    def build(interval: SqlValue) -> SqlValue:
+        months, days, micros = interval_parts(interval)
+        if name != "justify_hours":
+            days = combine(combine(months, "*", MONTH_DAYS), "+", days)
+        if name != "justify_days":
+            total = combine(combine(days, "*", DAY_US), "+", micros)
+            days, micros = combine(total, "//", DAY_US), combine(total, "%", DAY_US)
+        if name != "justify_hours":
+            months, days = combine(days, "//", MONTH_DAYS), combine(days, "%", MONTH_DAYS)
+        return interval_of(months, days, micros)
+
+    return with_repeatable([compiler.rules.cast(value, INTERVAL)], build)

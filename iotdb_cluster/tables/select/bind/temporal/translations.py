@@ -1,0 +1,99 @@
+"""The time functions and syntax that both dialects list."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.bind.constants import literal_of
+from iotdb_cluster.tables.select.bind.expressions import COMMON_NODES, SqlCompiler
+from iotdb_cluster.tables.select.bind.temporal.binning import date_bin, date_trunc, time_bucket
+from iotdb_cluster.tables.select.bind.temporal.constructors import (
+    age,
+    current_time,
+    interval_literal,
+    justify,
+    make_date,
+    make_interval,
+    make_timestamp,
+)
+from iotdb_cluster.tables.select.bind.temporal.fields import date_part, extract
+from iotdb_cluster.tables.select.bind.temporal.idioms import clock_window, epoch_window
+from iotdb_cluster.tables.select.bind.temporal.patterns import parse_time, to_char
+from iotdb_cluster.tables.select.expressions.quoted_literals import is_wall_clock_time, typed_beside
+from iotdb_cluster.tables.select.expressions.temporal.arguments import time_argument, zone_argument
+from iotdb_cluster.tables.select.expressions.temporal.conversions import to_instant, to_local
+from iotdb_cluster.tables.select.expressions.types import DATE, LOCAL_TIMESTAMP, STRING, TIMESTAMP
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
+from iotdb_cluster.tables.select.parse.parser import Conversion, operands
+
+
+def _zone_operand(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
+    """Translate the operand of AT TIME ZONE. As in standard SQL, a TIMESTAMP written without an offset is local."""
+    workspace, node = compiler.workspace, operands(node, exp.Paren)[0]
+    if workspace.calendar.is_postgres:
+        return compiler.value(node)
+    if isinstance(node, Conversion) and node.args["to"] == "TIMESTAMP" and not node.args["safe"]:
+        value = typed_beside(compiler.value(node.this), LOCAL_TIMESTAMP, workspace.calendar)
+        if value.type in (DATE, LOCAL_TIMESTAMP):
+            return to_local(value, workspace.calendar)
+        return compiler.rules.cast(value, TIMESTAMP)
+    if (literal := literal_of(node, workspace)) is not None and literal.kind in ("time", "typed"):
+        keyword, _, text = literal.text.rstrip("'").rpartition("'")
+        if keyword.strip().upper() in ("", "TIMESTAMP") and is_wall_clock_time(text):
+            return typed_beside(constant(text, STRING), LOCAL_TIMESTAMP, workspace.calendar)
+    return compiler.value(node)
+
+
+def _in_zone(compiler: SqlCompiler, node: exp.Expr, zone: SqlValue) -> SqlValue:
+    """Convert an instant to a zone's wall-clock time, or such a time to its instant."""
+    rules, value = compiler.rules, _zone_operand(compiler, node)
+    value, calendar = time_argument(value, rules, "AT TIME ZONE"), zone_argument(zone, rules)
+    if value.type is LOCAL_TIMESTAMP:
+        return to_instant(value, calendar)
+    local = to_local(to_instant(value, rules.calendar), calendar)
+    if value.type is TIMESTAMP:
+        compiler.workspace.time_keys.local_times[local.sql] = value.sql, calendar
+    return local
+
+
+def _at_time_zone(compiler: SqlCompiler, node: exp.AtTimeZone) -> SqlValue:
+    return _in_zone(compiler, node.this, compiler.value(node.args["zone"]))
+
+
+def _timezone(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    if len(node.expressions) != 2:
+        raise semantic_error("wrong number of arguments for timezone(zone, time)", "42883")
+    return _in_zone(compiler, node.expressions[1], compiler.value(node.expressions[0]))
+
+
+TIME_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
+    exp.Add: lambda compiler, node: clock_window(compiler, node) or COMMON_NODES[exp.Add](compiler, node),
+    exp.Mul: lambda compiler, node: epoch_window(compiler, node) or COMMON_NODES[exp.Mul](compiler, node),
+    exp.AtTimeZone: _at_time_zone,
+    exp.Extract: extract,
+    exp.Interval: interval_literal,
+}
+TIME_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
+    **dict.fromkeys(("now", "current_timestamp", "current_date"), current_time),
+    **dict.fromkeys(("date_bin", "date_bin_gapfill"), date_bin),
+    **dict.fromkeys(("time_bucket", "time_bucket_gapfill"), time_bucket),
+    **dict.fromkeys(("to_date", "to_timestamp"), parse_time),
+    "date_part": date_part,
+    "date_trunc": date_trunc,
+    "make_date": make_date,
+    "timezone": _timezone,
+    "to_char": to_char,
+}
+POSTGRES_TIME_CALLS = {
+    **TIME_CALLS,
+    **dict.fromkeys(("transaction_timestamp", "statement_timestamp", "clock_timestamp"), current_time),
+    **dict.fromkeys(("localtimestamp", "localtime"), current_time),
+    **dict.fromkeys(("make_timestamp", "make_timestamptz"), make_timestamp),
+    **dict.fromkeys(("justify_hours", "justify_days", "justify_interval"), justify),
+    "age": age,
+    "make_interval": make_interval,
+}

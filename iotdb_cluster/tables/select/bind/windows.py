@@ -1,0 +1,155 @@
+"""Translates OVER clauses and sort keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.temporal.arithmetic import POINTS, add_interval, negate_interval
+from iotdb_cluster.tables.select.expressions.temporal.conversions import duration_from, micros_of
+from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import (
+    AS_NUMBER,
+    DATE,
+    DOUBLE,
+    FLOATS,
+    INSTANTS,
+    INT16,
+    INT64,
+    INTEGERS,
+    INTERVAL,
+    MICRO_TIMESTAMP,
+    TIMESTAMP,
+    DecimalType,
+    type_name,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, comparison_key
+from iotdb_cluster.tables.select.parse.parser import allow_only
+
+_PARTS = ("partition_by", "order", "spec")
+_UNITS = ("ROWS", "RANGE", "GROUPS")
+_EXCLUSIONS = {"": ""} | {rows: f" EXCLUDE {rows}" for rows in ("CURRENT ROW", "GROUP", "TIES", "NO OTHERS")}
+_SIDES = ("PRECEDING", "FOLLOWING")
+
+
+class Over(NamedTuple):
+    """An OVER clause, with its partition and sort keys."""
+
+    sql: str
+    partition: Sequence[SqlValue]
+    order: Sequence[OrderTerm]
+
+
+def ordering(key: exp.Ordered, value: SqlValue) -> OrderTerm:
+    allow_only(key, "this", "desc", "nulls_first")
+    return OrderTerm(value.sql, value.type, bool(key.args.get("desc")), bool(key.args.get("nulls_first")))
+
+
+def named_windows(select: exp.Expr) -> dict[str, dict[str, Any]]:
+    """Return the parts of each window in the WINDOW clause."""
+    windows: dict[str, dict[str, Any]] = {}
+    for window in select.args.get("windows") or ():
+        if window.name.lower() in windows:
+            raise semantic_error(f"window '{shorten(window.name)}' is defined twice")
+        windows[window.name.lower()] = _parts(window, windows)
+    return windows
+
+
+def _parts(window: exp.Expr, named: Mapping[str, dict[str, Any]]) -> dict[str, Any]:
+    allow_only(window, "this", "alias", "over", *_PARTS)
+    parts = {part: window.args[part] for part in _PARTS if window.args.get(part)}
+    if not window.alias:
+        return parts
+    base = named.get(window.alias.lower())
+    if base is None:
+        raise semantic_error(f"window '{shorten(window.alias)}' is not defined")
+    if parts.keys() & base.keys():
+        raise semantic_error(f"a window cannot override a clause of window '{shorten(window.alias)}'")
+    return base | parts
+
+
+def over_clause(
+    window: exp.Expr, named: Mapping[str, dict[str, Any]], value: Callable[[exp.Expr], SqlValue], rules: TypeRules
+) -> Over:
+    parts = _parts(window, named)
+    partition = [value(key) for key in parts.get("partition_by", ())]
+    compared = ", ".join(comparison_key(key.sql, key.type) for key in partition)
+    keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
+    sql = f"PARTITION BY {compared}" if partition else ""
+    if "spec" not in parts:
+        return Over(f" OVER ({sql}{order_by(keys)})", partition, keys)
+    if rules.calendar.is_postgres and parts["spec"].text("kind").upper() == "RANGE":  # offsets are in microseconds
+        keys = [
+            key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
+            for key in keys
+        ]
+    return Over(f" OVER ({sql}{order_by(keys)}{_frame(parts['spec'], keys, value, rules)})", partition, keys)
+
+
+def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> str:
+    """Return the distance from a time to a bound of its frame. With days or months, it depends on the time."""
+    if offset.constant is None or min(offset.constant) < 0:
+        raise semantic_error("the offset of a window frame must be constant and not negative", "22013")
+    if key.type in (DATE, INTERVAL):
+        return offset.sql
+    months, days, _ = offset.constant
+    if not months and not (days and key.type in INSTANTS and fixed_offset(calendar.zone) is None):
+        micros = micros_of(offset, calendar)
+        return (duration_from(micros, calendar) if key.type is TIMESTAMP else micros).sql
+    shift = negate_interval(offset) if (side == "PRECEDING") != key.descending else offset
+    return f"coalesce(abs({add_interval(SqlValue(key.sql, key.type), shift, calendar).sql} - {key.sql}), 0)"
+
+
+def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> str:
+    allow_only(
+        frame, "kind", "start", "start_side", "end", "end_side", *(("exclude",) if rules.calendar.is_postgres else ())
+    )
+    unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
+
+    def bound(name: str) -> str:
+        node, side = frame.args.get(name), frame.text(f"{name}_side").upper()
+        if not side and (node == "CURRENT ROW" or (node is None and name == "end")):
+            return "CURRENT ROW"
+        if not side or node is None or node == "CURRENT ROW":
+            raise syntax_error("a bound of a window frame is CURRENT ROW, or ends with PRECEDING or FOLLOWING")
+        side = _SIDES[_SIDES.index(side)]
+        if node == "UNBOUNDED":
+            return f"UNBOUNDED {side}"
+        offset = value(node)
+        is_over_time = unit == "RANGE" and len(keys) == 1 and keys[0].type in (*POINTS, INTERVAL)
+        if is_over_time and (offset.type is INTERVAL or offset.is_untyped):
+            return f"{_interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar)} {side}"
+        if rules.calendar.is_postgres:
+            return f"{_postgres_offset(offset, keys if unit == 'RANGE' else None, rules)} {side}"
+        if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
+            raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")
+        if offset.constant < 0:
+            raise semantic_error("the offset of a window frame must not be negative")
+        if unit == "RANGE" and (len(keys) != 1 or keys[0].type not in (*AS_NUMBER, TIMESTAMP)):
+            raise semantic_error("RANGE with an offset needs exactly one ORDER BY key, a number or a TIMESTAMP")
+        return f"{offset.sql} {side}"
+
+    return f" {unit} BETWEEN {bound('start')} AND {bound('end')}{_EXCLUSIONS[frame.text('exclude').upper()]}"
+
+
+def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: TypeRules) -> str:
+    """Return SQL for the numeric offset of a frame. `keys` are given for RANGE."""
+    if keys is not None and len(keys) != 1:
+        raise semantic_error("RANGE with an offset needs exactly one ORDER BY key", "42P20")
+    kind = INT64 if keys is None else keys[0].type
+    is_whole = keys is None or offset.is_untyped or offset.type in (INT16, *INTEGERS)
+    if not (kind in FLOATS or (is_whole and (kind in (INT16, *INTEGERS) or isinstance(kind, DecimalType)))):
+        raise unsupported(f"RANGE over {type_name(kind)} with an offset of type {type_name(offset.type)}")
+    offset = rules.cast(offset, DOUBLE if kind in FLOATS else INT64)
+    if offset.constant is None:
+        raise unsupported("a frame offset that is not a constant")
+    if not offset.constant >= 0:
+        raise semantic_error("the offset of a window frame must not be negative", "22013")
+    return offset.sql

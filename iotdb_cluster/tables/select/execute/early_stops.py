@@ -1,0 +1,114 @@
+"""Reads a scan in growing time ranges from one end, until it has all rows or windows that a LIMIT can return."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.tables.arrays import to_int64
+from iotdb_cluster.tables.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
+from iotdb_cluster.tables.scans import BatchCursor
+from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe, WindowGrid
+from iotdb_cluster.tables.select.plan.scans import ScanPlan, TimeLimit
+
+FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
+GROWTH_MIN, GROWTH_MAX = 2, 16
+LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
+RANGE_WINDOWS_MAX = 100_000
+SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
+
+
+class LimitedCursor:
+    """A `BatchCursor` that scans growing time ranges with `open_range(low, high)` until a LIMIT is satisfied.
+
+    Each range is read completely and has whole windows, so all ties of the last row are returned too.
+    `whole_scan` is tried first. It covers all times, and is declined unless there are few rows.
+    """
+
+    def __init__(
+        self,
+        plan: ScanPlan,
+        limit: TimeLimit,
+        extent: RowTimeProbe,
+        grid: WindowGrid,
+        open_range: Callable[[int, int], BatchCursor],
+        whole_scan: BatchCursor | None,
+    ) -> None:
+        self._plan, self._limit, self._extent, self._grid, self._open_range = plan, limit, extent, grid, open_range
+        self.schema = open_range(0, 0).schema
+        self._low, self._high = grid.low, grid.high  # the unread times
+        self._whole_scan = whole_scan
+        self._cursor: BatchCursor | None = None
+        self._width, self._missing = 0, limit.rows
+        self._count = 0  # rows or groups read in the current range
+        self._groups = extent.devices.groups(limit.labels)
+        self._seen: Int64Array = np.zeros((2, 0), np.int64)  # the distinct (group, window) of the current range
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        if self._whole_scan is not None:
+            try:
+                return (yield from self._whole_scan.next())
+            except FragmentDeclinedError:
+                self._whole_scan = None
+        while True:
+            if self._cursor is not None and (batch := (yield from self._cursor.next())) is not None:
+                self._tally(batch)
+                return batch
+            self._missing -= self._count
+            span = (yield from self._next_range()) if self._missing > 0 and self._low <= self._high else None
+            self._cursor, self._count, self._seen = None, 0, self._seen[:, :0]
+            if span is None:
+                return None
+            self._cursor = self._open_range(*span)
+
+    def _tally(self, batch: pa.RecordBatch) -> None:
+        if self._limit.bins is None:
+            self._count += batch.num_rows
+        elif self._count < self._missing:  # a group may have several partial rows
+            added = self._groups[to_int64(batch[DEVICE])], to_int64(batch[self._limit.window])
+            pairs = np.hstack((self._seen, np.stack(added)))
+            pairs = pairs[:, np.lexsort(pairs)]
+            self._seen = pairs[:, np.append(True, (pairs[:, 1:] != pairs[:, :-1]).any(axis=0))]
+            self._count = self._seen.shape[1]
+
+    def _next_range(self) -> Steps[tuple[int, int] | None]:
+        """Return the next time range to scan, or None if no rows remain. Periods without rows are skipped."""
+        newest, bins = self._limit.newest, self._limit.bins
+        bound = self._high if newest else self._low
+        if bins is not None and not self._width and INT64_MIN < bound < INT64_MAX:  # usually there are rows nearby
+            edges = np.array([bound])
+        elif not len(edges := (yield from self._extent.edges(self._low, self._high, newest=newest))):
+            return None
+        self._width = self._next_width() if self._width else self._first_width(edges)
+        if bins is not None and bins.width and self._plan.partials is not None:
+            self._width = min(self._width, RANGE_WINDOWS_MAX * bins.width)
+        edge = int(edges[0])
+        if newest:
+            low = self._grid.start_of(max(self._low, edge - self._width + 1))
+            self._high = low - 1
+            return low, edge
+        high = self._grid.end_of(min(self._high, edge + self._width - 1))
+        self._low = high + 1
+        return edge, high
+
+    def _first_width(self, edges: Int64Array) -> int:
+        rows, bins, second = self._limit.rows, self._limit.bins, self._limit.per_second
+        if bins is not None:
+            windows = -(-rows // len(np.unique(self._groups)))
+            return max(second, (windows - 1) * bins.longest + 1)
+        width = second * -(-max(rows, FIRST_ROWS) // len(edges))
+        if not self._plan.rows_each:
+            return width
+        # Only a few rows of each device are read, so a range that is too wide costs little.
+        return min(60 * width, abs(int(edges[0]) - int(edges[rows - 1])) + 1) if rows <= len(edges) else 60 * width
+
+    def _next_width(self) -> int:
+        growth = LONG_GROWTH_MAX if self._width > 86_400 * self._limit.per_second else GROWTH_MAX
+        if self._count:
+            growth = min(growth, GROWTH_MIN + 2 * self._missing // self._count)
+        return growth * max(self._width, 0 if self._limit.bins is None else self._limit.bins.width)

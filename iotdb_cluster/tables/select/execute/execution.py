@@ -1,0 +1,285 @@
+"""Runs one table query: translates it, opens its scans, and streams DuckDB's result."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pyarrow as pa
+from sqlglot import exp
+
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
+from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+from iotdb_cluster.tables.scans import DeviceList, TableReader
+from iotdb_cluster.tables.select.bind.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.scopes import ColumnScope, RelationField, Workspace
+from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.execute.device_selection import device_input
+from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.tables.select.execute.explain import explanation
+from iotdb_cluster.tables.select.execute.footprint import BATCH_BYTES, Footprint, fitting_rows
+from iotdb_cluster.tables.select.execute.inputs import (
+    READ_AHEAD_BYTES,
+    ClusterRead,
+    OpenInput,
+    Read,
+    Reads,
+    SparseWindowsError,
+    open_input,
+)
+from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener
+from iotdb_cluster.tables.select.execute.window_rows import window_rows
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import TEXT, Type, client_type
+from iotdb_cluster.tables.select.expressions.values import SqlValue, condition, names_in
+from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
+from iotdb_cluster.tables.select.parse.literals import QueryText, split_statement
+from iotdb_cluster.tables.select.parse.parser import parse
+from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
+from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.planner import Translation, translate
+
+TRANSLATION_CACHE_BYTES = 8 * MIB
+SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
+
+PLAN_TITLE = "QUERY PLAN"  # the column of EXPLAIN for PostgreSQL clients
+
+_translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_max=TRANSLATION_CACHE_BYTES)
+
+
+@dataclass(frozen=True, slots=True)
+class TableQueryOptions:
+    """The session and cluster settings that affect a table query.
+
+    `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
+    """
+
+    times: ParseContext
+    database: str | None = None
+    pushdown: bool = True
+    target_id: int | None = None
+    time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
+    dialect: SqlDialect = TABLE_DIALECT
+    session: PostgresSession | None = None
+    catalog: SessionCatalog | None = None
+    parameters: tuple[BoundParameter, ...] = ()
+    rules: tuple[Rule, ...] = RULES
+
+    @property
+    def calendar(self) -> Calendar:
+        date_style = "MDY" if self.session is None else self.session.settings.get("datestyle", "MDY")
+        return Calendar(self.times.zone, self.times.precision, self.dialect.is_postgres, date_style[-3:])
+
+    def workspace(self, statement: QueryText) -> Workspace:
+        if self.parameters:
+            statement = replace(
+                statement, parameter_bytes=max(len((value or "").encode()) for _, value in self.parameters)
+            )
+        return Workspace(
+            self.dialect,
+            statement,
+            self.calendar,
+            self.times.now,
+            self.pushdown and statement.pushdown,
+            session=self.session,
+            catalog=self.catalog,
+            parameters=self.parameters,
+        )
+
+
+class Execution:
+    """A running table query. Its methods block, and must be called one at a time.
+
+    If `read` is None, the thread cannot wait for the cluster, so all input is read before DuckDB starts.
+    """
+
+    def __init__(
+        self, connection: EngineConnection, reader: TableReader, options: TableQueryOptions, read: Read | None
+    ) -> None:
+        self.columns: Sequence[tuple[str, ClientType]] = ()
+        self.types: Sequence[Type] = ()
+        self._connection, self._reader, self._options, self._read = connection, reader, options, read
+        self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
+        self._pending: pa.Table | None = None
+        self._is_drained = False
+
+    @property
+    def ended(self) -> bool:
+        return self._is_drained and (self._pending is None or not self._pending.num_rows)
+
+    def start(self, text: str, rows: int) -> Reads[RowBatch]:
+        """Start the query and return its first rows. Raises CallerError."""
+        query, inputs = yield from self._open(text, NO_FALLBACKS)
+        self.columns, self.types, statement = query.columns, query.types, query.statement
+        if statement.analyze or not statement.explain:
+            sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
+            direct, first = query.direct, next(iter(inputs.values()), None)
+            if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
+                self._run(_materialize(query.sql), sources, Footprint(query, inputs))
+            elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
+                self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
+                self._connection.close()
+            elif isinstance(direct, WindowRead) and first and (windows := window_rows(direct, first, self._read)):
+                self._batches = windows
+                self._connection.close()
+            else:
+                self._run(query.sql, sources, Footprint(query, inputs))
+        if statement.explain:
+            yield from self._explain(query, inputs)
+        return self.fetch(rows)
+
+    def _run(self, sql: str, sources: Mapping[str, EngineInput], footprint: Footprint) -> None:
+        self._connection.start(sql, footprint.track_inputs(sources), footprint.profile())
+
+    def has_buffered(self, rows: int) -> bool:
+        """Return whether fetching `rows` rows needs neither DuckDB nor the cluster."""
+        return self._is_drained or (self._pending is not None and self._pending.num_rows > rows)
+
+    def fetch(self, rows: int) -> RowBatch:
+        """Return up to `rows` more rows. The batch is empty only at the end. Raises CallerError."""
+        parts = [] if self._pending is None else [self._pending]
+        count, size = sum(part.num_rows for part in parts), sum(part.nbytes for part in parts)
+        while not self._is_drained and count <= rows and size < BATCH_BYTES:  # one row more shows that it has not ended
+            batch = next(self._batches, None)
+            if batch is None:
+                self._is_drained = True
+                self._connection.close()
+            else:
+                parts.append(pa.Table.from_batches([batch]))
+                count, size = count + batch.num_rows, size + batch.get_total_buffer_size()
+        if not count:
+            return RowBatch(np.zeros(0, np.int64), [Column.of(kind.stored_type, []) for _, kind in self.columns])
+        table = pa.concat_tables(parts)
+        rows = fitting_rows(table, rows)
+        self._pending, table = table.slice(rows) if count > rows else None, table.slice(0, rows)
+        return self._row_batch(table)
+
+    def _row_batch(self, table: pa.Table) -> RowBatch:
+        columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
+        return RowBatch(np.zeros(table.num_rows, np.int64), columns)
+
+    def _translation(self, text: str, fallbacks: Fallbacks) -> Translation:
+        options, lookup = self._options, self._reader.table
+        context = options.dialect, options.database, options.calendar, options.pushdown
+        key = text, options.parameters, context, options.rules, fallbacks
+        query = _translations.get(key)
+        # The lookup also checks this user's privileges.
+        if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
+            return query
+        workspace = options.workspace(options.dialect.split(text))
+        query = translate(workspace, lookup, options.rules, fallbacks)
+        length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
+        if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
+            chars = 2 * len(query.sql) + sum(map(len, query.probes.values()))
+            chars += sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
+            _translations.put(key, query, 100 * length + chars + SCAN_BYTES * len(query.scans))
+        return query
+
+    def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
+        """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
+
+        Each of the two fallbacks removes its own cause, so there are at most three attempts.
+        """
+        query, time_range = self._translation(text, fallbacks), self._options.time_range
+        self._connection.python_functions = query.python_functions
+        scans = [scan.within(*time_range) for scan in query.scans] if time_range else query.scans
+
+        def open_scan(scan: ScanPlan) -> Reads[OpenInput]:
+            may_decline = not fallbacks.unreduced
+            return open_input(scan, self._reader, self._connection, query.statement, may_decline=may_decline)
+
+        try:
+            if query.statement.analyze or not query.statement.explain:
+                bytes_max = math.inf if self._read is None else READ_AHEAD_BYTES
+                return query, (yield from InputOpener(query, scans, self._connection, open_scan, bytes_max).open())
+            inputs = {}
+            for scan in scans:
+                inputs[scan.name] = yield from open_scan(scan)
+        except SparseWindowsError:
+            return (yield from self._open(text, fallbacks._replace(uses_states=False)))
+        except DeclinedScansError as declined:
+            return (yield from self._open(text, fallbacks._replace(unreduced=declined.names)))
+        return query, inputs
+
+    def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:
+        rows = sum(batch.num_rows for batch in self._batches) if query.statement.analyze else None
+        self._connection.close()
+        counters = yield ClusterRead(self._reader.counters())
+        precision = self._options.times.precision
+        lines = Column.of(
+            DataType.TEXT,
+            list(map(self._options.dialect.message, explanation(query, inputs, precision, rows, counters))),
+        )
+        title = "distribution plan" if rows is None else "Explain Analyze"
+        self.columns, self.types = [(PLAN_TITLE if self._options.dialect.is_postgres else title, TEXT)], [TEXT]
+        self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
+
+
+def _materialize(sql: str) -> str:
+    """Wrap a query in an order-preserving sort, which consumes its whole input first and can spill."""
+    numbered = f"SELECT *, row_number() OVER () AS result_row FROM ({sql})"
+    return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
+
+
+def evaluate_devices(
+    connection: EngineConnection,
+    times: ParseContext,
+    devices: DeviceList,
+    where: str | None,
+    expressions: Sequence[str],
+    unreadable: CallerError | None,
+) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
+    """Return the positions of the devices that satisfy `where`, and each expression's type and values for them.
+
+    Raises `unreadable` if any column is read: even an error or a row count would reveal its values.
+    """
+    table, labels, fields = devices.table, {}, []
+    for index, column in enumerate(table.columns):
+        fields.append(RelationField(column.name, SqlValue(f"c{index}", column.type), (table.database, table.name)))
+        if column.name in devices.labels:
+            labels[f"c{index}"] = column.name
+
+    def compile_expression(text: str) -> SqlValue:
+        workspace = TableQueryOptions(times).workspace(split_statement(f"SELECT {text}"))
+        try:
+            node = parse(workspace.statement)
+            is_bare = isinstance(node, exp.Select) and not any(
+                v for part, v in node.args.items() if part != "expressions"
+            )
+            if not is_bare or len(node.expressions) != 1 or isinstance(node.expressions[0], exp.Alias):
+                raise syntax_error(f"expected one expression, not: {shorten(text)}")
+            value = SqlCompiler(workspace, ColumnScope(fields), "an expression over devices").value(node.expressions[0])
+        except RecursionError:
+            raise too_complex() from None
+        if unreadable is not None and names_in(value.sql):
+            raise unreadable
+        for name in set(names_in(value.sql)) - labels.keys():
+            raise semantic_error(
+                f"only tags and attributes are allowed here, not '{table.columns[int(name[1:])].name}'"
+            )
+        return value
+
+    values = [compile_expression(text) for text in expressions]
+    test = "true" if where is None else condition(compile_expression(where), "WHERE").sql
+    columns = "".join(f", {value.sql} AS v{index}" for index, value in enumerate(values))
+    sql = f"SELECT device{columns} FROM devices WHERE {test} ORDER BY device"
+    positions, *results = connection.table(sql, {"devices": device_input(devices, labels)}).columns
+    return to_int64(positions), [
+        (
+            None if value.type is None else client_type(value.type),
+            result.combine_chunks().cast(ARROW_TYPES[client_type(value.type)]),
+        )
+        for value, result in zip(values, results, strict=True)
+    ]

@@ -1,0 +1,304 @@
+"""Turns the scans of a translated query into DuckDB's inputs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.storage.statistics.states import run_starts
+from iotdb_cluster.tables.arrays import LABEL_TYPE, integer_array, labels_at, to_int64
+from iotdb_cluster.tables.fragments import DEVICE, TIME, FragmentConditions
+from iotdb_cluster.tables.scans import (
+    AggregateScan,
+    BatchCursor,
+    DeviceFilter,
+    DeviceList,
+    FragmentScan,
+    LatestScan,
+    RowScan,
+    TableReader,
+    TableScan,
+)
+from iotdb_cluster.tables.select.execute.device_selection import select_devices
+from iotdb_cluster.tables.select.execute.early_stops import SMALL_INPUT, LimitedCursor
+from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe, WindowGrid
+from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
+from iotdb_cluster.tables.select.parse.literals import QueryText
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
+
+T = TypeVar("T")
+
+
+class ClusterRead(NamedTuple):
+    """A read from the cluster, as steps for the coordinator. If `inline`, the first runs on the event loop."""
+
+    steps: Steps[Any]
+    inline: bool = False
+
+
+Reads: TypeAlias = Generator[ClusterRead, Any, T]
+"""A computation that may call DuckDB. It yields each read from the cluster, and is sent its result."""
+Read: TypeAlias = Callable[[ClusterRead], Any]
+"""Blocks the calling thread until the event loop has carried out a read."""
+
+READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never makes its thread wait
+WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
+UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
+UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
+CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
+LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
+
+
+class SparseWindowsError(Exception):
+    """An aggregation's windows are too many for its rows, or cannot be listed, so it must run without states."""
+
+
+@dataclass(eq=False, slots=True)
+class OpenInput:
+    """An open scan that supplies batches to DuckDB. `devices` and `rows` count what it read, for EXPLAIN ANALYZE."""
+
+    plan: ScanPlan
+    devices: int
+    schema: pa.Schema
+    open: Callable[[], BatchCursor]
+    convert: Callable[[pa.RecordBatch], pa.RecordBatch]
+    ahead: list[pa.RecordBatch] = field(default_factory=list)
+    is_complete: bool = False  # `ahead` has all batches
+    rows: int = 0
+    conditional: BatchCursor | None = None  # used for the first read instead of `open`, and may be declined
+    _cursor: BatchCursor | None = None  # continues after `ahead`
+    _held: Reservation = field(default_factory=lambda: Reservation("the first rows of a table"))
+
+    def read_ahead(self, bytes_max: float) -> Steps[None]:
+        """Read the first batches. Raises FragmentDeclinedError."""
+        cursor = self.conditional or self.open()
+        while not self.is_complete and self._held.size < bytes_max:
+            batch = yield from self._next(cursor)
+            self.is_complete = batch is None
+            if batch is not None:
+                self.ahead.append(batch)
+                self._held.add(batch.get_total_buffer_size())
+        self._cursor = cursor
+
+    def discard(self) -> None:
+        """Free the batches that were read ahead. The input must not be read afterwards."""
+        self.ahead.clear()
+        self._held.release()
+
+    def as_input(self, read: Read | None) -> EngineInput:
+        def batches() -> Iterator[pa.RecordBatch]:
+            cursor, self._cursor = self._cursor, None
+            if self.is_complete or cursor is not None:
+                yield from self.ahead
+            if not self.is_complete and read is not None:
+                cursor = cursor or self.open()
+                while (batch := read(ClusterRead(self._next(cursor)))) is not None:
+                    yield batch
+
+        return EngineInput(self.schema, batches, is_large=not self.is_complete)
+
+    def _next(self, cursor: BatchCursor) -> Steps[pa.RecordBatch | None]:
+        batch = yield from cursor.next()
+        if batch is None:
+            return None
+        self.rows += batch.num_rows
+        return self.convert(batch)
+
+
+class _MemoryCursor:
+    """A cursor over rows that are in memory."""
+
+    def __init__(self, rows: pa.Table) -> None:
+        self.schema = rows.schema
+        self._batches = iter(rows.to_batches())
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        yield from ()
+        return next(self._batches, None)
+
+
+def open_input(
+    plan: ScanPlan, reader: TableReader, connection: EngineConnection, statement: QueryText, *, may_decline: bool
+) -> Reads[OpenInput]:
+    """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError.
+
+    With `may_decline`, the data groups decline a GROUP BY that hardly reduces their rows.
+    """
+    table = plan.table
+    # DuckDB needs one column to count the rows.
+    columns = {name: column.name for name, column in plan.columns.items()}
+    if plan.compute_rows is not None:
+        columns = columns or {"row": table.columns[0].name}
+        return _build_input(plan, 0, partial(_MemoryCursor, plan.compute_rows(list(columns.values()))), columns, {})
+    columns = columns or {"row": (table.columns[0] if table.is_system else table.time).name}
+    if table.is_system:
+        rows = yield ClusterRead(reader.system_rows(table), inline=True)
+        return _build_input(plan, 0, lambda: _MemoryCursor(rows), columns, {})
+    tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
+    tested = [label for test in plan.device_tests for label in test.labels.values()]
+    tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
+    wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
+    devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
+    labels = {name: column for name, column in columns.items() if column in devices.labels}
+    groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
+    if len(devices) and (plan.preceding is not None or plan.following is not None):
+        plan = yield ClusterRead(_within_nearest_rows(plan, extent))
+    is_empty = plan.low > plan.high or not len(devices)
+    grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
+
+    def open_range(low: int, high: int) -> BatchCursor:
+        return reader.scan(_request(plan, devices, groups, grid, low, high))
+
+    def open_fragment(conditions: FragmentConditions) -> BatchCursor | None:
+        if plan.fragment is None:
+            return None
+        return reader.scan(FragmentScan(devices, plan.fragment, groups, grid.low, grid.high, conditions))
+
+    def open_cursor() -> BatchCursor:
+        if plan.limit is None:
+            return open_range(grid.low, grid.high)
+        return LimitedCursor(plan, plan.limit, extent, grid, open_range, open_fragment(SMALL_INPUT))
+
+    if (partials := plan.partials) is not None:
+        columns = {**partials.columns, partials.time: f"{partials.ends[0]}_time" if partials.ends else TIME}
+    elif plan.reduction is not None:
+        columns = {name: name for name in (DEVICE, *plan.reduction.types)}
+    elif plan.fragment is not None:
+        columns = {name: name if name in plan.fragment.outputs else TIME for name in columns if name not in labels}
+    else:
+        labels = {}
+    lookups = {name: devices.labels[label] for name, label in labels.items()}
+    opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
+    if partials is not None and partials.label:
+        _add_window_labels(opened, partials.label, grid)
+    opened.is_complete = is_empty
+    if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
+        opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
+    return opened
+
+
+def _within_nearest_rows(plan: ScanPlan, extent: RowTimeProbe) -> Steps[ScanPlan]:
+    """Narrow a scan's time range as far as it keeps each device's row before `preceding` and after `following`."""
+    if (time := plan.preceding) is not None and plan.low < time and plan.low <= plan.high:
+        edges = yield from extent.edges(plan.low, min(time - 1, plan.high), newest=True)
+        plan = plan.within(int(edges.min(initial=time)), INT64_MAX)
+    if (time := plan.following) is not None and time < plan.high and plan.low <= plan.high:
+        edges = yield from extent.edges(max(time + 1, plan.low), plan.high, newest=False)
+        plan = plan.within(INT64_MIN, int(edges.max(initial=time)))
+    return plan
+
+
+def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:
+    convert = opened.convert
+    opened.schema = opened.schema.append(pa.field(name, pa.int64()))
+    opened.convert = lambda batch: convert(batch).append_column(
+        name, integer_array(grid.labels_of(to_int64(batch[TIME])))
+    )
+
+
+def _groups(plan: ScanPlan, devices: DeviceList, labels: Collection[str]) -> Int64Array:
+    """Return the groups into which the data groups may merge the devices, given the labels that the query reads."""
+    merges_states = plan.partials is not None and plan.partials.merges_devices
+    return devices.groups(labels) if merges_states or plan.reduction is not None else np.arange(len(devices))
+
+
+def _request(
+    plan: ScanPlan, devices: DeviceList, groups: Int64Array, grid: WindowGrid, low: int, high: int
+) -> TableScan:
+    partials = plan.partials
+    if plan.fragment is not None:
+        return FragmentScan(devices, plan.fragment, groups, low, high)
+    if partials is None:
+        columns = tuple(column.name for column in plan.columns.values() or (plan.table.time,))
+        return RowScan(devices, columns, low, high, plan.rows_each, plan.rows_max)
+    if partials.ends:
+        return LatestScan(devices, tuple(partials.fields), low, high, partials.ends)
+    row_times = not {"first_time", "last_time"}.isdisjoint(partials.columns.values())
+    return AggregateScan(devices, tuple(partials.fields.items()), *grid.windows(low, high), groups, row_times)
+
+
+def _build_input(
+    plan: ScanPlan,
+    devices: int,
+    open_cursor: Callable[[], BatchCursor],
+    columns: Mapping[str, str],
+    labels: Mapping[str, pa.Array],
+) -> OpenInput:
+    """Build an input that renames a cursor's `columns` for the SQL and adds each row's device `labels`."""
+    source = open_cursor().schema
+    is_repeated = plan.partials is None or plan.partials.bins is not None
+    fields = [(name, source.field(column).type) for name, column in columns.items()]
+    schema = pa.schema(
+        [*fields, *((name, LABEL_TYPE if is_repeated else values.type) for name, values in labels.items())]
+    )
+
+    def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
+        arrays = [batch.column(column) for column in columns.values()]
+        if labels and is_repeated:
+            positions = to_int64(batch[DEVICE])
+            starts = run_starts(positions)
+            runs = positions[starts], np.diff(starts, append=len(positions))
+            arrays += [labels_at(values, *runs) for values in labels.values()]
+        else:
+            arrays += [values.take(batch[DEVICE]) for values in labels.values()]
+        return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+    return OpenInput(plan, devices, schema, open_cursor, convert)
+
+
+def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[WindowGrid]:
+    """Return the time range to read and its windows. Raises SparseWindowsError."""
+    low, high = plan.low, plan.high
+    if plan.partials is None or (bins := plan.partials.bins) is None:
+        return WindowGrid(low, high, plan.limit.bins if plan.limit else None)
+    group_count = int(np.count_nonzero(groups == np.arange(len(groups))))
+
+    def has_many_cells() -> bool:
+        return bins.count(low, high) * group_count > UNCHECKED_CELLS_MAX
+
+    def is_long() -> bool:
+        return not bins.width and bins.calendar.micros_of(high - low) > UNCHECKED_DAYS_MAX * DAY_US
+
+    if plan.limit is not None and bins.width:
+        if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
+            raise SparseWindowsError
+        return WindowGrid(low, high, bins)
+    for newest in (True, False):
+        if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
+            edges = yield ClusterRead(extent.edges(low, high, newest=newest))
+            if not len(edges):
+                return WindowGrid(low, low)
+            low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)
+    if (count := bins.count(low, high)) > WINDOWS_MAX:
+        raise SparseWindowsError
+    if has_many_cells():
+        rows = yield ClusterRead(extent.rows(low, high))
+        if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
+            raise SparseWindowsError
+    return (
+        WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(plan.partials.key))
+    )
+
+
+def _calendar_grid(bins: Bins, low: int, high: int, *, is_key: bool) -> WindowGrid:
+    """List calendar windows. If the label `is_key`, each label must have exactly one. Raises SparseWindowsError."""
+    if not bins.can_list(low, high):
+        raise SparseWindowsError
+    starts, labels = bins.windows(low, high)
+    if is_key:
+        if (labels[1:] < labels[:-1]).any():  # the clocks went back into an earlier window
+            raise SparseWindowsError
+        firsts = run_starts(labels)
+        starts, labels = starts[firsts], labels[firsts]
+    return WindowGrid(low, high, bins, starts[1:], labels)

@@ -1,0 +1,257 @@
+"""The types that define a SQL function and check the arguments of its calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum
+from functools import partial
+from typing import Any, Protocol
+
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import (
+    AS_NUMBER,
+    BOOLEAN,
+    DOUBLE,
+    POSTGRES_STRINGS,
+    Type,
+    common_type,
+    type_name,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, evaluate_once, widen
+
+
+class SqlFunctionKind(Enum):
+    SCALAR = "Scalar"
+    AGGREGATE = "Aggregate"
+    WINDOW = "Window"
+
+
+@dataclass(frozen=True, slots=True)
+class Parameter:
+    """A parameter of a SQL function.
+
+    An empty `accepts` allows any type. The argument is converted to `converted`, or if `shared`, to the common type of
+    all shared arguments.
+    """
+
+    name: str
+    accepts: tuple[Type, ...] = ()
+    converted: Type = None
+    shared: bool = False
+    optional: bool = False
+
+
+X = Parameter("x")
+Y = Parameter("y")
+NUMBER = Parameter("x", AS_NUMBER)
+REAL = Parameter("x", AS_NUMBER, DOUBLE)
+TEST = Parameter("condition", (BOOLEAN,))
+
+
+@dataclass(frozen=True, slots=True)
+class SqlCall:
+    """A call's validated arguments, with the DISTINCT, FILTER, IGNORE NULLS and OVER of an aggregate or window.
+
+    `order` is the ORDER BY inside the call, and `descending` the direction of WITHIN GROUP. `window` returns the column
+    that holds a window function over the group. The columns in `device` identify the device of the arguments.
+    """
+
+    values: Sequence[SqlValue]
+    calendar: Calendar
+    distinct: bool = False
+    filter: str = ""
+    ignore_nulls: bool = False
+    over: str = ""
+    order: str = ""
+    descending: bool = False
+    window: Callable[[GroupWindow], str] = GroupWindow.sql
+    device: tuple[str, ...] = ()
+
+    @property
+    def sql(self) -> list[str]:
+        return [value.sql for value in self.values]
+
+    def apply_filter(self, argument: str) -> str:
+        """Return an argument that is null, and so skipped, in the rows that FILTER excludes.
+
+        DuckDB's own FILTER needs memory quadratic in the number of aggregates.
+        """
+        return f"CASE WHEN {self.filter} THEN {argument} END" if self.filter else argument
+
+    def apply(self, function: str, *arguments: str) -> str:
+        """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
+        inside = ", ".join(map(self.apply_filter, arguments))
+        return f"{function}({'DISTINCT ' * self.distinct}{inside}{' IGNORE NULLS' * self.ignore_nulls}){self.over}"
+
+    def collect(self, function: str, *options: str) -> str:
+        """Return a call of an aggregate that depends on the row order. It evaluates only the rows that FILTER keeps."""
+        value = self.apply_filter(self.sql[0])
+        order = self.order
+        if self.distinct:  # the argument is the only possible sort key
+            order = order.replace(self.sql[0], value, 1) or f" ORDER BY {value}"
+        sql = f"{function}({'DISTINCT ' * self.distinct}{', '.join((value, *options))}{order})"
+        return f"{sql} FILTER (WHERE {self.filter})" if self.filter else sql
+
+    def pick(self, side: str, value: str, *keys: str) -> RowPick:
+        return RowPick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
+
+
+class Partials(Protocol):
+    """The columns that the data groups compute for each part of a group. Each method returns a column's name."""
+
+    def aggregate(self, sql: str | RowPick, kind: Type) -> str:
+        """Request an aggregate over the rows of each part."""
+        ...
+
+    def window(self, window: GroupWindow) -> str:
+        """Request a window function over the parts of each group, which the coordinator computes."""
+        ...
+
+
+class States(Protocol):
+    """The aggregation states that storage keeps for plain columns. Each method returns SQL, or None if it cannot.
+
+    A group may have several states if they `are_merged`.
+    """
+
+    @property
+    def are_merged(self) -> bool: ...
+
+    def is_time(self, value: SqlValue) -> bool: ...
+
+    def is_number_field(self, value: SqlValue) -> bool:
+        """Return whether a value is a field that is stored as a number, and so has a sum and extremes."""
+        ...
+
+    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> str:
+        """Request a column of `scans.AggregateScan`, such as the "sum" of a field."""
+        ...
+
+    def merge(self, function: str, sql: str) -> str:
+        """Combine a value of each of a group's states with one of DuckDB's aggregates."""
+        ...
+
+    def count(self, value: SqlValue) -> str | None:
+        """Count the rows in which a value is not null."""
+        ...
+
+    def quotient(self, total: str, count: str) -> str: ...
+
+    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> str | RowPick | None:
+        """Take `value` from the "first" or "last" row in which `by` is not null."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class TableSqlFunction:
+    """The definition of a SQL function of the table model.
+
+    `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB
+    function with the same arguments, or a template if it has braces; None marks a function that the expression
+    compiler translates. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
+    last parameter repeats. A `fallible` function can fail for some values. If `build` writes an argument of a scalar
+    function twice, the entry must set `repeats`. An aggregate that returns a value of one row has `pick` instead.
+
+    An aggregate with `compose` is an expression over other aggregates. It is passed the type rules, the arguments, and
+    a callback that applies an aggregate to values with the modifiers of the call.
+
+    `split` requests partial aggregates from the data groups and returns the SQL that merges them. `from_states`
+    computes the aggregate from stored states; its arguments are not yet converted. Without either, the coordinator gets
+    the rows, unless there is a `pick` or DISTINCT.
+    """
+
+    name: str
+    parameters: tuple[Parameter, ...]
+    returns: Type
+    build: str | Callable[[SqlCall], str] | None
+    description: str
+    example: str
+    kind: SqlFunctionKind = SqlFunctionKind.SCALAR
+    variadic: bool = False
+    fallible: bool = False
+    repeats: bool = False
+    pick: Callable[[SqlCall], RowPick] | None = None
+    compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
+    refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
+    accepts: tuple[str, ...] = ()  # of the modifiers "IGNORE NULLS" and "WITHIN GROUP"
+    split: Callable[[SqlCall, Partials], str] | None = None
+    from_states: Callable[[SqlCall, States], str | RowPick | None] | None = None
+    ignores_repeats: bool = False  # an aggregate whose result depends only on the distinct values
+    keeps_nulls: bool = False  # an aggregate that does not skip them
+    compares_values: bool = False  # its arguments must have an order
+    is_per_device: bool = False  # it follows each device through time, and gets `SqlCall.device`
+
+    @property
+    def has_default_time(self) -> bool:
+        """Whether the last argument may be left out, and is then the time column."""
+        return bool(self.parameters) and self.parameters[-1].name == "time" and self.parameters[-1].optional
+
+    @property
+    def signature(self) -> str:
+        names = "".join(f" [, {each.name}]" if each.optional else f", {each.name}" for each in self.parameters)
+        return f"{self.name}({names.removeprefix(', ')}{', ...' * self.variadic})"
+
+    def check_arguments(self, values: Sequence[SqlValue]) -> list[SqlValue]:
+        """Validate arguments and convert them to their parameters' types. Raises CallerError."""
+        required = sum(not parameter.optional for parameter in self.parameters)
+        if len(values) < required or (len(values) > len(self.parameters) and not self.variadic):
+            raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}", "42883")
+        pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
+        for parameter, value in pairs:
+            if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
+                accepted = ", ".join(type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS)
+                raise semantic_error(
+                    f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
+                )
+        shared = common_type((value.type for parameter, value in pairs if parameter.shared), self.name)
+        return [widen(value, _target(parameter, value, shared)) for parameter, value in pairs]
+
+    def translate(self, call: SqlCall) -> SqlValue:
+        if self.repeats:
+            sql = evaluate_once(call.values, lambda *values: self._sql(replace(call, values=values)))
+        else:
+            sql = self._sql(call)
+        if self.returns is not None:
+            return computed_value(sql, self.returns)
+        return computed_value(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
+
+    def _sql(self, call: SqlCall) -> str:
+        if self.pick is not None:
+            ranking, value = self.pick(call)
+            return ranking.sql([value])
+        build = self.build or self.name
+        if not isinstance(build, str):
+            return build(call)
+        return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
+
+
+@dataclass(frozen=True, slots=True)
+class SqlAggregate:
+    """A call of an aggregate function. Expressions refer to it by `column`."""
+
+    call: SqlCall
+    sql: str
+    column: SqlValue
+    pick: RowPick | None
+    function: TableSqlFunction
+
+
+aggregate_function = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
+
+
+def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], str] | None = None) -> TableSqlFunction:
+    """Define an aggregate for use by `compose`, with unchecked arguments."""
+    return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)
+
+
+def _target(parameter: Parameter, value: SqlValue, shared: Type) -> Type:
+    if parameter.shared:
+        return shared
+    if parameter.converted is not None:
+        return parameter.converted
+    return parameter.accepts[0] if value.type is None and parameter.accepts else value.type

@@ -1,0 +1,50 @@
+"""Translates `to_char` of a number, for patterns of digits, group separators and a decimal point."""
+
+from __future__ import annotations
+
+import re
+
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.types import DOUBLE, FLOAT, FLOATS, SQL_TYPES, STRING, DecimalType, Type
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, failure
+
+PATTERN_DIGITS_MAX = 30
+_PATTERN = re.compile(
+    r"(?P<compact>FM)?(?P<sign>S)?(?P<whole>[90](?:[,G]?[90])*)(?:[.D](?P<fraction>0+9*|9+))?(?P<unit> ?%)?"
+)
+_SIGNIFICANT_DIGITS: dict[Type, int] = {FLOAT: 6, DOUBLE: 15}
+
+
+def format_number(value: SqlValue, pattern: str, rules: TypeRules) -> SqlValue:
+    """Format a number as PostgreSQL does. A 9 is a digit that may be omitted, a 0 one that may not."""
+    match = _PATTERN.fullmatch(pattern.upper())
+    if match is None or len(pattern) > PATTERN_DIGITS_MAX:
+        raise unsupported(f"the number pattern '{pattern}' (write one like 'FM9,990.00')")
+    whole, fraction = match["whole"].replace("G", ","), match["fraction"] or ""
+    digits, scale = whole.replace(",", ""), len(fraction)
+    if value.type in FLOATS:
+        rounded = f"printf('%.{scale}f', {value.sql})"
+    else:
+        rounded = f"CAST(CAST({rules.cast(value, STRING).sql} AS {SQL_TYPES[DecimalType(scale)]}) AS VARCHAR)"
+    required = max(len(digits.lstrip("9")), 0 if scale else 1)
+    padded = f"lpad(lpad(w, CAST(greatest(length(w), {required}) AS INTEGER), '0'), {len(digits)}, ' ')"
+    groups = "".join(f"(.{{{len(group)}}})" for group in whole.split(","))
+    numbers = list(map(str, range(whole.count(",") + 1)))
+    integer = bind(
+        " || ',' || ".join(f"g['{n}']" for n in numbers), g=f"regexp_extract({padded}, '{groups}', {numbers})"
+    )
+    integer, decimals = f"ltrim({integer}, ' ,')", "f"
+    if match["compact"]:
+        decimals = f"left(f, greatest(length(rtrim(f, '0')), {fraction.count('0')}))"
+        integer = f"if(w || {decimals} = '' AND {required} = 0, '0', {integer})"
+    overflow = re.sub("[09]", "#", whole + "." * bool(scale) + fraction)
+    text = f"if(length(w) > {len(digits)}, '{overflow}', {integer} || '{'.' * bool(scale)}' || {decimals})"
+    text = f"if(s[1] = '-', '-', '{'+' * bool(match['sign'])}') || {text}"
+    text = text if match["compact"] else f"lpad({text}, {len(overflow) + 1}, ' ')"
+    if value.type in FLOATS:  # PostgreSQL would shorten the pattern
+        is_imprecise = f"{scale} > 0 AND greatest(length(w), 1) + {scale} > {_SIGNIFICANT_DIGITS[value.type]}"
+        refusal = failure("to_char cannot show this number with so many digits: ", "s")
+        text = f"CASE WHEN w IN ('nan', 'inf') OR {is_imprecise} THEN {refusal} ELSE {text} END"
+    text = bind(f"{text} || '{match['unit'] or ''}'", w="ltrim(split_part(s, '.', 1), '-0')", f="split_part(s, '.', 2)")
+    return computed_value(bind(f"CASE WHEN s IS NOT NULL THEN {text} END", s=rounded), STRING)

@@ -1,0 +1,303 @@
+"""Comparisons and logic: their types, their SQL, and the facts that conditions imply."""
+
+from __future__ import annotations
+
+import math
+import re
+import struct
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Protocol, TypeVar
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.casts import coerce_to_time
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import (
+    BOOLEAN,
+    DATE,
+    DOUBLE,
+    FLOAT,
+    FLOATS,
+    INSTANTS,
+    INT64,
+    NUMBERS,
+    STRING,
+    STRING_TYPES,
+    TIMESTAMP,
+    Type,
+    client_type,
+    type_name,
+)
+from iotdb_cluster.tables.select.expressions.values import (
+    NO_FACTS,
+    ColumnComparison,
+    ConditionFacts,
+    SqlValue,
+    bind,
+    computed_value,
+    condition,
+    constant,
+    evaluate_once,
+    failure,
+    text_sql,
+    unify,
+    widen,
+)
+
+Bound = TypeVar("Bound", int, float)
+MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
+LOOKUP_CANDIDATES_MIN = 10
+_DANGLING_ESCAPE = "a LIKE pattern must not end with its escape character"
+FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
+
+
+class ComparisonRules(Protocol):
+    """The part of a dialect's `TypeRules` from which BETWEEN and IN are built."""
+
+    def comparable(self, left: SqlValue, right: SqlValue, context: str) -> tuple[SqlValue, SqlValue]: ...
+
+    def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue: ...
+
+
+def comparable(left: SqlValue, right: SqlValue, calendar: Calendar, context: str) -> tuple[SqlValue, SqlValue]:
+    """Convert the sides of a comparison to one type. The conversions depend only on their types."""
+    first, second = unify(
+        (_coerce_operand(left, right.type, calendar), _coerce_operand(right, left.type, calendar)), context
+    )
+    return first, second
+
+
+def _coerce_operand(value: SqlValue, other: Type, calendar: Calendar) -> SqlValue:
+    """Apply the implicit conversions specific to comparisons: to dates and times, and from DOUBLE to FLOAT."""
+    if value.ambiguous_text and value.type is TIMESTAMP and other in NUMBERS:
+        raise ambiguous_date(value.ambiguous_text)
+    if value.type in (*STRING_TYPES, DATE) and other in (TIMESTAMP, DATE):
+        return coerce_to_time(value, client_type(other), calendar)
+    if value.type is not DOUBLE or other is not FLOAT:
+        return value
+    # The DOUBLE is rounded as INSERT would round it, so that a FLOAT equals the number that was stored in it.
+    if value.constant is not None and abs(value.constant) < FLOAT_OVERFLOW:
+        return constant(struct.unpack("f", struct.pack("f", value.constant))[0], FLOAT)
+    rounded = bind("coalesce(CAST(TRY_CAST(v AS FLOAT) AS DOUBLE), v)", v=value.sql)
+    return SqlValue(f"({rounded})", DOUBLE, is_repeatable=value.is_repeatable)
+
+
+def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue:
+    if left.constant is not None and right.constant is None:
+        symbol, left, right = MIRRORED[symbol], right, left
+    larger = left if symbol[0] == ">" else right
+    may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and larger.constant is None
+    bounds = value_bounds(symbol, left, right)
+    sides = left, right
+    left, right = comparable(left, right, calendar, f"the comparison {symbol}")
+
+    def without_nan(first: SqlValue, second: SqlValue) -> str:  # DuckDB orders NaN above all numbers
+        high, low = (first, second) if symbol[0] == ">" else (second, first)
+        unknown = f" OR {low.sql} IS NULL" if low.constant is None else ""
+        return f"{first.sql} {symbol} {second.sql} AND (NOT isnan({high.sql}){unknown})"
+
+    sql = evaluate_once((left, right), without_nan) if may_be_nan else f"{left.sql} {symbol} {right.sql}"
+    facts = comparison_facts(symbol, sides, (left, right))
+    return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
+
+
+def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRules) -> SqlValue:
+    def both(subject: SqlValue, start: SqlValue, end: SqlValue) -> SqlValue:
+        return all_of((rules.compare(">=", subject, start), rules.compare("<=", subject, end)))
+
+    if value.is_repeatable:
+        return both(value, low, high)
+    if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
+        return computed_value(f"{value.sql} BETWEEN {low.sql} AND {high.sql}", BOOLEAN)
+    return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)
+
+
+def quantified(
+    symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str, calendar: Calendar
+) -> SqlValue:
+    """Compare a value with ALL or ANY of the rows of a subquery."""
+    converted = comparable(value, column, calendar, "a comparison with a subquery")
+    if symbol in ("=", "<>") or converted[0].type not in FLOATS:
+        return with_each_row(symbol, is_all, value, converted, relation)
+    value, column = converted
+    # One row decides. NaN fails every comparison and sorts last, so max() finds it for ALL and min() avoids it for ANY.
+    sign = "-" * (symbol[0] == "<")
+    deciding = f"{sign}{'max' if is_all else 'min'}({sign}{column.sql})"
+    summary = f"(SELECT row(count(*), count({column.sql}), {deciding}) FROM {relation})"
+    left, right = (SqlValue(sql, value.type, is_repeatable=True) for sql in ("v", "s[3]"))
+    test = f"{compare(symbol, left, right, calendar).sql} {'AND' if is_all else 'OR'}"
+    body = f"CASE WHEN s[1] = 0 THEN {is_all} ELSE {test} CASE WHEN s[1] = s[2] THEN {is_all} END END"
+    return computed_value(bind(body, v=value.sql, s=summary), BOOLEAN)
+
+
+def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tuple[float, float]]:
+    """Return the range that a comparison with a constant implies for a numeric column.
+
+    It is widened to hold in whichever numeric type the sides are compared, and for both signs of zero.
+    """
+    if not column.is_column or column.type not in NUMBERS or other.type not in NUMBERS or symbol == "<>":
+        return {}
+    if other.constant is None or not abs(other.constant) < BOUND_MAX:
+        return {}
+    margin = abs(other.constant) / 2**22 + 1 / BOUND_MAX  # exceeds the error of rounding to FLOAT
+    low = -math.inf if symbol[0] == "<" else other.constant - margin
+    return {column.sql: (low, math.inf if symbol[0] == ">" else other.constant + margin)}
+
+
+def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound, high: Bound) -> None:
+    current = bounds.get(name, (low, high))
+    bounds[name] = max(low, current[0]), min(high, current[1])
+
+
+def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence[SqlValue]) -> ConditionFacts:
+    """Return the facts of a comparison whose `sides` were `converted` to one type. A constant must be on the right."""
+    column, other = converted
+    if other.constant is None:
+        mirrored = _column_comparisons(sides[1], other, MIRRORED[symbol], column)
+        return ConditionFacts(comparisons=(*_column_comparisons(sides[0], column, symbol, other), *mirrored))
+    if not column.is_column or symbol == "<>":
+        return NO_FACTS
+    bound = other.constant
+    if column.type in STRING_TYPES and symbol == "=":
+        return ConditionFacts(choices={column.sql: frozenset((bound,))}, exact=True)
+    if column.type not in (TIMESTAMP, INT64):
+        return NO_FACTS
+    low = {"=": bound, ">=": bound, ">": bound + 1}.get(symbol, INT64_MIN)
+    high = {"=": bound, "<=": bound, "<": bound - 1}.get(symbol, INT64_MAX)
+    return ConditionFacts({column.sql: (low, high)}, exact=True)
+
+
+def _column_comparisons(
+    column: SqlValue, converted: SqlValue, symbol: str, other: SqlValue, rows: str = ""
+) -> tuple[ColumnComparison, ...]:
+    """Return the comparison if it can bound the times or the devices of a scan."""
+    is_time = column.type is TIMESTAMP and other.type in INSTANTS and symbol != "<>"
+    is_label = column.type in STRING_TYPES and converted.sql == column.sql and symbol == "="
+    if not column.is_column or not (is_time or is_label):
+        return ()
+    return (ColumnComparison(column.sql, converted, symbol, other, rows, is_whole=not rows),)
+
+
+def with_each_row(symbol: str, is_all: bool, value: SqlValue, converted: Sequence[SqlValue], relation: str) -> SqlValue:
+    """Return DuckDB's own ALL or ANY. `converted` are the value and the subquery's column in one type."""
+    left, right = converted
+    comparisons = () if is_all else _column_comparisons(value, left, symbol, right, relation)
+    sql = f"{left.sql} {symbol} {'ALL' if is_all else 'ANY'} (SELECT {right.sql} FROM {relation})"
+    return computed_value(sql, BOOLEAN, ConditionFacts(comparisons=comparisons))
+
+
+def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRules) -> SqlValue:
+    """Translate IN with a list, converting the value and each candidate as `=` does."""
+
+    def lists(subject: SqlValue, *others: SqlValue) -> list[SqlValue]:
+        by_conversion: dict[str, tuple[SqlValue, list[SqlValue]]] = {}
+        for other in others:
+            converted, candidate = rules.comparable(subject, other, "IN")
+            by_conversion.setdefault(converted.sql, (converted, []))[1].append(candidate)
+        return [_in_list(*pair) for pair in by_conversion.values()]
+
+    # DuckDB copies the value for each candidate, unless it can look the value up among many constants.
+    is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.constant is not None for each in candidates)
+    if value.is_repeatable or is_lookup:
+        tests = lists(value, *candidates)
+        if len(tests) == 1 or value.is_repeatable:
+            return tests[0] if len(tests) == 1 else any_of(tests)
+    return computed_value(evaluate_once((value, *candidates), lambda *values: any_of(lists(*values)).sql), BOOLEAN)
+
+
+def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
+    constants, facts = [candidate.constant for candidate in candidates], NO_FACTS
+    if value.is_column and None not in constants:
+        if value.type in STRING_TYPES:
+            facts = ConditionFacts(choices={value.sql: frozenset(constants)}, exact=True)
+        elif value.type is TIMESTAMP:
+            facts = ConditionFacts({value.sql: (min(constants), max(constants))})
+    return computed_value(f"{value.sql} IN ({', '.join(candidate.sql for candidate in candidates)})", BOOLEAN, facts)
+
+
+def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
+    ranges: dict[str, tuple[int, int]] = {}
+    choices: dict[str, frozenset[str]] = {}
+    bounds: dict[str, tuple[float, float]] = {}
+    for facts in (value.facts for value in conditions):
+        for name, pair in facts.bounds.items():
+            narrow_bounds(bounds, name, *pair)
+        for name, span in facts.ranges.items():
+            narrow_bounds(ranges, name, *span)
+        for name, strings in facts.choices.items():
+            choices[name] = choices.get(name, strings) & strings
+    sql = " AND ".join(condition(value, "AND").sql for value in conditions)
+    exact = all(value.facts.exact for value in conditions)
+    comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
+    return computed_value(sql or "true", BOOLEAN, ConditionFacts(ranges, choices, exact, comparisons, bounds))
+
+
+def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
+    branches = [value.facts for value in conditions]
+    ranges = {
+        name: (min(facts.ranges[name][0] for facts in branches), max(facts.ranges[name][1] for facts in branches))
+        for name in branches[0].ranges
+        if all(name in facts.ranges for facts in branches)
+    }
+    choices = {
+        name: frozenset[str]().union(*(facts.choices[name] for facts in branches))
+        for name in branches[0].choices
+        if all(name in facts.choices for facts in branches)
+    }
+    bounds = {
+        name: (min(facts.bounds[name][0] for facts in branches), max(facts.bounds[name][1] for facts in branches))
+        for name in branches[0].bounds
+        if all(name in facts.bounds for facts in branches)
+    }
+    sql = " OR ".join(condition(value, "OR").sql for value in conditions)
+    return computed_value(sql, BOOLEAN, ConditionFacts(ranges, choices, bounds=bounds))
+
+
+def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores_case: bool = False) -> SqlValue:
+    if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
+        raise semantic_error(f"LIKE needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
+    if escape is not None and not (isinstance(escape.constant, str) and len(escape.constant) == 1):
+        raise semantic_error("ESCAPE needs a string of one character")
+    text = widen(value, STRING).sql
+    # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
+    if pattern.constant is not None:
+        expression = text_sql(_like_expression(pattern.constant, escape.constant if escape else ""))
+    else:
+        expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
+    if ignores_case:
+        text, expression = f"lower({text})", f"lower({expression})"
+    return computed_value(f"regexp_full_match({text}, {expression})", BOOLEAN)
+
+
+def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
+    """Translate ~, ~*, !~ or !~* with a pattern in RE2's syntax."""
+    if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
+        raise semantic_error(f"{symbol} needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
+    arguments = f"{widen(value, STRING).sql}, {widen(pattern, STRING).sql}" + ", 'i'" * ("*" in symbol)
+    return computed_value(f"{'NOT ' * ('!' in symbol)}regexp_matches({arguments})", BOOLEAN)
+
+
+def _like_expression_sql(pattern: str, escape: str) -> str:
+    if not escape:
+        return rf"'(?s)' || replace(replace(regexp_escape({pattern}), '\%', '.*'), '_', '.')"
+    tokens = f"regexp_extract_all(p, {text_sql(f'(?s){re.escape(escape)}?.')})"
+    cases = f"WHEN {text_sql(escape)} THEN {failure(_DANGLING_ESCAPE)} WHEN '%' THEN '.*' WHEN '_' THEN '.'"
+    parts = f"list_transform({tokens}, lambda t: CASE t {cases} ELSE regexp_escape(right(t, 1)) END)"
+    return bind(f"'(?s)' || array_to_string({parts}, '')", p=pattern)
+
+
+def _like_expression(pattern: str, escape: str) -> str:
+    parts = ["(?s)"]
+    characters = iter(pattern)
+    for character in characters:
+        if character == escape:
+            escaped = next(characters, None)
+            if escaped is None:
+                raise semantic_error(_DANGLING_ESCAPE, "22025")
+            parts.append(re.escape(escaped))
+        else:
+            parts.append({"%": ".*", "_": "."}.get(character) or re.escape(character))
+    return "".join(parts)

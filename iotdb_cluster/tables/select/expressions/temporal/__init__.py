@@ -1,0 +1,1 @@
+"""Times, intervals, zones and time windows as values."""

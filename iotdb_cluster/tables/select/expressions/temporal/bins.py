@@ -1,0 +1,250 @@
+"""Divisions of time into windows, of a fixed width or by the wall clock of a time zone."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.tables.select.expressions.temporal.units import (
+    DAY_US,
+    SECOND_US,
+    UNIT_DAYS,
+    UNIT_MICROS,
+    UNIT_MONTHS,
+)
+from iotdb_cluster.tables.select.expressions.temporal.zones import clock_changes, fixed_offset, offset_at
+from iotdb_cluster.tables.select.expressions.times import Calendar, bigint, floor_div, floor_mod
+from iotdb_cluster.tables.select.expressions.values import bind
+
+LISTED_YEARS_MAX = 300  # calendar windows are listed only this close to 1970
+UNROLLED_YEARS_MAX = 5
+UNROLLED_WINDOWS_MAX = 50_000
+YEAR_2000_US = 10_957 * DAY_US
+MONDAY_US = YEAR_2000_US + 2 * DAY_US
+_YEAR_US = 366 * DAY_US
+
+
+def shift_months(local: int, months: Int64Array) -> Int64Array:
+    """Add each number of months to a wall-clock time in microseconds. A missing day becomes the last of its month."""
+    day = np.datetime64(local // DAY_US, "D")
+    month = day.astype("M8[M]")
+    first, following = ((month + (months + step).astype("m8[M]")).astype("M8[D]").astype(np.int64) for step in (0, 1))
+    days: Int64Array = np.minimum(first + (day - month).astype(np.int64), following - 1)
+    return days * DAY_US + local % DAY_US
+
+
+def _month_number(local: int) -> int:
+    return int(np.datetime64(local // DAY_US, "D").astype("M8[M]").astype(np.int64))
+
+
+@dataclass(frozen=True, slots=True)
+class Bins:
+    """The time windows of the expression `source`. Exactly one of `width`, `months` and `span_us` is not 0.
+
+    With a `width`, it and `origin` are in the calendar's unit. Otherwise windows follow the wall clock, and `origin`
+    is a wall-clock time in microseconds. A window's label is the instant of its wall-clock start. With `keeps_offset`,
+    that start is taken at the row's own offset, so an hour that occurs twice is two windows.
+    """
+
+    calendar: Calendar
+    source: str
+    months: int = 0
+    width: int = 0
+    origin: int = 0
+    span_us: int = 0
+    keeps_offset: bool = False
+
+    @property
+    def longest(self) -> int:
+        """The length of the longest window in the calendar's unit, disregarding clock changes."""
+        return self.width or max(1, self.calendar.units_of(self.span_us or self.months * 31 * DAY_US))
+
+    def simplified(self) -> Bins:
+        """Return the same windows with a fixed width, if clock changes cannot affect them."""
+        calendar, offset = self.calendar, fixed_offset(self.calendar.zone)
+        if self.keeps_offset and not SECOND_US % self.span_us:  # all offsets are whole seconds
+            offset = 0
+        if not self.span_us or offset is None:
+            return self
+        return Bins(calendar, self.source, width=self.longest, origin=calendar.units_of(self.origin - offset))
+
+    def refines(self, other: Bins) -> bool:
+        """Return whether each of these windows lies within one window of `other`."""
+        shift = other.origin - self.origin
+        if self.width or other.width:
+            return bool(self.width and other.width) and not (other.width % self.width or shift % self.width)
+        if self.calendar != other.calendar:
+            return False
+        if self.months:
+            return bool(other.months) and not (other.months % self.months or shift)
+        return not ((other.span_us or DAY_US) % self.span_us or shift % self.span_us)
+
+    def count(self, low: int, high: int) -> int:
+        """Return the number of windows that overlap a time range; for calendar windows, a high estimate."""
+        if self.width:
+            return max(0, (high - self.origin) // self.width - (low - self.origin) // self.width + 1)
+        return max(0, self.calendar.micros_of(high - low) // (self.span_us or self.months * 28 * DAY_US) + 2)
+
+    def label_of(self, time: int) -> int:
+        """Return the label of the window that contains a time."""
+        if self.width:
+            return time - (time - self.origin) % self.width
+        micros = self.calendar.micros_of(time)
+        return self.calendar.units_of(int(self._between_changes(micros, micros)[1][0]))
+
+    def can_list(self, low: int, high: int) -> bool:
+        return self.calendar.micros_of(max(-low, high) + self.longest) < LISTED_YEARS_MAX * _YEAR_US and (
+            max(-low, high) + 2 * self.longest < INT64_MAX
+        )
+
+    def windows(self, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        """Return the first time and the label of each calendar window in a range that passes `can_list`.
+
+        A clock change divides its window into two parts with the same label.
+        """
+        calendar = self.calendar
+        parts = np.hstack([self._between_changes(*period) for period in self._offset_periods(low, high)])
+        starts, labels = parts // 1_000 if calendar.precision == "ms" else parts * calendar.units_of(1)
+        starts[0] = low
+        return starts, labels
+
+    def _offset_periods(self, low: int, high: int) -> list[tuple[int, int]]:
+        """Split a time range at the clock changes. Return inclusive bounds in microseconds."""
+        first, last = self.calendar.micros_of(low), self.calendar.micros_of(high)
+        edges = first, *clock_changes(self.calendar.zone, first, last), last + 1
+        return [(start, end - 1) for start, end in pairwise(edges)]
+
+    def _between_changes(self, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        """Return the result of `windows`, in microseconds, for a range without a clock change."""
+        offset = offset_at(self.calendar.zone, low)
+        labels = self._local_starts(low + offset, high + offset) - offset
+        starts = np.maximum(labels, low)
+        if not self.keeps_offset:  # a start near either end may occur twice, or have another offset
+            for index in np.flatnonzero((labels <= low + DAY_US) | (labels >= high - DAY_US)):
+                labels[index] = self.calendar.instant_of(int(labels[index]) + offset)
+        return starts, labels
+
+    def _local_starts(self, low: int, high: int) -> Int64Array:
+        if self.span_us:
+            first = low - (low - self.origin) % self.span_us
+            return first + np.arange((high - first) // self.span_us + 1) * self.span_us
+        first, last = ((_month_number(end) - _month_number(self.origin)) // self.months for end in (low, high))
+        starts = shift_months(self.origin, np.arange(first - 1, last + 1) * self.months)
+        return starts[np.searchsorted(starts, low, "right") - 1 : np.searchsorted(starts, high, "right")]
+
+    def label_sql(self, time: str) -> str:
+        """Return SQL for the label of the window that contains a time. The expression `time` may be repeated."""
+        calendar = self.calendar
+        if self.width:
+            return _floor_sql(time, self.width, self.origin)
+        if not self.keeps_offset:
+            return calendar.instant(self._local_start(self._index(time)))
+        elapsed = floor_mod(f"(epoch_us({calendar.local(time)}) - {bigint(self.origin)})", self.span_us)
+        return calendar.from_micros(f"({calendar.to_micros(time)} - {elapsed})")
+
+    def unrolled_sql(self, low: int, high: int, now: int) -> str:
+        """Return faster SQL for the labels of calendar windows, if `source` is a column within a range.
+
+        Converting to local time costs far more than aggregating. In the last years of the range, the SQL instead
+        searches a few periods, in each of which the windows are regular.
+        """
+        year, general = self.calendar.units_of(_YEAR_US), self.label_sql(self.source)
+        last = high if high < INT64_MAX else max(low, now) + year // 12
+        first = max(low, last - UNROLLED_YEARS_MAX * year)
+        if first > last or not self.can_list(first, last):
+            return general
+        if not self.keeps_offset and self.count(first, last) > UNROLLED_WINDOWS_MAX:
+            return general
+        periods = [(low, "NULL")] * (first > low) + self._periods(first, last) + [(last + 1, "NULL")] * (last < high)
+        merged = [periods[0], *(period for before, period in pairwise(periods) if period[1] != before[1])]
+        sql = _search_sql(self.source, merged)
+        return sql if (first, last) == (low, high) else f"coalesce({sql}, {general})"
+
+    def _periods(self, low: int, high: int) -> list[tuple[int, str]]:
+        """Return the first time, and the SQL of the labels, of each period of regular windows."""
+        calendar, width = self.calendar, self.longest
+        if self.keeps_offset:
+            changes = clock_changes(calendar.zone, calendar.micros_of(low), calendar.micros_of(high))
+            firsts = low, *map(calendar.units_of, changes)
+            return [(first, _floor_sql(self.source, width, self.label_of(first))) for first in firsts]
+        starts, labels = self.windows(low, high)
+        is_regular = (labels <= starts) & (np.append(starts[1:], high + 1) <= labels + width) & (not self.months)
+        continues = is_regular[1:] & is_regular[:-1] & (np.diff(labels) % width == 0)
+        periods = np.column_stack((starts, labels, is_regular))[np.append(True, ~continues)].tolist()
+        return [
+            (first, _floor_sql(self.source, width, label) if regular else bigint(label))
+            for first, label, regular in periods
+        ]
+
+    def labels_query(self, low: int, high: int, name: str) -> str:
+        """Return a query for the labels of the windows that overlap a time range."""
+        if self.width:
+            label = f"{bigint(self.label_of(low))} + n * {self.width}"
+            return f"SELECT {label} AS {name} FROM range({self.count(low, high)}) AS numbers(n)"
+        if self.keeps_offset:  # a clock change can shorten a window, so each is sampled several times
+            step = max(1, self.longest // 4)
+            label = self.label_sql(f"least({bigint(low)} + n * {step}, {bigint(high)})")
+            return f"SELECT DISTINCT {label} AS {name} FROM range({(high - low) // step + 2}) AS numbers(n)"
+        label = self.calendar.instant(self._local_start("n"))
+        return f"SELECT DISTINCT {label} AS {name} FROM {self._indexes_sql(low, high)}"
+
+    def _indexes_sql(self, low: int, high: int) -> str:
+        """Return a relation with the index `n` of each calendar window in a time range.
+
+        A clock change can skip windows, or go back to those before the window in which the range starts.
+        """
+        if low > high or not self.can_list(low, high):
+            return f"range({self._index(bigint(low))}, {self._index(bigint(high))} + 1) AS numbers(n)"
+        runs = sorted((self._index_at(start), self._index_at(end)) for start, end in self._offset_periods(low, high))
+        (lowest, highest), tests = runs[0], ["true"]
+        for first, last in runs:
+            if first > highest + 1:
+                tests.append(f"n NOT BETWEEN {highest + 1} AND {first - 1}")
+            highest = max(highest, last)
+        return f"range({lowest}, {highest + 1}) AS numbers(n) WHERE {' AND '.join(tests)}"
+
+    def _index_at(self, micros: int) -> int:
+        local = micros + offset_at(self.calendar.zone, micros)
+        if self.span_us:
+            return (local - self.origin) // self.span_us
+        return (_month_number(int(self._local_starts(local, local)[0])) - _month_number(self.origin)) // self.months
+
+    def _local_start(self, index: str) -> str:
+        if self.span_us:
+            return f"make_timestamp({bigint(self.origin)} + {index} * {self.span_us})"
+        return f"(make_timestamp({bigint(self.origin)}) + to_months(CAST({index} * {self.months} AS INTEGER)))"
+
+    def _index(self, timestamp: str) -> str:
+        local, origin = self.calendar.local(timestamp), bigint(self.origin)
+        if self.span_us:
+            return floor_div(f"epoch_us({local}) - {origin}", self.span_us)
+        index = f"CAST(floor(date_diff('month', make_timestamp({origin}), w) / {self.months}) AS BIGINT)"
+        return bind(f"{index} - CAST({self._local_start(index)} > w AS BIGINT)", w=local)
+
+
+def unit_bins(unit: str, calendar: Calendar, source: str) -> Bins:
+    """Return the windows of one unit, such as local days. Weeks start on Monday, and centuries in the year 1."""
+    if unit in UNIT_MONTHS:
+        origin = YEAR_2000_US + 366 * DAY_US * (unit in ("century", "millennium"))
+        return Bins(calendar, source, months=UNIT_MONTHS[unit], origin=origin)
+    if unit in UNIT_DAYS:
+        return Bins(calendar, source, origin=MONDAY_US, span_us=UNIT_DAYS[unit] * DAY_US)
+    return Bins(calendar, source, span_us=UNIT_MICROS[unit], keeps_offset=True)
+
+
+def _floor_sql(time: str, width: int, origin: int) -> str:
+    shift = origin % width
+    return f"{time} - {floor_mod(f'({time} - {shift})' if shift else time, width)}"
+
+
+def _search_sql(time: str, periods: Sequence[tuple[int, str]]) -> str:
+    """Return a binary search for the SQL of the period that contains a time."""
+    if not (middle := len(periods) // 2):
+        return periods[0][1]
+    earlier, later = _search_sql(time, periods[:middle]), _search_sql(time, periods[middle:])
+    return f"CASE WHEN {time} < {periods[middle][0]} THEN {earlier} ELSE {later} END"

@@ -1,0 +1,97 @@
+"""What the translator has learned about expressions that depend on a time only through its window."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.tables.select.expressions.operators import MIRRORED, any_of, narrow_bounds
+from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.temporal.bins import Bins, unit_bins
+from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
+from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
+from iotdb_cluster.tables.select.expressions.values import NULL, ConditionFacts, SqlValue, substitute
+
+
+@dataclass(slots=True)
+class TimeKeys:
+    """The time expressions of one query that allow pushdown, each keyed by its SQL.
+
+    `bins` has the labels of windows. `steps` has all expressions that are constant within windows, such as the hour of
+    the day. `epochs` maps the label of a window in seconds to that label as a TIMESTAMP. `local_times` maps a
+    wall-clock time to its instant and zone, and `dates` a local date to its instant.
+    """
+
+    bins: dict[str, Bins] = field(default_factory=dict)
+    steps: dict[str, Bins] = field(default_factory=dict)
+    epochs: dict[str, SqlValue] = field(default_factory=dict)
+    local_times: dict[str, tuple[str, Calendar]] = field(default_factory=dict)
+    dates: dict[str, str] = field(default_factory=dict)
+    needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
+
+    def common_windows(self, sql: str, time: str) -> tuple[Bins | None, str]:
+        """Return windows within which all steps of the column `time` in `sql` are constant, and the remaining SQL."""
+        used = {step: bins for step, bins in self.steps.items() if bins.source == time and step in sql}
+        finest = next((bins for bins in used.values() if all(map(bins.refines, used.values()))), None)
+        if finest is None:
+            return None, sql
+        unit = max(1, finest.calendar.micros_of(1))
+        if not finest.width and (finest.span_us % unit or finest.origin % unit):
+            return None, sql
+        return finest.simplified(), substitute(sql, dict.fromkeys(used, "NULL"))
+
+    def record_steps(self, value: SqlValue, time: SqlValue, bins: Bins) -> SqlValue:
+        """Record that a value is constant within each of the wall-clock `bins` of a time, and return the value."""
+        if time.type is TIMESTAMP:
+            self.steps[value.sql] = bins
+        elif time.type is LOCAL_TIMESTAMP and not bins.width and time.sql in self.local_times:
+            source, calendar = self.local_times[time.sql]
+            self.steps[value.sql] = replace(bins, calendar=calendar, source=source)
+        return value
+
+    def record_cast(self, value: SqlValue, source: SqlValue, calendar: Calendar) -> SqlValue:
+        """Record a cast of a time to a date or to a wall-clock time, and return its result."""
+        if source.type is TIMESTAMP and value.type is LOCAL_TIMESTAMP:
+            self.local_times[value.sql] = source.sql, calendar
+        if source.type is TIMESTAMP and value.type is DATE:
+            self.dates[value.sql] = source.sql
+        return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
+
+    def with_range_of_list(
+        self, test: SqlValue, key: SqlValue, candidates: Sequence[SqlValue], rules: TypeRules
+    ) -> SqlValue:
+        """Add to `key IN (candidates)` the range that it implies for the time, if the key is a window or local date."""
+        if key.is_column or (key.sql not in self.bins and key.sql not in self.dates):
+            return test
+        matches = [self.with_range(NULL, "=", key, candidate, rules) for candidate in candidates]
+        return replace(test, facts=any_of(matches).facts)
+
+    def with_range(self, test: SqlValue, symbol: str, key: SqlValue, bound: SqlValue, rules: TypeRules) -> SqlValue:
+        """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
+        if key.constant is not None:
+            symbol, key, bound = MIRRORED[symbol], bound, key
+        if bound.constant is None or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
+            return test
+        day = rules.calendar.units_of(DAY_US)
+        if key.sql in self.bins and key.type is TIMESTAMP:
+            source, length = self.bins[key.sql].source, self.bins[key.sql].longest
+        elif key.sql in self.dates:
+            source, length = self.dates[key.sql], day
+        elif key.sql in self.local_times and key.type is LOCAL_TIMESTAMP:
+            source, length = self.local_times[key.sql][0], 0
+        else:
+            return test
+        if bound.type not in (*INSTANTS, LOCAL_TIMESTAMP, DATE, *STRING_TYPES):
+            return test
+        if (time := rules.cast(bound, TIMESTAMP).constant) is None or abs(time) + length > INT64_MAX // 2:
+            return test
+        margin = 2 * day  # exceeds any difference between two offsets
+        span = (
+            INT64_MIN if symbol[0] == "<" else time - margin,
+            INT64_MAX if symbol[0] == ">" else time + length + margin,
+        )
+        ranges = dict(test.facts.ranges)
+        narrow_bounds(ranges, source, *span)
+        return replace(test, facts=ConditionFacts(ranges))

@@ -1,0 +1,102 @@
+"""The names and offsets of time zones. Times and offsets are in microseconds."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
+from functools import cache
+from itertools import pairwise
+from zoneinfo import ZoneInfo, available_timezones
+
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
+
+CACHED_BLOCKS_MAX = 4_096
+BLOCK_US = 366 * DAY_US  # clock changes are searched and cached for periods of this length
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND = timedelta(microseconds=1)
+_EARLIEST, _LATEST = ((day - _EPOCH.date()).days * DAY_US for day in (date(1, 1, 3), date(9999, 12, 29)))
+_OFFSET = re.compile(r"(?:utc|gmt)?([-+]?)(0?[0-9]|1[0-8])(?::([0-5][0-9]))?")
+# An abbreviation is a fixed offset, even if a zone with clock changes has the same name.
+_ABBREVIATIONS = {
+    -10: "hst", -9: "akst", -8: "pst akdt", -7: "mst pdt", -6: "cst mdt", -5: "est cdt", -4: "edt",
+    0: "utc etc/utc gmt z zulu wet", 1: "cet met bst", 2: "eet cest", 3: "eest", 9: "jst", 10: "aest", 11: "aedt",
+}  # fmt: skip
+_ABBREVIATED_HOURS = {name: hours for hours, names in _ABBREVIATIONS.items() for name in names.split()}
+
+_changes: Cache[tuple[tzinfo, int], list[int]] = Cache("clock_changes", bytes_max=CACHED_BLOCKS_MAX * 256)
+
+
+@cache
+def _zone_keys() -> dict[str, str]:
+    return {key.lower(): key for key in available_timezones()}
+
+
+def region_named(text: str) -> tzinfo | None:
+    """Return the zone of the time zone database with this name, ignoring case. An abbreviation gives None."""
+    name = text.lower()
+    is_abbreviation = name in _ABBREVIATED_HOURS and "/" not in name and name != "zulu"
+    return None if is_abbreviation or name not in _zone_keys() else ZoneInfo(_zone_keys()[name])
+
+
+def zone_named(text: str, *, west_is_positive: bool) -> tzinfo:
+    """Return the zone with a name, abbreviation or offset, ignoring case. Raises CallerError."""
+    name = text.lower()
+    if name in _ABBREVIATED_HOURS:
+        return timezone(timedelta(hours=_ABBREVIATED_HOURS[name]))
+    if match := _OFFSET.fullmatch(name):
+        offset = timedelta(hours=int(match[2]), minutes=int(match[3] or 0))
+        return timezone(offset if (match[1] == "-") == west_is_positive else -offset)
+    if name not in _zone_keys():
+        raise semantic_error(f"unknown time zone '{shorten(text)}': use a name such as 'Europe/Berlin'", "22023")
+    return ZoneInfo(_zone_keys()[name])
+
+
+def fixed_offset(zone: tzinfo) -> int | None:
+    """Return the offset of a zone whose clocks never change, and None for any other."""
+    offset = zone.utcoffset(None)
+    return None if offset is None else offset // _MICROSECOND
+
+
+def _datetime(micros: int) -> datetime:
+    return _EPOCH + min(max(micros, _EARLIEST), _LATEST) * _MICROSECOND
+
+
+def offset_at(zone: tzinfo, instant: int) -> int:
+    return (_datetime(instant).astimezone(zone).utcoffset() or timedelta()) // _MICROSECOND
+
+
+def instant_at(zone: tzinfo, local: int, *, prefers_later: bool) -> int:
+    """Return the instant of a wall-clock time. A skipped time gets the offset from before the clock change."""
+    offsets = (zone.utcoffset(_datetime(local).replace(tzinfo=zone, fold=fold)) for fold in range(1 + prefers_later))
+    return local - min(offset or timedelta() for offset in offsets) // _MICROSECOND
+
+
+def clock_changes(zone: tzinfo, low: int, high: int) -> list[int]:
+    """Return the instants in (low, high] at which a zone gets another offset."""
+    if fixed_offset(zone) is not None:
+        return []
+    blocks = range(low // BLOCK_US, high // BLOCK_US + 1)
+    return [change for block in blocks for change in _changes_in(zone, block) if low < change <= high]
+
+
+def _changes_in(zone: tzinfo, block: int) -> list[int]:
+    """Search for clock changes, which `zoneinfo` does not list. No zone has two of them within two days."""
+    if (changes := _changes.get((zone, block))) is not None:
+        return changes
+    interruption_point()
+    changes = []
+    probes = range(block * BLOCK_US, (block + 1) * BLOCK_US + 1, 2 * DAY_US)
+    for (start, before), (end, after) in pairwise((probe, offset_at(zone, probe)) for probe in probes):
+        if before != after:
+            low, high = start, end
+            while high - low > 1:
+                middle = (low + high) // 2
+                low, high = (middle, high) if offset_at(zone, middle) == before else (low, middle)
+            changes.append(high)
+    _changes.put((zone, block), changes, 256)
+    return changes

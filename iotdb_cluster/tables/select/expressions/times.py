@@ -1,0 +1,123 @@
+"""Calendar arithmetic in the session's time zone. Timestamps stay BIGINT in DuckDB, so every precision is exact."""
+
+from __future__ import annotations
+
+import re
+from calendar import monthrange
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta, tzinfo
+from zoneinfo import ZoneInfo
+
+from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.sql.times import ParseContext, time_of
+from iotdb_cluster.tables.ambiguous_dates import with_full_offset
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.temporal.units import SECOND_US
+from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset, instant_at
+from iotdb_cluster.tables.select.expressions.values import bind, text_sql
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_NO_SECONDS = re.compile(r"(?<=[Tt ][0-9]{2}:[0-9]{2})(?!:)")
+
+
+def bigint(number: int) -> str:
+    return f"CAST('{number}' AS BIGINT)"
+
+
+def floor_mod(sql: str, divisor: int) -> str:
+    return f"(({sql} % {divisor} + {divisor}) % {divisor})"
+
+
+def floor_div(sql: str, divisor: int) -> str:
+    return bind(f"n // {divisor} - CAST(n % {divisor} < 0 AS BIGINT)", n=sql)
+
+
+@dataclass(frozen=True, slots=True)
+class Calendar:
+    """The session's time zone and the cluster's timestamp precision."""
+
+    zone: tzinfo
+    precision: str
+    is_postgres: bool = False
+    date_order: str = "MDY"  # from DateStyle, for input such as 1/2/2025
+
+    @property
+    def per_second(self) -> int:
+        return PER_SECOND[self.precision]
+
+    @property
+    def in_micros(self) -> Calendar:
+        return replace(self, precision="us")
+
+    def micros_of(self, units: int) -> int:
+        return units * SECOND_US // self.per_second
+
+    def units_of(self, micros: int) -> int:
+        return micros * self.per_second // SECOND_US
+
+    def instant_of(self, local_us: int) -> int:
+        """Return the instant of a wall-clock time in microseconds, as `instant` computes it."""
+        return instant_at(self.zone, local_us, prefers_later=self.is_postgres)
+
+    def parse(self, text: str) -> int:
+        """Return the timestamp of a date with an optional time and offset. Raises CallerError."""
+        text = _NO_SECONDS.sub(":00", re.sub("[Zz]$", "+00:00", with_full_offset(text)), count=1)
+        timestamp = time_of(text, ParseContext(self.zone, precision=self.precision), lenient=True)
+        year, month, day = map(int, re.findall("[0-9]+", text)[:3])
+        if day > monthrange(year, month)[1]:
+            raise semantic_error(f"the date {text} does not exist")
+        return timestamp
+
+    def add_months(self, timestamp: int, months: int) -> int | None:
+        """Return the same local time some months later, or None outside the years 1 to 9999."""
+        seconds, fraction = divmod(timestamp, self.per_second)
+        try:
+            local = (_EPOCH + timedelta(seconds=seconds)).astimezone(self.zone)
+            year, month = divmod(local.year * 12 + local.month - 1 + months, 12)
+            moved = local.replace(year=year, month=month + 1, day=min(local.day, monthrange(year, month + 1)[1]))
+        except (OverflowError, ValueError):
+            return None
+        return (moved.replace(fold=0) - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
+
+    def add_months_sql(self, timestamp: str, months: int) -> str:
+        """Return SQL that adds calendar months to a timestamp in local time."""
+        if self.precision != "ns":
+            return self.instant(f"{self.local(timestamp)} + to_months({months})")
+        moved = self.instant(f"{self.local('t')} + to_months({months})")
+        return bind(f"{moved} + {floor_mod('t', 1000)}", t=timestamp)
+
+    def local(self, timestamp: str) -> str:
+        """Return SQL for the wall-clock time of a timestamp, as DuckDB's TIMESTAMP in microseconds."""
+        micros = self.to_micros(timestamp)
+        if isinstance(self.zone, ZoneInfo) and fixed_offset(self.zone) is None:
+            return f"timezone({text_sql(self.zone.key)}, make_timestamptz({micros}))"
+        return f"make_timestamp({micros} + {self._offset})"
+
+    def instant(self, local: str) -> str:
+        """Return SQL that converts a local time to a timestamp.
+
+        A time that occurs twice gives the earlier one, or the later one in the PostgreSQL dialect.
+        """
+        if not isinstance(self.zone, ZoneInfo) or fixed_offset(self.zone) is not None:
+            return self.from_micros(f"(epoch_us({local}) - {self._offset})")
+        zone = text_sql(self.zone.key)
+        if self.is_postgres:
+            return self.from_micros(f"epoch_us(timezone({zone}, {local}))")
+        # DuckDB takes the later one, so the offset of the day before is tried first.
+        choice = f"CASE WHEN timezone({zone}, make_timestamptz(e)) = w THEN e ELSE epoch_us(timezone({zone}, w)) END"
+        earlier = f"epoch_us(timezone({zone}, w - to_days(1))) + {86_400 * 10**6}"
+        return self.from_micros(bind(bind(choice, e=earlier), w=local))
+
+    def to_micros(self, timestamp: str) -> str:
+        return {"ms": f"({timestamp} * 1000)", "us": timestamp, "ns": floor_div(timestamp, 1000)}[self.precision]
+
+    def from_micros(self, micros: str) -> str:
+        return {"ms": f"({micros} // 1000)", "us": micros, "ns": f"({micros} * 1000)"}[self.precision]
+
+    def nanos(self, timestamp: str) -> str:
+        """Return SQL for the fraction of a timestamp's second in nanoseconds."""
+        return f"({floor_mod(timestamp, self.per_second)} * {10**9 // self.per_second})"
+
+    @property
+    def _offset(self) -> str:
+        return bigint(fixed_offset(self.zone) or 0)

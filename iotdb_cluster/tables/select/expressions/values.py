@@ -1,0 +1,286 @@
+"""Typed expressions in DuckDB's SQL, and the implicit conversions between their types.
+
+Generated SQL follows three rules on which the translator relies. Every column of a statement has a unique name `c<n>`.
+Every other expression is enclosed in parentheses. Strings are written in upper-case hexadecimal digits.
+
+A template that needs an operand twice must use `bind` or `evaluate_once`; otherwise nesting it takes exponential space
+and time.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.errors import too_complex
+from iotdb_cluster.tables.select.expressions.decimals import sortable_text
+from iotdb_cluster.tables.select.expressions.types import (
+    BOOLEAN,
+    FLOATS,
+    JSON_ROW,
+    JSON_TYPES,
+    NUMERIC,
+    SQL_TYPES,
+    TIMESTAMP,
+    ArrayType,
+    Interval,
+    Type,
+    common_type,
+    type_name,
+)
+
+SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
+# A column name that no scan has. An expression that contains it is therefore never sent to the data groups.
+COORDINATOR_MARK = "c0"
+
+_WORD_CHARACTER = re.compile(r"\w")
+_VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+|volatile_subquery)\(")
+_NAME = re.compile(r"\bc[0-9]+\b")
+
+
+class ColumnComparison(NamedTuple):
+    """A comparison of a time or string column with an `other` value that is not a constant.
+
+    `converted` is the column as it is compared. With `rows`, the comparison holds for some row of that subquery. If it
+    `is_whole`, the condition is nothing more.
+    """
+
+    column: str
+    converted: SqlValue
+    symbol: str
+    other: SqlValue
+    rows: str = ""
+    is_whole: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ConditionFacts:
+    """The constraints on columns that a condition implies, keyed by column name.
+
+    `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
+    limits of numeric columns, which may be wider than the condition's. `null_test` is set if the condition only tests
+    that a column is null (True) or is not (False).
+    """
+
+    ranges: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    choices: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    exact: bool = False
+    comparisons: tuple[ColumnComparison, ...] = ()
+    bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    null_test: tuple[str, bool] | None = None
+
+    @property
+    def present_columns(self) -> set[str]:
+        """The columns that are not null if the condition is true."""
+        tested = () if self.null_test is None or self.null_test[1] else self.null_test[:1]
+        return {*self.ranges, *self.choices, *self.bounds, *tested, *(each.column for each in self.comparisons)}
+
+
+NO_FACTS = ConditionFacts()
+
+
+@dataclass(frozen=True, slots=True)
+class NumericDerivation:
+    """The inputs of a computed NUMERIC, with which the next operation can skip steps."""
+
+    text: str  # SQL for the number without its sort key
+    float_source: SqlValue | None = None
+    quotient_of: tuple[SqlValue, SqlValue] | None = None  # set if both have a fixed scale
+
+
+@dataclass(frozen=True, slots=True)
+class SqlValue:
+    """A typed expression in generated SQL.
+
+    `constant` is its value if known and not null; `months` is the calendar part of a duration.
+
+    Columns, constants and plain arithmetic on them are repeatable: a template may write them several times.
+    `ambiguous_text` is the source of a number that looks like a date, or of a date that looks like arithmetic.
+
+    A string that `is_untyped` takes the type that its context needs. While a query is only described, a parameter is
+    a sample constant with the parameter's number as `placeholder`.
+    """
+
+    sql: str
+    type: Type
+    constant: Any = None
+    facts: ConditionFacts = NO_FACTS
+    months: int = 0
+    is_column: bool = False
+    is_repeatable: bool = False
+    ambiguous_text: str = ""
+    is_untyped: bool = False
+    placeholder: int = 0
+    literal: SqlValue | None = None  # the untyped string in a result column, to which a UNION may still give a type
+    derivation: NumericDerivation | None = None
+
+    def __post_init__(self) -> None:
+        if len(self.sql) > SQL_CHARS_MAX:
+            raise too_complex()
+
+
+NULL = SqlValue("(NULL)", None, is_repeatable=True)
+
+
+def column_value(name: str, kind: Type) -> SqlValue:
+    return SqlValue(name, kind, is_column=True, is_repeatable=True)
+
+
+class ColumnNames:
+    """Allocates the column names of one statement."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._results = 0
+
+    def new(self) -> str:
+        self._count += 1
+        return f"c{self._count}"
+
+    def new_result(self) -> str:
+        """Return a name for a column of the statement's result.
+
+        These are counted apart, so that the select list does not shift the names in fragments, which go to other nodes.
+        """
+        self._results += 1
+        return f"c00{self._results}"
+
+
+def bind(body: str, **operands: str) -> str:
+    """Return SQL that evaluates each operand once, and then `body`, which refers to them by name.
+
+    DuckDB allows no subquery in a body, and analyzes a body twice, so bodies must not nest to an unbounded depth.
+    """
+    return f"invoke(lambda {', '.join(operands)}: {body}, {', '.join(operands.values())})"
+
+
+def evaluate_once(values: Sequence[SqlValue], template: Callable[..., str]) -> str:
+    """Return `template(*values)` without repeating the SQL of any value that is not repeatable."""
+    if all(value.is_repeatable for value in values):
+        return template(*values)
+    parameters, operands = list(values), {}
+    for index, value in enumerate(values):
+        if value.constant is None:
+            parameters[index] = SqlValue(
+                f"p{index}", value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text
+            )
+            operands[f"p{index}"] = value.sql
+    return bind(template(*parameters), **operands)
+
+
+def computed_value(sql: str, kind: Type, facts: ConditionFacts = NO_FACTS) -> SqlValue:
+    return SqlValue(f"({sql})", kind, facts=facts)
+
+
+def text_sql(text: str) -> str:
+    return f"decode(unhex('{text.encode(errors='replace').hex().upper()}'))"
+
+
+def constant(value: Any, kind: Type) -> SqlValue:
+    if isinstance(value, str):
+        sql = text_sql(value)
+    elif isinstance(value, Decimal):
+        sql = text_sql(sortable_text(value)) if kind is NUMERIC else f"CAST('{value:f}' AS {SQL_TYPES[kind]})"
+    elif isinstance(kind, ArrayType):
+        elements = ("NULL" if element is None else constant(element, kind.element).sql for element in value)
+        sql = f"CAST([{', '.join(elements)}] AS {SQL_TYPES[kind]})"
+    elif isinstance(value, Interval):
+        sql = f"to_months({value.months}) + to_days({value.days}) + to_microseconds({value.micros})"
+    elif isinstance(value, bytes):
+        sql = f"unhex('{value.hex().upper()}')"
+    else:
+        sql = f"CAST('{value}' AS {SQL_TYPES[kind]})"
+    return SqlValue(f"({sql})", kind, value, is_repeatable=True)
+
+
+def failure(message: str, shown: str = "", sqlstate: str = "") -> str:
+    """Return SQL that fails the query with `message` and the start of the expression `shown`.
+
+    The status is 701, unless there is a `sqlstate`, which only the PostgreSQL dialect may pass.
+    """
+    return f"error({text_sql(f'iotdb{sqlstate}: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
+
+
+def check_comparable(*kinds: Type) -> None:
+    """Refuse the types whose values DuckDB would compare incorrectly. Raises CallerError."""
+    if any((kind.element if isinstance(kind, ArrayType) else kind) in (*JSON_TYPES, JSON_ROW) for kind in kinds):
+        raise semantic_error("JSON cannot be compared, grouped or sorted: extract text with ->>, or cast it to text")
+
+
+def comparison_key(sql: str, kind: Type) -> str:
+    """Return SQL under which equal values are identical. Only NUMERIC has several forms of a value, as 1 and 1.0."""
+    check_comparable(kind)
+    if kind == ArrayType(NUMERIC):
+        return f"(list_transform({sql}, lambda e: {comparison_key('e', NUMERIC)}))"
+    return f"(split_part({sql}, ' ', 1))" if kind is NUMERIC else sql
+
+
+def widen(value: SqlValue, kind: Type) -> SqlValue:
+    """Convert a value to a type that `common_type` has returned for it."""
+    if value.type == kind or kind is None:
+        return value
+    if value.ambiguous_text and (kind is TIMESTAMP) != (value.type is TIMESTAMP):
+        raise ambiguous_date(value.ambiguous_text)
+    if value.type is not None and SQL_TYPES[value.type] == SQL_TYPES[kind]:
+        return replace(value, type=kind)
+    if isinstance(value.constant, int) and kind not in FLOATS:
+        return constant(value.constant, kind)
+    source = "NULL" if value.type is None else value.sql
+    return SqlValue(f"(CAST({source} AS {SQL_TYPES[kind]}))", kind, is_repeatable=value.is_repeatable)
+
+
+def unify(values: Sequence[SqlValue], context: str) -> list[SqlValue]:
+    kind = common_type((value.type for value in values), context)
+    return [widen(value, kind) for value in values]
+
+
+def condition(value: SqlValue, context: str) -> SqlValue:
+    if value.type not in (BOOLEAN, None):
+        raise semantic_error(f"{context} needs a BOOLEAN, not {type_name(value.type)}", "42804")
+    return widen(value, BOOLEAN)
+
+
+def is_volatile(sql: str) -> bool:
+    """Return whether SQL calls a function that DuckDB considers to have side effects."""
+    return _VOLATILE.search(sql) is not None
+
+
+def calls_random(sql: str) -> bool:
+    return "random(" in sql
+
+
+def may_be_random(sql: str) -> bool:
+    """Return whether two evaluations of an expression over the same row can differ, perhaps in a subquery."""
+    return calls_random(sql) or "volatile_subquery(" in sql
+
+
+def names_in(sql: str) -> list[str]:
+    """Return the column names in generated SQL, with repetitions."""
+    return _NAME.findall(sql)
+
+
+def substitute(sql: str, names: Mapping[str, str]) -> str:
+    """Replace each expression that is a key of `names` with the column that holds its value."""
+    for expression in sorted(names, key=len, reverse=True):
+        if expression[0] == "(" and expression in sql:
+            sql = _replace_expression(sql, expression, names[expression])
+    return _NAME.sub(lambda name: names.get(name[0], name[0]), sql)
+
+
+def _replace_expression(sql: str, expression: str, name: str) -> str:
+    """Replace a parenthesized expression with a column name, avoiding a regex that each query would have to compile."""
+    pieces: list[str] = []
+    copied = start = 0
+    while (start := sql.find(expression, start)) >= 0:
+        if start and _WORD_CHARACTER.match(sql, start - 1):  # the parenthesis opens the arguments of a function
+            start += 1
+        else:
+            pieces += sql[copied:start], name
+            copied = start = start + len(expression)
+    return "".join((*pieces, sql[copied:]))

@@ -1,0 +1,64 @@
+"""Aggregates that count rows or values, and `mode`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+from iotdb_cluster.tables.select.expressions.calls import (
+    TEST,
+    Parameter,
+    Partials,
+    SqlCall,
+    X,
+    aggregate_function,
+)
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.types import FLOATS, INT64, NUMERIC
+from iotdb_cluster.tables.select.expressions.values import comparison_key
+
+
+def _count_if(call: SqlCall) -> str:
+    return call.apply("count", f"CASE WHEN {call.sql[0]} THEN 1 END")
+
+
+def _count(call: SqlCall) -> str:
+    return call.apply("count", *call.sql)
+
+
+def _split_count(build: Callable[[SqlCall], str], call: SqlCall, partials: Partials) -> str:
+    return f"CAST(coalesce(sum({partials.aggregate(f'({build(call)})', INT64)}), 0) AS BIGINT)"
+
+
+def _count_distinct(call: SqlCall) -> str:
+    return replace(call, distinct=True).apply("count", call.sql[0])
+
+
+def _mode(call: SqlCall) -> str:
+    if call.distinct or call.over:
+        return call.apply("min" if call.distinct else "mode", *call.sql)
+    (value,) = call.sql
+    if call.values[0].type is NUMERIC:  # equal numbers may have different scales
+        value = call.window(GroupWindow(f"min({value})", partition=(comparison_key(value, NUMERIC),)))
+    # DuckDB returns the first of several modes, so the order makes the result repeatable.
+    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(value)}{' DESC' * call.descending})"
+
+
+# fmt: off
+COUNT = aggregate_function(
+    "count", (X,), INT64, _count, "Number of values; `count(*)` counts rows.", "count(s) -> 2",
+    split=partial(_split_count, _count), from_states=lambda call, states: states.count(call.values[0]))
+COUNTS = (
+    COUNT,
+    aggregate_function(
+        "count_if", (TEST,), INT64, _count_if, "Number of rows where the condition is true.", "count_if(n = 4) -> 2",
+        split=partial(_split_count, _count_if)),
+    aggregate_function(
+        "approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
+        "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2", ignores_repeats=True),
+    aggregate_function(
+        "mode", (X,), None, _mode, "The most frequent value.", "mode(n) -> 4",
+        accepts=("WITHIN GROUP",), compares_values=True),
+)
+# fmt: on

@@ -1,0 +1,90 @@
+"""Aggregates that find the least or greatest value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.tables.select.expressions.calls import (
+    NUMBER,
+    TEST,
+    Partials,
+    SqlCall,
+    States,
+    TableSqlFunction,
+    X,
+    aggregate_function,
+)
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN, FLOATS
+from iotdb_cluster.tables.select.expressions.values import SqlValue, widen
+
+
+def _split(side: str, call: SqlCall, partials: Partials) -> str:
+    return f"{side}({partials.aggregate(call.apply(side, *call.sql), call.values[0].type)})"
+
+
+def _from_states(side: str, call: SqlCall, states: States) -> str | None:
+    (value,) = call.values
+    if states.is_time(value):
+        return states.merge(side, states.column("first_time" if side == "min" else "last_time"))
+    return states.merge(side, states.column(side, value, Needs.EXTREMES)) if states.is_number_field(value) else None
+
+
+def _farthest(call: SqlCall, lowest: str, highest: str) -> str:
+    opposite = f"-{lowest}" if call.values[0].type in FLOATS else f"-CAST({lowest} AS HUGEINT)"
+    return f"CASE WHEN {highest} >= {opposite} THEN {highest} ELSE {lowest} END"
+
+
+def _extreme(call: SqlCall) -> str:
+    return _farthest(call, call.apply("min", *call.sql), call.apply("max", *call.sql))
+
+
+def _split_extreme(call: SqlCall, partials: Partials) -> str:
+    return _farthest(call, _split("min", call, partials), _split("max", call, partials))
+
+
+def _extreme_from_states(call: SqlCall, states: States) -> str | None:
+    lowest, highest = (_from_states(side, call, states) for side in ("min", "max"))
+    return _farthest(call, lowest, highest) if lowest and highest else None
+
+
+def _side(name: str, description: str, example: str) -> TableSqlFunction:
+    return aggregate_function(
+        name,
+        (X,),
+        None,
+        name,
+        description,
+        example,
+        split=partial(_split, name),
+        from_states=partial(_from_states, name),
+        ignores_repeats=True,
+        compares_values=True,
+    )
+
+
+def _of_conditions(
+    side: TableSqlFunction, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]
+) -> SqlValue:
+    return apply(side, widen(values[0], BOOLEAN))
+
+
+_MIN = _side("min", "Least value. Also `any_value`.", "min(s) -> 'Fan'")
+_MAX = _side("max", "Greatest value. NaN is greater than all numbers.", "max(n) -> 10")
+# fmt: off
+EXTREMES = (
+    _MIN,
+    _MAX,
+    aggregate_function(
+        "extreme", (NUMBER,), None, _extreme, "The value farthest from 0; the positive one in a tie.",
+        "extreme(x - 1) -> -1.5", split=_split_extreme, from_states=_extreme_from_states),
+    aggregate_function(
+        "bool_and", (TEST,), BOOLEAN, None, "Whether all values are true. Also `every`.", "bool_and(n = 4) -> false",
+        compose=partial(_of_conditions, _MIN)),
+    aggregate_function(
+        "bool_or", (TEST,), BOOLEAN, None, "Whether any value is true.", "bool_or(n = 4) -> true",
+        compose=partial(_of_conditions, _MAX)),
+)
+# fmt: on

@@ -1,0 +1,146 @@
+"""Exact percentiles."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions.calls import (
+    Parameter,
+    SqlCall,
+    aggregate_function,
+    internal_aggregate,
+)
+from iotdb_cluster.tables.select.expressions.group_windows import WHOLE_PARTITION, GroupWindow
+from iotdb_cluster.tables.select.expressions.temporal.arithmetic import scale_interval
+from iotdb_cluster.tables.select.expressions.types import (
+    AS_NUMBER,
+    DOUBLE,
+    DURATION,
+    FLOATS,
+    INTEGERS,
+    INTERVAL,
+    NUMBERS,
+    SQL_TYPES,
+    STRING,
+    TIMESTAMP,
+    ArrayType,
+    type_name,
+)
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure, widen
+
+_VALUE = Parameter("x", (*AS_NUMBER, TIMESTAMP))
+
+
+def _ranked(call: SqlCall) -> tuple[str, str, str]:
+    """Return each row's value, the weight of the rows up to it in the sort order, and the weight of its group."""
+    value = call.apply_filter(call.sql[0])
+    if call.distinct:
+        value = f"CASE WHEN {call.window(GroupWindow('row_number()', partition=(value,)))} = 1 THEN {value} END"
+    order = f" ORDER BY {value}{' DESC' * call.descending}"
+    if len(call.values) == 1:
+        return (
+            value,
+            call.window(GroupWindow("row_number()", order)),
+            call.window(GroupWindow(f"count({value})", order + WHOLE_PARTITION)),
+        )
+    weight, refusal = call.sql[1], failure("the weight of a percentile must not be negative")
+    total = f"sum(CASE WHEN {value} IS NULL THEN NULL WHEN {weight} < 0 THEN {refusal} ELSE {weight} END)"
+    rank, count = (
+        call.window(GroupWindow(total, order + frame)) for frame in (" ROWS UNBOUNDED PRECEDING", WHOLE_PARTITION)
+    )
+    return f"CASE WHEN {weight} > 0 THEN {value} END", rank, count
+
+
+def _moving(function: str, fraction: str, call: SqlCall) -> str:
+    if call.descending or len(call.values) > 1:
+        raise unsupported("a descending or weighted percentile with OVER")
+    return f"{function}({'DISTINCT ' * call.distinct}{call.apply_filter(call.sql[0])}, {fraction}){call.over}"
+
+
+def _discrete(fraction: str, call: SqlCall) -> str:
+    if call.over:
+        return _moving("quantile_disc", fraction, call)
+    value, rank, count = _ranked(call)
+    return f"min(CASE WHEN {rank} = greatest(1, ceil({fraction} * {count})) THEN {value} END)"
+
+
+def _continuous(fraction: str, call: SqlCall) -> str:
+    kind = call.values[0].type
+    if call.over:
+        sql = _moving("quantile_cont", fraction, call)
+        return sql if kind in (*FLOATS, INTERVAL) else f"CAST(floor({sql}) AS {SQL_TYPES[kind]})"
+    value, rank, count = _ranked(call)
+    position, first = f"{fraction} * ({count} - 1)", "max" if call.descending else "min"
+    low, high = (f"{first}(CASE WHEN {rank} > {side}({position}) THEN {value} END)" for side in ("floor", "ceil"))
+    if kind is INTERVAL:
+        step = scale_interval(SqlValue("(b - a)", INTERVAL), "*", SqlValue("f", DOUBLE), call.calendar).sql
+    else:
+        step = "f * (b - a)" if kind in FLOATS else "CAST(floor(f * (CAST(b AS HUGEINT) - a)) AS HUGEINT)"
+    if kind in FLOATS and not call.calendar.is_postgres:  # PostgreSQL gives NaN between infinite values
+        step = f"if(isinf(a), b, {step})"
+    result = f"CASE WHEN f = 0 THEN a ELSE CAST(a + {step} AS {SQL_TYPES[kind]}) END"
+    return bind(result, a=low, b=high, f=f"max({position}) % 1")
+
+
+def _percentiles(
+    build: Callable[[str, SqlCall], str], rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]
+) -> SqlValue:
+    """Apply a percentile to `values`, of which the last is a fraction or an array of fractions."""
+    *arguments, fractions = values
+    kind = arguments[0].type
+
+    def percentile(fraction: object) -> SqlValue:
+        if not isinstance(fraction, int | float | Decimal):
+            raise semantic_error("the fraction of a percentile must be a constant number, such as 0.95")
+        if not 0 <= float(fraction) <= 1:
+            raise semantic_error(f"the fraction of a percentile must be between 0 and 1, not {fraction}", "22003")
+        sql = partial(build, constant(float(fraction), DOUBLE).sql)
+        return apply(internal_aggregate("percentile", kind, sql), widen(arguments[0], kind or STRING), *arguments[1:])
+
+    if isinstance(fractions.type, ArrayType) and fractions.constant:
+        return computed_value(f"[{', '.join(percentile(each).sql for each in fractions.constant)}]", ArrayType(kind))
+    return percentile((rules.cast(fractions, DOUBLE) if fractions.is_untyped else fractions).constant)
+
+
+def _interpolated(rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
+    value, fraction = (*values, constant(0.5, DOUBLE))[:2]
+    value = value if value.type in (TIMESTAMP, DURATION, INTERVAL) else rules.cast(value, DOUBLE)
+    return _percentiles(_continuous, rules, (value, fraction), apply)
+
+
+def _weighted(rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
+    if len(values) == 3 and values[1].type not in INTEGERS:
+        raise semantic_error(f"the weight of approx_percentile must be an integer, not {type_name(values[1].type)}")
+    return _percentiles(_continuous, rules, (widen(values[0], values[0].type or DOUBLE), *values[1:]), apply)
+
+
+_ordered_set = partial(aggregate_function, accepts=("WITHIN GROUP",), compares_values=True)
+_FRACTION = Parameter("fraction", (*NUMBERS, ArrayType(DOUBLE)))
+_WEIGHT = Parameter("weight", _FRACTION.accepts, optional=True)  # without one, the fraction is in this position
+# fmt: off
+PERCENTILES = (
+    aggregate_function(
+        "median", (_VALUE,), DOUBLE, None, "Same as `percentile_cont(x, 0.5)`.", "median(n) -> 4.0",
+        compose=_interpolated),
+    _ordered_set(
+        "percentile_cont", (_VALUE, _FRACTION), DOUBLE, None,
+        "The percentile, interpolated between the two nearest values; a time if x is one. Also `percentile`, "
+        "`quantile_cont`, and `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`.",
+        "percentile_cont(n, 0.75) -> 7.0",
+        compose=_interpolated),
+    _ordered_set(
+        "percentile_disc", (Parameter("x"), _FRACTION), None, None,
+        "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
+        "`WITHIN GROUP`.",
+        "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete)),
+    aggregate_function(
+        "approx_percentile", (_VALUE, _WEIGHT, _FRACTION), None, None,
+        "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",
+        "approx_percentile(n, 0.75) -> 7", compose=_weighted),
+)
+# fmt: on

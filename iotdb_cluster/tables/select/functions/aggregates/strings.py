@@ -1,0 +1,67 @@
+"""Aggregates that build one string from many values."""
+
+from __future__ import annotations
+
+from sqlglot import exp
+
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, aggregate_function
+from iotdb_cluster.tables.select.expressions.casts import cast
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.types import INTEGERS, STRING, client_type
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, failure, names_in
+from iotdb_cluster.tables.select.functions.strings import STRING_GROWTH_BYTES_MAX, string_parameter
+
+FREQUENT_VALUES_MAX = 10_000
+
+
+def _string_agg(call: SqlCall) -> str:
+    separator = call.values[1]
+    if names_in(separator.sql):
+        raise semantic_error("the separator of string_agg must be a constant")
+    return call.collect("string_agg", f"coalesce({separator.sql}, '')")
+
+
+def _most_frequent(call: SqlCall) -> str:
+    if not all((size.constant or 0) > 0 for size in call.values[1:]) or call.values[1].constant > FREQUENT_VALUES_MAX:
+        raise semantic_error(
+            f"approx_most_frequent needs positive constants, and k may be at most {FREQUENT_VALUES_MAX}"
+        )
+    value = computed_value(call.apply_filter(call.sql[0]), client_type(call.values[0].type))
+    count, number = (
+        call.window(GroupWindow(sql, partition=(value.sql,))) for sql in (f"count({value.sql})", "row_number()")
+    )
+    rank = call.window(GroupWindow("dense_rank()", f" ORDER BY {count} DESC, {value.sql}"))
+    entry = f"to_json({cast(value, STRING, call.calendar).sql}) || ':' || {count}"
+    is_listed = f"{number} = 1 AND {count} > 0 AND {rank} <= {call.sql[1]}"
+    return f"'{{' || string_agg({entry}, ',' ORDER BY {rank}) FILTER (WHERE {is_listed}) || '}}'"
+
+
+def is_result_column(call: exp.Expr) -> bool:
+    """Return whether a call's value goes straight to the client, so that nothing can copy it for many rows."""
+    while isinstance(call.parent, exp.Alias | exp.Filter):
+        call = call.parent
+    select = call.parent
+    return isinstance(select, exp.Select) and select.parent is None and not select.args.get("fill")
+
+
+def limit_length(name: str, value: SqlValue) -> SqlValue:
+    refusal = failure(f"{name} may return at most {STRING_GROWTH_BYTES_MAX} bytes, unless it is a column of the result")
+    sql = f"CASE WHEN strlen({value.sql}) > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {value.sql} END"
+    return computed_value(sql, value.type)
+
+
+# fmt: off
+STRING_AGGREGATES = (
+    aggregate_function(
+        "string_agg", (string_parameter("s"), string_parameter("glue")), STRING, _string_agg,
+        "Joins the strings, in any order unless the call has `ORDER BY`.",
+        "string_agg(s, '/' ORDER BY s) -> 'Fan/pump'", refuses=("OVER",)),
+    aggregate_function(
+        "approx_most_frequent",
+        (Parameter("x"), Parameter("k", INTEGERS), Parameter("capacity", INTEGERS, optional=True)), STRING,
+        _most_frequent, "The k most frequent values with their exact counts, as JSON. `capacity` has no effect.",
+        "approx_most_frequent(n, 1) -> '{\"4\":2}'", refuses=("DISTINCT", "OVER")),
+)
+# fmt: on
+STRING_AGGREGATE_NAMES = frozenset(function.name for function in STRING_AGGREGATES)

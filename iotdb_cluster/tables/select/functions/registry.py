@@ -1,0 +1,296 @@
+"""The functions of table queries. This table is the allow-list, and the source of docs/table-functions.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+from iotdb_cluster.tables.select.expressions.calls import (
+    NUMBER,
+    REAL,
+    TEST,
+    Parameter,
+    SqlCall,
+    SqlFunctionKind,
+    TableSqlFunction,
+    X,
+    Y,
+)
+from iotdb_cluster.tables.select.expressions.operators import compare
+from iotdb_cluster.tables.select.expressions.types import (
+    BLOB,
+    BOOLEAN,
+    DOUBLE,
+    FLOATS,
+    INT32,
+    INT64,
+    INTEGERS,
+    SQL_TYPES,
+    STRING,
+    STRING_TYPES,
+)
+from iotdb_cluster.tables.select.expressions.values import bind, failure
+from iotdb_cluster.tables.select.functions.aggregates.chosen_rows import CHOSEN_ROWS
+from iotdb_cluster.tables.select.functions.aggregates.counts import COUNTS
+from iotdb_cluster.tables.select.functions.aggregates.extremes import EXTREMES
+from iotdb_cluster.tables.select.functions.aggregates.moments import MOMENTS
+from iotdb_cluster.tables.select.functions.aggregates.percentiles import PERCENTILES
+from iotdb_cluster.tables.select.functions.aggregates.readings import READING_FUNCTIONS
+from iotdb_cluster.tables.select.functions.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.functions.aggregates.strings import STRING_AGGREGATES
+from iotdb_cluster.tables.select.functions.aggregates.sums import SUMS
+from iotdb_cluster.tables.select.functions.binary import BINARY_FUNCTIONS
+from iotdb_cluster.tables.select.functions.java_format import format_sql
+from iotdb_cluster.tables.select.functions.strings import (
+    STRING_FUNCTIONS,
+    STRING_GROWTH_BYTES_MAX,
+    limit_growth,
+    string_parameter,
+)
+from iotdb_cluster.tables.select.functions.times import TIME_FUNCTIONS
+
+SHARED = Parameter("x", shared=True)
+
+
+def _integer(name: str, *, optional: bool = False) -> Parameter:
+    return Parameter(name, INTEGERS, INT64, optional=optional)
+
+
+S = string_parameter("s")
+
+
+def _sign(call: SqlCall) -> str:
+    x, kind = call.sql[0], call.values[0].type
+    sign = f"CAST(sign({x}) AS {SQL_TYPES[kind]})"
+    return f"CASE WHEN isnan({x}) THEN {x} ELSE {sign} END" if kind in FLOATS else sign
+
+
+def _round(call: SqlCall) -> str:
+    x, *places = call.sql
+    scale = f"pow(10, {places[0]})" if places else "1"
+    # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
+    return f"CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
+
+
+def _bytes(text: str) -> int:
+    return len(text.encode(errors="replace"))
+
+
+def _concat(call: SqlCall) -> str:
+    sql = f"concat({', '.join(call.sql)})"
+    variable = [value.sql for value in call.values if value.constant is None]
+    sizes = [_bytes(value.constant) for value in call.values if value.constant is not None]
+    fixed = sum(sizes)
+    if len(variable) == len(call.values):
+        sql = f"CASE WHEN coalesce({', '.join(variable)}) IS NOT NULL THEN {sql} END"
+    if len(variable) <= 1 and fixed <= STRING_GROWTH_BYTES_MAX:
+        return sql
+    lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
+    longest = f"greatest({max(sizes, default=0)}, {', '.join(lengths)})"
+    return limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
+
+
+def _replace(call: SqlCall) -> str:
+    text, old, new = (*call.sql, "''")[:3]
+    sql = f"replace({text}, {old}, {new})"
+    constants = [*(value.constant for value in call.values[1:]), ""]
+    if len(call.values) == 2 or (None not in constants and _bytes(constants[1]) <= _bytes(constants[0])):
+        return sql
+    matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
+    return limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
+
+
+def _substring(call: SqlCall) -> str:
+    """Return SQL for a standard substring. A negative start lies before the string; DuckDB counts it from the end."""
+    text, start, *length = call.sql
+
+    def clamped(position: str) -> str:
+        return f"least(greatest({position}, 1), 2147483647)"
+
+    if not length:
+        return f"CASE WHEN {start} IS NOT NULL THEN substring({text}, {clamped(start)}) END"
+    negative = failure("the length of a substring must not be negative", sqlstate="22011" * call.calendar.is_postgres)
+    end = clamped(f"CAST({start} AS HUGEINT) + {length[0]}")
+    return (
+        f"CASE WHEN {text} IS NULL OR {start} IS NULL OR {length[0]} IS NULL THEN NULL "
+        f"WHEN {length[0]} < 0 THEN {negative} "
+        f"ELSE substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
+    )
+
+
+def _length(call: SqlCall) -> str:
+    return f"CAST({'octet_length' if call.values[0].type is BLOB else 'length'}({call.sql[0]}) AS INTEGER)"
+
+
+def _if(call: SqlCall) -> str:
+    test, then, otherwise = (*call.sql, "NULL")[:3]
+    return f"CASE WHEN {test} THEN {then} ELSE {otherwise} END"
+
+
+def _nullif(call: SqlCall) -> str:
+    x, y = call.values
+    return f"CASE WHEN {compare('=', x, y, call.calendar).sql} THEN NULL ELSE {x.sql} END"
+
+
+def _offset(name: str) -> Callable[[SqlCall], str]:
+    def build(call: SqlCall) -> str:
+        arguments = call.sql
+        if len(arguments) > 1 and (call.values[1].constant is None or call.values[1].constant < 0):
+            refusal = failure(f"the offset of {name} must not be negative")
+            arguments[1] = bind(f"CASE WHEN n < 0 THEN {refusal} ELSE n END", n=arguments[1])
+        return call.apply(name, *arguments)
+
+    return build
+
+
+def _math(name: str, description: str, results: str, argument: str = "x") -> TableSqlFunction:
+    return TableSqlFunction(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}")
+
+
+_window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW)
+_of_row = partial(_window, accepts=("IGNORE NULLS",))
+_CHARACTERS = string_parameter("characters", optional=True)
+_OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
+_BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
+_PAIR = (replace(REAL, name="y"), REAL)
+
+# fmt: off
+_SCALAR = (
+    TableSqlFunction("abs", (NUMBER,), None, "abs", "Absolute value.", "abs(x) -> 0.5, 0.0, 1.0", fallible=True),
+    TableSqlFunction("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0", repeats=True),
+    _math("ceil", "Rounds up. Also `ceiling`.", "1.0, 1.0, 2.0", "x + 1"),
+    _math("floor", "Rounds down.", "-1.0, 0.0, 1.0"),
+    TableSqlFunction("round", (REAL, _integer("places", optional=True)), DOUBLE, _round, "Rounds half to even.",
+             "round(n / 4.0) -> 1.0, 1.0, 2.0", repeats=True),
+    _math("trunc", "Rounds towards zero.", "0.0, 1.0, 2.0", "x + 1"),
+    TableSqlFunction("isnan", (REAL,), BOOLEAN, "isnan", "Whether x is NaN.", "isnan(ln(x)) -> true, false, false"),
+    TableSqlFunction("isfinite", (REAL,), BOOLEAN, "isfinite", "Whether x is neither NaN nor infinite.",
+             "isfinite(ln(x)) -> false, false, true"),
+    _math("cbrt", "Cube root.", "-0.794, 0.0, 1.0"),
+    _math("sqrt", "Square root.", "nan, 0.0, 1.0"),
+    _math("ln", "Natural logarithm.", "nan, -inf, 0.0"),
+    _math("log2", "Binary logarithm.", "2.0, 2.0, 3.322", "n"),
+    _math("log10", "Decimal logarithm.", "0.602, 0.602, 1.0", "n"),
+    _math("exp", "e to the power of x.", "0.607, 1.0, 2.718"),
+    TableSqlFunction("power", (REAL, replace(REAL, name="y")), DOUBLE, "pow", "x to the power of y. Also `pow`.",
+             "power(n, 2) -> 16.0, 16.0, 100.0"),
+    _math("sin", "Sine of radians.", "-0.479, 0.0, 0.841"),
+    _math("cos", "Cosine of radians.", "0.878, 1.0, 0.54"),
+    _math("tan", "Tangent of radians.", "-0.546, 0.0, 1.557"),
+    _math("asin", "Inverse sine.", "-0.524, 0.0, 1.571"),
+    _math("acos", "Inverse cosine.", "2.094, 1.571, 0.0"),
+    _math("atan", "Inverse tangent.", "-0.464, 0.0, 0.785"),
+    TableSqlFunction("atan2", _PAIR, DOUBLE, "atan2", "The angle of the point (x, y) in radians.",
+             "atan2(1, x) -> 2.034, 1.571, 0.785"),
+    _math("sinh", "Hyperbolic sine.", "-0.521, 0.0, 1.175"),
+    _math("cosh", "Hyperbolic cosine.", "1.128, 1.0, 1.543"),
+    _math("tanh", "Hyperbolic tangent.", "-0.462, 0.0, 0.762"),
+    _math("degrees", "Converts radians to degrees.", "-28.648, 0.0, 57.296"),
+    _math("radians", "Converts degrees to radians.", "0.07, 0.07, 0.175", "n"),
+    TableSqlFunction("pi", (), DOUBLE, "pi", "The constant π.", "pi() -> 3.142, 3.142, 3.142"),
+    TableSqlFunction("e", (), DOUBLE, lambda _: "exp(1)", "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
+    TableSqlFunction("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2"),
+    TableSqlFunction("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14"),
+    TableSqlFunction("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12"),
+    TableSqlFunction("bitwise_not", _BITS[:1], INT64, "~{0}", "Bitwise NOT.", "bitwise_not(n) -> -5, -5, -11"),
+    TableSqlFunction("length", (Parameter("s", (*STRING_TYPES, BLOB)),), INT32, _length,
+             "Number of characters, or bytes of a BLOB. Also `char_length`.", "length(s) -> 4, 3, null"),
+    TableSqlFunction("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null"),
+    TableSqlFunction("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null"),
+    TableSqlFunction("trim", (S, _CHARACTERS), STRING, "trim",
+             "Removes spaces, or these characters, from both ends. Also "
+             "`trim([BOTH, LEADING or TRAILING] characters FROM s)`.", "trim(s, 'pn') -> 'um', 'Fa', null"),
+    TableSqlFunction("ltrim", (S, _CHARACTERS), STRING, "ltrim", "Trims the start.",
+        "ltrim(s, 'p') -> 'ump', 'Fan', null"),
+    TableSqlFunction("rtrim", (S, _CHARACTERS), STRING, "rtrim", "Trims the end.",
+        "rtrim(s, 'p') -> 'pum', 'Fan', null"),
+    TableSqlFunction("concat", (S,), STRING, _concat, "Joins the strings that are not null; null if all are.",
+             "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True, repeats=True),
+    TableSqlFunction("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
+             "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
+             "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True),
+    TableSqlFunction("replace", (S, string_parameter("old"), string_parameter("new", optional=True)), STRING, _replace,
+             "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True,
+             repeats=True),
+    TableSqlFunction("strpos", (S, string_parameter("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
+             "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
+    TableSqlFunction("strcmp", (S, string_parameter("other")), INT32,
+             "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
+             "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True),
+    TableSqlFunction("starts_with", (S, string_parameter("prefix")), BOOLEAN, "starts_with", "Tests the start.",
+             "starts_with(s, 'pu') -> true, false, null"),
+    TableSqlFunction("ends_with", (S, string_parameter("suffix")), BOOLEAN, "ends_with", "Tests the end.",
+             "ends_with(s, 'an') -> false, true, null"),
+    TableSqlFunction("regexp_like", (S, string_parameter("pattern")), BOOLEAN, "regexp_full_match",
+             "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
+             "regexp_like(s, '[a-z]+') -> true, false, null"),
+    TableSqlFunction("regexp_extract", (S, string_parameter("pattern"), Parameter("group", (INT32,), optional=True)),
+             STRING, "regexp_extract", "The first match, or a constant group of it; empty if there is none.",
+             "regexp_extract(s, 'u(.)', 1) -> 'm', '', null", fallible=True),
+    TableSqlFunction("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null. Also `ifnull`.",
+             "coalesce(s, '-') -> 'pump', 'Fan', '-'", variadic=True),
+    TableSqlFunction("nullif", (X, Y), None, _nullif,
+             "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10", repeats=True),
+    TableSqlFunction("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
+             "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10"),
+    TableSqlFunction("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
+             "greatest(n, 5) -> 5, 5, 10", variadic=True),
+    TableSqlFunction("least", (SHARED,), None, "least", "The least argument that is not null.",
+             "least(n, 5) -> 4, 4, 5", variadic=True),
+    TableSqlFunction("format", (string_parameter("template"), X), STRING, format_sql,
+             "Fills a constant template with Java's specifiers: `%s`, `%b`, `%d`, `%x`, `%o`, `%f`, `%e`, and those "
+             "of times, such as `%tF`.", "format('%03d %s', n, s) -> '004 pump', '004 Fan', '010 null'",
+             variadic=True, fallible=True, repeats=True),
+    TableSqlFunction("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
+             "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
+             "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
+)
+_WINDOW = (
+    _window("row_number", (), INT64, "row_number", "Position in the partition, from 1.",
+            "row_number() OVER (ORDER BY time) -> 1, 2, 3"),
+    _window("rank", (), INT64, "rank", "Rank with gaps after ties.", "rank() OVER (ORDER BY n) -> 1, 1, 3"),
+    _window("dense_rank", (), INT64, "dense_rank", "Rank without gaps.", "dense_rank() OVER (ORDER BY n) -> 1, 1, 2"),
+    _window("percent_rank", (), DOUBLE, "percent_rank", "(rank - 1) / (rows - 1).",
+            "percent_rank() OVER (ORDER BY n) -> 0.0, 0.0, 1.0"),
+    _window("cume_dist", (), DOUBLE, "cume_dist", "Fraction of the rows up to and including this row's ties.",
+            "cume_dist() OVER (ORDER BY n) -> 0.667, 0.667, 1.0"),
+    _window("ntile", (_integer("buckets"),), INT64, "ntile", "Bucket of the row, from 1.",
+            "ntile(2) OVER (ORDER BY time) -> 1, 1, 2"),
+    _of_row("lag", _OFFSET, None, _offset("lag"), "x in an earlier row.", "lag(n) OVER (ORDER BY time) -> null, 4, 4"),
+    _of_row("lead", _OFFSET, None, _offset("lead"), "x in a later row.",
+            "lead(n, 1, 0) OVER (ORDER BY time) -> 4, 10, 0"),
+    _of_row("first_value", (X,), None, "first_value", "x in the first row of the frame.",
+            "first_value(n) OVER (ORDER BY time) -> 4, 4, 4"),
+    _of_row("last_value", (X,), None, "last_value", "x in the last row of the frame.",
+            "last_value(s) IGNORE NULLS OVER (ORDER BY time) -> 'pump', 'Fan', 'Fan'"),
+    _of_row("nth_value", (X, _integer("n")), None, "nth_value", "x in row n of the frame, from 1.",
+            "nth_value(x, 2) OVER (ORDER BY time) -> null, 0.0, 0.0"),
+)
+# fmt: on
+
+_GROUPS = (
+    *(_SCALAR, STRING_FUNCTIONS, TIME_FUNCTIONS, BINARY_FUNCTIONS),  # the last one replaces md5, to return a BLOB
+    *(COUNTS, SUMS, EXTREMES, MOMENTS, CHOSEN_ROWS, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES),
+    _WINDOW,
+)
+FUNCTIONS = {function.name: function for group in _GROUPS for function in group}
+FUNCTION_ALIASES = {
+    "any_value": "min",
+    "ceiling": "ceil",
+    "char_length": "length",
+    "ifnull": "coalesce",
+    "every": "bool_and",
+    "percentile": "percentile_cont",
+    "quantile_cont": "percentile_cont",
+    "quantile_disc": "percentile_disc",
+    "pow": "power",
+    "substr": "substring",
+    "stddev_samp": "stddev",
+    "var_samp": "variance",
+}
+
+
+def function_named(name: str) -> TableSqlFunction | None:
+    name = name.lower()
+    return FUNCTIONS.get(FUNCTION_ALIASES.get(name, name))

@@ -1,0 +1,124 @@
+"""String functions that have the same meaning in both dialects, and the limit on the growth of strings."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, INT64, INTEGERS, STRING, STRING_TYPES
+from iotdb_cluster.tables.select.expressions.values import failure, text_sql
+
+# DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
+STRING_GROWTH_BYTES_MAX = 16 * KIB
+
+
+def string_parameter(name: str, *, optional: bool = False) -> Parameter:
+    return Parameter(name, STRING_TYPES, STRING, optional=optional)
+
+
+def limit_growth(name: str, growth: str, sql: str) -> str:
+    """Return `sql`, or a failure in the rows where it would add more than the permitted number of bytes."""
+    refusal = failure(f"{name} may lengthen a string by at most {STRING_GROWTH_BYTES_MAX} bytes")
+    return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
+
+
+def _pad(name: str, call: SqlCall) -> str:
+    text, length, fill = (*call.sql, "' '")[:3]
+    size = f"CAST(if({length} < 0, 0, {length}) AS INTEGER)"
+    padded = f"if({fill} = '', left({text}, {size}), {name}({text}, {size}, {fill}))"
+    return limit_growth(name, f"({length} - length({text})) * least(strlen({fill}), 4)", padded)
+
+
+def _repeat(call: SqlCall) -> str:
+    text, count = call.sql
+    return limit_growth(
+        "repeat", f"({count} - 1) * strlen({text})", f"if({text} = '' AND {count} > 0, '', repeat({text}, {count}))"
+    )
+
+
+def _split_part(call: SqlCall) -> str:
+    text, delimiter, number = call.sql
+    zero = failure("the part number of split_part must not be zero", sqlstate="22023" * call.calendar.is_postgres)
+    return (
+        f"CASE WHEN {text} IS NULL OR {delimiter} IS NULL OR {number} IS NULL THEN NULL WHEN {number} = 0 THEN {zero} "
+        f"WHEN {delimiter} = '' THEN if({number} IN (1, -1), {text}, '') "
+        f"ELSE split_part({text}, {delimiter}, {number}) END"
+    )
+
+
+def _concat_ws(call: SqlCall) -> str:
+    separator, *lengths = (f"coalesce(strlen({text}), 0)" for text in call.sql)
+    growth = f"{len(lengths) - 1} * {separator} + {' + '.join(lengths)} - greatest({', '.join(lengths)})"
+    return limit_growth("concat_ws", growth, call.apply("concat_ws", *call.sql))
+
+
+def _initcap(call: SqlCall) -> str:
+    words = rf"regexp_extract_all({call.sql[0]}, '(?s)[\pL\p{{Nd}}]+|.')"
+    first = "if(starts_with(w, chr(223)), chr(223), upper(left(w, 1)))"  # ß has no capital at the start of a word
+    return f"array_to_string(list_transform({words}, lambda w: {first} || lower(substr(w, 2))), '')"
+
+
+def replace_matches(text: str, pattern: str, replacement: str, *, replaces_all: bool) -> str:
+    """Return SQL that replaces matches in a repeatable string. `replacement` is a constant in RE2's syntax."""
+    options = ", 'g'" * replaces_all
+
+    def replaced(new: str) -> str:
+        return f"regexp_replace({text}, {pattern}, {text_sql(new)}{options})"
+
+    if len(replacement) <= 1 and not replaces_all:
+        return replaced(replacement)
+    kept, copies = f"strlen({replaced('')})", len(re.findall(r"\\[0-9]", replacement))
+    matches, matched_bytes = f"(strlen({replaced('.')}) - {kept})", f"(strlen({text}) - {kept})"
+    growth = f"{matches} * {len(replacement.encode(errors='replace'))} + {matched_bytes} * ({copies - 1})"
+    return limit_growth("regexp_replace", growth, replaced(replacement)) if replacement else replaced("")
+
+
+def _regexp_replace(call: SqlCall) -> str:
+    replacement, flags = (*(value.constant for value in call.values[2:]), "")[:2]
+    if replacement is None or flags is None or flags.strip("gi"):
+        raise semantic_error("regexp_replace needs a constant replacement, and its flags can only be 'g' and 'i'")
+    pattern = "'(?i)' || " * ("i" in flags) + call.sql[1]
+    return replace_matches(call.sql[0], pattern, replacement, replaces_all="g" in flags)
+
+
+_S, _N = string_parameter("s"), Parameter("n", INTEGERS, INT64)
+_PADDING = (_S, _N, string_parameter("fill", optional=True))
+_guarded = partial(TableSqlFunction, fallible=True, repeats=True)
+
+# fmt: off
+STRING_FUNCTIONS = (
+    TableSqlFunction("left", (_S, _N), STRING, "left", "The first n characters, or all but the last -n.",
+                     "left(s, 2) -> 'pu', 'Fa', null", fallible=True),
+    TableSqlFunction("right", (_S, _N), STRING, "right", "The last n characters, or all but the first -n.",
+                     "right(s, -1) -> 'ump', 'an', null", fallible=True),
+    _guarded("lpad", _PADDING, STRING, partial(_pad, "lpad"), "Pads on the left, or truncates, to n characters.",
+             "lpad(s, 5, '0') -> '0pump', '00Fan', null"),
+    _guarded("rpad", _PADDING, STRING, partial(_pad, "rpad"), "Pads on the right, or truncates, to n characters.",
+             "rpad(s, 5, '.') -> 'pump.', 'Fan..', null"),
+    _guarded("repeat", (_S, _N), STRING, _repeat, "n copies of s.", "repeat(s, 2) -> 'pumppump', 'FanFan', null"),
+    _guarded("split_part", (_S, string_parameter("delimiter"), _N), STRING, _split_part,
+             "Part n, counted from 1, or from the end if negative; empty if there is none.",
+             "split_part(s, 'u', 2) -> 'mp', '', null"),
+    _guarded("concat_ws", (string_parameter("separator"), _S), STRING, _concat_ws,
+             "Joins the strings that are not null with a separator.",
+             "concat_ws('/', 'a', s) -> 'a/pump', 'a/Fan', 'a'", variadic=True),
+    _guarded("regexp_replace",
+             (_S, string_parameter("pattern"), string_parameter("replacement"),
+              string_parameter("flags", optional=True)), STRING, _regexp_replace,
+             r"Replaces the first match, or all with the flag `g`; `i` ignores case. `\1` inserts the first group.",
+             "regexp_replace(s, '[pn]', '-', 'g') -> '-um-', 'Fa-', null"),
+    TableSqlFunction("translate", (_S, string_parameter("old"), string_parameter("new")), STRING, "translate",
+                     "Replaces each character of old with the corresponding one of new, or removes it.",
+                     "translate(s, 'pa', 'b') -> 'bumb', 'Fn', null"),
+    TableSqlFunction("reverse", (_S,), STRING, "array_to_string(list_reverse(string_split({0}, '')), '')",
+                     "Reverses the characters.", "reverse(s) -> 'pmup', 'naF', null", repeats=True),
+    TableSqlFunction("initcap", (_S,), STRING, _initcap, "Capitalizes each word.",
+                     "initcap(s) -> 'Pump', 'Fan', null", repeats=True),
+    TableSqlFunction("ascii", (_S,), INT32, "ascii", "The first code point, or 0.", "ascii(s) -> 112, 70, null"),
+    TableSqlFunction("md5", (Parameter("s", (*STRING_TYPES, BLOB)),), STRING, "md5", "The MD5 hash in hexadecimal.",
+                     "left(md5(s), 4) -> 'cf82', 'add0', null"),
+)
+# fmt: on

@@ -1,0 +1,1 @@
+"""Splits a statement into its shape and literals, and parses the shape."""

@@ -1,0 +1,134 @@
+"""Splits a statement into its literals and its shape: the remaining text, with a number in place of each literal.
+
+Statements that differ only in their literals share one parse tree, and the parser needs no rules for dates and
+durations.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from sqlglot.dialects.dialect import Dialect
+
+from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is_arithmetic
+from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.parse.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
+
+_TOKEN = re.compile(
+    r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
+    |(?P<space>\s++|--[^\n]*+|/\*.*?\*/)
+    """
+    rf"|(?P<escaped>{ESCAPED_STRING}|{DOLLAR_STRING})"
+    r"""
+    |(?P<blob>X'[^']*+')
+    |(?P<typed>(?:DATE|TIMESTAMP|TIMESTAMPTZ)\s*+'[^']*+')
+    |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
+    |(?P<string>'(?>[^']++|'')*+')
+    |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}
+        (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"""
+    rf"(?:Z|{UTC_OFFSET})?)?(?![\w.]))"
+    r"""
+    |(?P<duration>(?>[0-9]++(?:mo|ms|us|ns|[ywdhms]))++(?!\w))
+    |(?P<integer>[0-9]++(?![\w.]))
+    |(?P<decimal>(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:E[-+]?[0-9]++)?(?![\w.]))
+    |(?P<symbol>(?!/\*)[-+*/%(),.;<>=!|:\[\]?&^~])
+    |(?P<invalid>.)""",
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+_INTEGER = re.compile("(?P<integer>[0-9]+)")
+_PLACEHOLDER = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
+_EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
+_TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
+_UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}
+
+
+class LiteralToken(NamedTuple):
+    """A literal as written in a query. `kind` is the name of a group of `_TOKEN`.
+
+    If an integer continues arithmetic that looks like a date, `miswritten_date` is the text of that arithmetic.
+    """
+
+    kind: str
+    text: str
+    miswritten_date: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class QueryText:
+    """A query split into its literals and its `shape`, the remaining text without the EXPLAIN prefix.
+
+    `pushdown` is False if it has the hint NO_PUSHDOWN. `grammar` parses the shape; None is that of table sessions.
+    """
+
+    shape: str
+    literals: tuple[LiteralToken, ...]
+    explain: bool
+    analyze: bool
+    pushdown: bool
+    grammar: Dialect | None = None
+    parameter_bytes: int = 0  # the size of the longest parameter value
+
+    def restore(self, shape: str) -> str:
+        """Substitute the literals for their placeholders in a piece of the query, for use in messages."""
+
+        def literal(placeholder: re.Match[str]) -> str:
+            number = placeholder[1] or placeholder[2]
+            return self.literals[int(number)].text if number and int(number) < len(self.literals) else placeholder[0]
+
+        return shorten(_PLACEHOLDER.sub(literal, shape))
+
+
+def _tokens(text: str) -> Iterator[re.Match[str]]:
+    position, previous = 0, ""
+    while token := _TOKEN.match(text, position):
+        if token.lastgroup == "time" and is_arithmetic(text, *token.span(), previous):
+            token = _INTEGER.match(text, position) or token
+        yield token
+        position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
+
+
+def split_statement(text: str) -> QueryText:
+    """Split a query into its literals and a text with numbered placeholders. Raises CallerError for invalid tokens."""
+    pieces: list[str] = []
+    literals: list[LiteralToken] = []
+    pushdown = True
+    date: re.Match[str] | None = None
+    for token in interruptible(_tokens(text)):
+        kind = token.lastgroup or ""
+        if kind in ("word", "symbol"):
+            pieces.append(token[0])
+        elif kind in ("space", "hint"):
+            pushdown &= kind != "hint"
+            pieces.append(" ")
+        elif kind == "escaped":
+            pieces.append(f" '{len(literals)}'")
+            literals.append(LiteralToken("string", standard_string(token[0])))
+        elif kind == "invalid":
+            problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
+            raise syntax_error(f"{problem} at: {shorten(text[token.start() :])}")
+        else:
+            pieces.append(f" '{len(literals)}'" if kind == "string" else f" {len(literals)} ")
+            if date is not None and token.start() < date.end():
+                literals.append(LiteralToken(kind, token[0], date[0]))
+            else:
+                literals.append(LiteralToken(kind, token[0]))
+                date = MISWRITTEN_DATE.match(text, token.start()) if kind == "integer" else None
+        if len(pieces) > 2 * STATEMENT_TOKENS_MAX:  # spaces count too
+            raise too_complex()
+    return query_text("".join(pieces), literals, pushdown)
+
+
+def query_text(
+    shape: str, literals: Sequence[LiteralToken], pushdown: bool, grammar: Dialect | None = None
+) -> QueryText:
+    """Return the `QueryText` of a shape that may still begin with EXPLAIN."""
+    shape = shape.rstrip("; ")
+    prefix = _EXPLAIN.match(shape)
+    shape = _TABLE.sub("SELECT * FROM", shape[prefix.end() :] if prefix else shape)
+    return QueryText(shape, tuple(literals), bool(prefix), bool(prefix and prefix[1]), pushdown, grammar)
