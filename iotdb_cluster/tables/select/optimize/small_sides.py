@@ -28,14 +28,18 @@ from iotdb_cluster.tables.select.plan.probes import PROBED, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
-COMPARISONS_MAX = 16  # that are considered in one query; each takes a walk over the plan, and may add a small query
+PROBES_MAX = 32  # that are considered in one query; each takes a walk over the plan, and may add a small query
 
 
 def probe_small_sides(plan: QueryPlan) -> None:
     """Bound the times and devices of each scan by the values with which they are compared, where those come first."""
-    for comparison in islice(_comparisons(plan), COMPARISONS_MAX):
-        for scan, name in scanned_columns(comparison.tested, comparison.column):
-            _add_probe(plan, comparison, scan, name)
+    candidates = (
+        (comparison, scan, name)
+        for comparison in _comparisons(plan)
+        for scan, name in scanned_columns(comparison.tested, comparison.column)
+    )
+    for comparison, scan, name in islice(candidates, PROBES_MAX):
+        _add_probe(plan, comparison, scan, name)
 
 
 class _Comparison(NamedTuple):

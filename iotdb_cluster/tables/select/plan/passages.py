@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, DATE, INTEGERS, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.conditions import Condition, Renaming
@@ -86,6 +87,7 @@ def reached_nodes(node: PlanNode, condition: Condition) -> Iterator[tuple[PlanNo
     """
     pending = [(node, condition)]
     while pending:
+        interruption_point()
         node, condition = pending.pop()
         yield node, condition
         pending += [(passage.input, passage.carry(condition)) for passage in passages(node)]

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, is_volatile, names_in, substitute
 from iotdb_cluster.tables.select.plan.nodes import PlanNode
 
@@ -77,6 +78,7 @@ class Subqueries:
         """
         pending, seen = [root], {root}
         while pending:
+            interruption_point()
             yield (node := pending.pop())
             pending += node.inputs()
             for subquery in self.of(node):
