@@ -1,5 +1,6 @@
 """Each rule of the optimizer reads less for the queries that it is meant for, and none changes a result."""
 
+import operator
 import random
 import re
 
@@ -7,6 +8,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
+from iotdb_cluster.tables.select.generate import queries
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries
@@ -77,11 +79,11 @@ READS = {
         "SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2": [2],
     },
     "join_lookups": {
-        f"SELECT code, (SELECT kw {NEAREST.format('<', 'DESC')}) FROM alarms a": [3, BATCH + 2 * 4],
-        f"SELECT code FROM alarms a WHERE EXISTS (SELECT kw {NEAREST.format('>=', 'ASC')})": [3, BATCH + 2 * 4],
+        f"SELECT code, (SELECT kw {NEAREST.format('<', 'DESC')}) FROM alarms a": [3, BATCH + 2 * 3],
+        f"SELECT code FROM alarms a WHERE EXISTS (SELECT kw {NEAREST.format('>=', 'ASC')})": [3, BATCH + 2 * 3],
         "postgres: SELECT * FROM alarms a LEFT JOIN LATERAL (SELECT time, coalesce(kw, 0), code "
-        f"{NEAREST.format('<=', 'DESC')}) x ON true": [3, BATCH + 2 * 4],
-        f"postgres: SELECT kw FROM alarms a, LATERAL (SELECT kw {NEAREST.format('>', 'ASC')}) x": [3, BATCH + 2 * 4],
+        f"{NEAREST.format('<=', 'DESC')}) x ON true": [3, BATCH + 2 * 3],
+        f"postgres: SELECT kw FROM alarms a, LATERAL (SELECT kw {NEAREST.format('>', 'ASC')}) x": [3, BATCH + 2 * 3],
     },
     "probe_small_sides": {
         "SELECT kw FROM readings WHERE time = (SELECT max(time) FROM readings)": [METERS, METERS],
@@ -97,9 +99,9 @@ READS = {
         "SELECT code, (SELECT sum(kw) FROM readings r WHERE r.time < a.time) FROM alarms a": [3, BATCH + 8 * METERS],
         # These joins read their right side twice, to return all rows with the nearest time.
         "table: SELECT code, kw FROM alarms a ASOF JOIN readings r ON a.meter = r.meter AND a.time > r.time":
-            [3, BATCH + 2 * 2 * 4],
+            [3, BATCH + 2 * 2 * 3],
         "table: SELECT code, kw FROM alarms a ASOF LEFT JOIN readings r ON a.time <= r.time":
-            [3, BATCH + 2 * 4 * METERS],
+            [3, BATCH + 2 * 3 * METERS],
         "table: SELECT code, kw FROM alarms a ASOF JOIN readings r ON a.time >= r.time AND kw = code":
             [3, BATCH + 2 * 8 * METERS],
     },
@@ -201,11 +203,11 @@ def test_any_subset_of_the_rules_gives_the_same_result():
     rng, tables = random.Random(11), MemoryTables()
     for name, count in (("m", 150), ("n", 15)):
         tables.create(name, random_queries.COLUMNS, random_queries.random_rows(rng, count))
-    queries, with_rows = CombinedQueries(rng), 0
+    generator, with_rows = CombinedQueries(rng), 0
     for _ in range(100):
         share = rng.choice((0, 0.7))
         rules = tuple(rule for rule in RULES if rng.random() < share)
-        with_rows += bool(check_same_result(tables.query, queries.query(), rules))
+        with_rows += bool(check_same_result(tables.query, generator.query(), rules))
     assert with_rows > 50
 
 
@@ -224,6 +226,23 @@ def test_any_subset_of_the_rules_gives_the_same_result():
 def test_variations_of_a_lookup_return_their_own_row(db, rows):
     for run, text in in_dialects(db, f"SELECT code, (SELECT kw {rows}), (SELECT r.time {rows}) FROM alarms a"):
         assert any(time is not None for _, _, time in check_same_result(run, text, ()))
+
+
+@pytest.mark.parametrize("listed_max", [2, 99])
+@pytest.mark.parametrize("symbol", ["<", "<=", ">", ">="])
+def test_lookups_find_the_nearest_row_between_milliseconds_and_beyond_the_data(db, monkeypatch, symbol, listed_max):
+    monkeypatch.setattr(queries, "PROBED_VALUES_MAX", listed_max)
+    micros = [-1_500, 0, 29_999, 30_000, 30_001, 50_000, 51_000, 190_000, 190_500]
+    micros = micros[2:] if listed_max == 2 else micros  # also gives another text, which is not cached
+    times = ", ".join(f"(timestamptz '1970-01-01Z' + interval '{time} us')" for time in micros)
+    order = "DESC" if "<" in symbol else "ASC"
+    nearest = f"SELECT time, kw FROM readings WHERE meter = 'm2' AND time {symbol} h ORDER BY time {order} LIMIT 1"
+    text = f"SELECT kw, x.time IS NULL FROM (VALUES {times}) v(h) LEFT JOIN LATERAL ({nearest}) x ON true ORDER BY h"
+    holds = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}[symbol]
+    rows = [row for row in db.rows["readings"] if row["meter"] == "m2"][:: -1 if order == "DESC" else 1]
+    found = [next((row for row in rows if holds(row["time"] * 1_000, time)), None) for time in micros]
+    assert db.postgres_query(text)[1] == [(row and row["kw"], row is None) for row in found]
+    assert ("Pushed lookups" in str(db.postgres_query(f"EXPLAIN ANALYZE {text}"))) == (listed_max > 2)
 
 
 def test_a_recursion_can_step_through_times(db):

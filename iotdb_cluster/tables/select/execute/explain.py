@@ -61,6 +61,8 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
         yield "Pushed row filter: " + " AND ".join(_spelled(scan.filters, query))
     if scan.fragment is not None and scan.fragment.bounds:
         yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
+    if scan.nearest is not None and scan.nearest.are_all:
+        yield f"Pushed lookups: {'last' if scan.nearest.newest else 'first'} rows at {len(scan.nearest.times)} times"
     if scan.rows_each:
         yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
     if scan.top is not None:

@@ -31,6 +31,7 @@ from iotdb_cluster.tables.scans import (
 from iotdb_cluster.tables.select.execute.device_selection import select_devices
 from iotdb_cluster.tables.select.execute.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.tables.select.execute.nearest_rows import LOOKUPS_MAX, NearestRowCursor, within_nearest_rows
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
@@ -151,9 +152,14 @@ def open_input(
     wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
     devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
     labels = {name: column for name, column in columns.items() if column in devices.labels}
+    lookups = {name: devices.labels[label] for name, label in labels.items()}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
-    if len(devices) and (plan.preceding is not None or plan.following is not None):
-        plan = yield ClusterRead(_within_nearest_rows(plan, extent))
+    if (nearest := plan.nearest) is not None and len(devices) and plan.low <= plan.high:
+        plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
+        if nearest.are_all and len(nearest.times) * len(devices) <= LOOKUPS_MAX and plan.low <= plan.high:
+            rows = partial(NearestRowCursor, plan, nearest, reader, devices)
+            stored = {name: name for name in plan.columns if name not in labels}
+            return _build_input(plan, len(devices), rows, stored, lookups)
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
 
@@ -177,8 +183,7 @@ def open_input(
     elif plan.fragment is not None:
         columns = {name: name if name in plan.fragment.outputs else TIME for name in columns if name not in labels}
     else:
-        labels = {}
-    lookups = {name: devices.labels[label] for name, label in labels.items()}
+        lookups = {}
     opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
     if partials is not None and partials.label:
         _add_window_labels(opened, partials.label, grid)
@@ -186,17 +191,6 @@ def open_input(
     if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
-
-
-def _within_nearest_rows(plan: ScanPlan, extent: RowTimeProbe) -> Steps[ScanPlan]:
-    """Narrow a scan's time range as far as it keeps each device's row before `preceding` and after `following`."""
-    if (time := plan.preceding) is not None and plan.low < time and plan.low <= plan.high:
-        edges = yield from extent.edges(plan.low, min(time - 1, plan.high), newest=True)
-        plan = plan.within(int(edges.min(initial=time)), INT64_MAX)
-    if (time := plan.following) is not None and time < plan.high and plan.low <= plan.high:
-        edges = yield from extent.edges(max(time + 1, plan.low), plan.high, newest=False)
-        plan = plan.within(INT64_MIN, int(edges.max(initial=time)))
-    return plan
 
 
 def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:

@@ -15,8 +15,8 @@ from iotdb_cluster.tables.select.execute.footprint import Footprint
 from iotdb_cluster.tables.select.execute.inputs import ClusterRead, OpenInput, Reads, SparseWindowsError
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import INSTANTS, TIMESTAMP
-from iotdb_cluster.tables.select.plan.probes import PROBED_LABELS_MAX, Probe
-from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.probes import PROBED_VALUES_MAX, Probe
+from iotdb_cluster.tables.select.plan.scans import NearestRows, ScanPlan
 from iotdb_cluster.tables.select.planner import Translation
 
 PROBED_LABEL_BYTES_MAX = MIB  # longer values do not narrow a scan
@@ -84,9 +84,11 @@ class InputOpener:
         result = self._connection.try_table(self._query.probes[probe], sources)
         footprint.release()
         plan = self._plans[probe.target]
-        if result is None or len(result) > PROBED_LABELS_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
+        if result is None or len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
             return False
-        if probe.type in INSTANTS:
+        if probe.finds_nearest:
+            plan = _with_lookups(plan, probe, result, self._query.calendar)
+        elif probe.type in INSTANTS:
             plan = _within_times(plan, probe, result, self._query.calendar)
         else:
             plan = replace(plan, choices=dict(plan.choices))  # the original belongs to a cached translation
@@ -110,8 +112,8 @@ class InputOpener:
             raise DeclinedScansError(declined)
 
 
-def _extent(opened: OpenInput) -> tuple[int, int, int]:
-    return opened.devices, opened.plan.low, opened.plan.high
+def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | None]:
+    return opened.devices, opened.plan.low, opened.plan.high, opened.plan.nearest
 
 
 def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
@@ -122,11 +124,23 @@ def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
     if probe.type is not TIMESTAMP:  # microseconds
         least = _stored_time(least, calendar)
         greatest = _stored_time(greatest + 1, calendar)
-    if probe.symbol == "=":
-        return plan.within(least, greatest)
-    if probe.symbol[0] == "<":
-        return replace(plan.within(INT64_MIN, greatest), preceding=least if probe.finds_nearest else plan.preceding)
-    return replace(plan.within(least, INT64_MAX), following=greatest if probe.finds_nearest else plan.following)
+    return plan.within(
+        INT64_MIN if probe.symbol[0] == "<" else least, INT64_MAX if probe.symbol[0] == ">" else greatest
+    )
+
+
+def _with_lookups(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+    """Narrow a scan to the rows that are nearest to the times of a probe."""
+    if not len(result):
+        return plan.within(1, 0)
+    newest = probe.symbol[0] == "<"
+    # Each comparison divides the stored times after the greatest that is at most, or less than, the probed time.
+    below = 1 if probe.symbol in ("<", ">=") else 0
+    lasts = [time - below for time in result[0].to_pylist()]
+    lasts = lasts if probe.type is TIMESTAMP else [calendar.units_of(micros) for micros in lasts]
+    times = sorted({max(INT64_MIN, min(last if newest else last + 1, INT64_MAX)) for last in lasts})
+    plan = plan.within(INT64_MIN, times[-1]) if newest else plan.within(times[0], INT64_MAX)
+    return replace(plan, nearest=NearestRows(times, newest, are_all=result[1][0].as_py() == len(result)))
 
 
 def _stored_time(micros: int, calendar: Calendar) -> int:

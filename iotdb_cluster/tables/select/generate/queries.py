@@ -42,7 +42,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
     Window,
     With,
 )
-from iotdb_cluster.tables.select.plan.probes import PROBED, PROBED_LABELS_MAX, Probe
+from iotdb_cluster.tables.select.plan.probes import PROBED, PROBED_VALUES_MAX, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries, Subquery
 
@@ -54,11 +54,18 @@ def query_sql(plan: QueryPlan) -> str:
 
 
 def probe_sql(plan: QueryPlan, probe: Probe) -> str:
-    """Return a query for the least and greatest of a probe's times, or for its distinct strings."""
+    """Return a query for a probe's distinct strings, or for the least and the greatest of its times.
+
+    If it `finds_nearest`, the query lists the distinct times with their number, or only the two if they are too many.
+    """
     values = _Writer(plan.subqueries).relation(plan.probes[probe])
+    distinct = f"SELECT DISTINCT {PROBED} FROM {values} WHERE {PROBED} IS NOT NULL"
+    if probe.finds_nearest:
+        is_listed = f"total <= {PROBED_VALUES_MAX} OR row_number() OVER (ORDER BY {PROBED}) IN (1, total)"
+        return f"SELECT {PROBED}, count(*) OVER () AS total FROM ({distinct}) QUALIFY {is_listed} ORDER BY 1"
     if probe.type in INSTANTS:
         return f"SELECT min({PROBED}), max({PROBED}) FROM {values}"
-    return f"SELECT DISTINCT {PROBED} FROM {values} WHERE {PROBED} IS NOT NULL LIMIT {PROBED_LABELS_MAX + 1}"
+    return f"{distinct} LIMIT {PROBED_VALUES_MAX + 1}"
 
 
 class _Writer:

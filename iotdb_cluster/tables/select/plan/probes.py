@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from iotdb_cluster.tables.select.expressions.types import Type
 
 PROBED = "probed"  # the column of a probe's values
-PROBED_LABELS_MAX = 10_000  # more values do not narrow a scan
+PROBED_VALUES_MAX = 10_000  # more strings do not narrow a scan, and more times only by their range
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -67,6 +67,18 @@ class TopRows:
     rows: int
 
 
+@dataclass(frozen=True, slots=True)
+class NearestRows:
+    """Lookups of each device's last row at or before some times if `newest`, and otherwise its first at or after them.
+
+    `times` ascend. Unless they `are_all`, they are only the first and the last.
+    """
+
+    times: Sequence[int]
+    newest: bool
+    are_all: bool
+
+
 @dataclass(slots=True)
 class StateScanPlan:
     """A scan that returns the aggregation states of plain columns, by group of devices and window.
@@ -128,7 +140,6 @@ class ScanPlan:
 
     `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
     `device_tests` other conditions on them. For `rows_each` and `rows_max`, see `scans.RowScan`.
-    With `preceding` or `following`, a device's rows before or after that time are not needed, except the nearest.
     `fragment` is built last, from `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
     """
 
@@ -139,8 +150,7 @@ class ScanPlan:
     high: int = INT64_MAX
     choices: dict[str, frozenset[str]] = field(default_factory=dict)
     device_tests: list[DevicePredicate] = field(default_factory=list)
-    preceding: int | None = None
-    following: int | None = None
+    nearest: NearestRows | None = None
     rows_each: int = 0
     rows_max: int = 0
     limit: TimeLimit | None = None
