@@ -27,6 +27,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from tests.support.memory_tables import MemoryTables
 from tests.support.processes import Processes
 from tests.support.tsblocks import TsBlockReader
+from tests.tables.select.combined_queries import CombinedQueries
 from tests.tables.select.random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows
 
 QUERIES_PER_DATABASE = 200
@@ -129,9 +130,10 @@ def run(clusters: Sequence[Sequence[int]], count: int, seed: int) -> str:
             sessions = [
                 [stack.enter_context(closing(TableClient(port, database))) for port in ports] for ports in clusters
             ]
-            model, queries = load(rng, database, [nodes[0] for nodes in sessions]), Queries(rng)
+            model = load(rng, database, [nodes[0] for nodes in sessions])
+            generators = Queries(rng), Queries(rng), CombinedQueries(rng)
             for _ in range(min(QUERIES_PER_DATABASE, count - first)):
-                text = queries.query()
+                text = rng.choice(generators).query()
                 header, rows = model.query(text, zone=ZoneInfo(ZONE), pushdown=False)
                 for nodes in sessions:
                     for hint in ("", " /*+ NO_PUSHDOWN */"):

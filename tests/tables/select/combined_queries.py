@@ -10,7 +10,7 @@ class CombinedQueries(Queries):
 
     def query(self) -> str:
         forms = (self.ranked, self.windowed, self.joined_groups, self.paired, self.bounded, self.looked_up)
-        forms += (self.latest_present, self.first_pairs)
+        forms += (self.latest_present, self.first_pairs, self.at_times)
         return self.rng.choice((*forms, *forms, self.joined, self.nested, self.grouped, self.distinct))()
 
     def source(self, table: str) -> str:
@@ -52,6 +52,14 @@ class CombinedQueries(Queries):
         order = self.rng.choice(("a.time DESC", "a.time", "a.d", "c.time DESC", "a.site, a.time DESC"))
         columns = "a.time, a.site, a.unit, a.d, c.time, c.site, c.unit, c.i"
         return f"SELECT {columns} {self.join(self.same_keys('a', 'c'))} ORDER BY {order}, {columns} LIMIT 4"
+
+    def at_times(self) -> str:
+        """Return an ASOF join whose left side needs no scan, so that it narrows even a small table."""
+        pick = self.rng.choice
+        rows = ", ".join(f"('{pick(('north', 'south', '*'))}', CAST({self.time()} AS TIMESTAMP))" for _ in range(4))
+        condition = f"{pick(('', 'a.site = c.site AND '))}a.t {pick(('<', '<=', '>', '>='))} c.time"
+        right = pick(("m", "m", "m", self.source("m")))
+        return f"SELECT * FROM (VALUES {rows}) a(site, t) ASOF {pick(('', 'LEFT'))} JOIN {right} c ON {condition}"
 
     def windowed(self) -> str:
         pick = self.rng.choice
