@@ -3,13 +3,17 @@
 import operator
 import random
 import re
+from datetime import UTC
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from iotdb_cluster.tables.select.generate import queries
 from iotdb_cluster.tables.select.optimize.rules import RULES
+from iotdb_cluster.tables.select.planner import translate
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select import random_queries
 from tests.tables.select.combined_queries import CombinedQueries
@@ -256,6 +260,112 @@ def test_a_device_condition_fails_only_for_rows_that_the_query_tests(db):
     assert db.query(f"{text} AND time > 60")[1] == [(2,)]
     with pytest.raises(CallerError, match="one"):
         db.query(text)
+
+
+def test_a_device_condition_in_python_fails_only_for_rows_that_the_query_tests(db):
+    text = "SELECT kw FROM readings WHERE ln(substr(meter, 2)::numeric) > 1.5 AND time = timestamptz 'epoch'"
+    guarded = "SELECT count(*) FROM readings WHERE kw > 0 AND ln(substr(meter, 2)::numeric) > 1.5"  # m0 has only zeros
+    assert db.postgres_query(guarded)[1] == [
+        (sum(row["meter"] == "m5" and bool(row["kw"]) for row in db.rows["readings"]),)
+    ]
+    with pytest.raises(CallerError, match="logarithm"):
+        db.postgres_query(text)
+
+
+@pytest.mark.parametrize("key", ["date_trunc('month', t.time)", "date_trunc('month', due)"])
+def test_an_extreme_time_does_not_fail_a_join_that_drops_its_device(key):
+    rows = [(5, "m1", 5, 1.0), (6, "m1", 6, 2.0), (2**62, "far", 5, 1.0), (7, "other", -(2**63) + 1, 1.0)]
+    db = MemoryTables().create("t", "meter STRING TAG, due TIMESTAMP, kw DOUBLE", rows)
+    db.create("a", "meter STRING TAG", [(0, "m1")])
+    query = f"SELECT sum(kw) FROM t JOIN a USING (meter) WHERE kw > 0 AND t.time >= @0 {{}} GROUP BY {key}"
+    for bound in ("", "AND t.time < @9"):
+        for run, text in in_dialects(db, query.format(bound)):
+            assert run(text)[1] == [(3.0,)]
+            assert ("Pushed aggregates" in str(run(f"EXPLAIN {text}"))) == bool(bound and "due" not in key)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "(SELECT * FROM alarms ORDER BY code DESC) a",
+        "(VALUES (3, 'gone', @60), (2, 'm4', @75), (1, 'm1', @50)) a(code, meter, time)",
+    ],
+)
+def test_lookups_keep_the_order_of_sorted_or_listed_rows(db, rows):
+    nearest = f"(SELECT kw {NEAREST.format('<=', 'DESC')})"
+    later = f"(SELECT kw {NEAREST.format('>', 'ASC')})"
+    expected = [(3, None), (2, 6.0), (1, 5.0)]
+    for query, count in (
+        (f"SELECT code, {nearest} FROM {rows}", 3),
+        (f"SELECT code, {nearest} FROM {rows} WHERE EXISTS {later} OR code = 3 LIMIT 2", 2),
+        (f"postgres: SELECT code, kw FROM {rows} LEFT JOIN LATERAL {nearest} x ON true", 3),
+    ):
+        for run, text in in_dialects(db, query):
+            assert run(text)[1] == expected[:count]
+            assert "asof join" in str(run(f"EXPLAIN {text}"))
+
+
+def test_a_condition_guards_the_time_of_a_lookup(db):
+    nearest = "SELECT kw FROM readings WHERE meter = 'm1' AND time <= t::timestamptz ORDER BY time DESC LIMIT 1"
+    times = "(VALUES ('never'), ('1971-01-01')) v(t)"
+    assert db.postgres_query(f"SELECT kw FROM {times}, LATERAL ({nearest}) x WHERE t LIKE '1%'")[1] == [(8.0,)]
+    text = f"SELECT t FROM {times} WHERE t IN (SELECT '1971-01-01') AND ({nearest}) > 0"
+    assert db.postgres_query(text)[1] == [("1971-01-01",)]
+
+
+def test_a_filtered_lookup_at_a_shifted_time_is_still_a_join(db):
+    nearest = NEAREST.format("<=", "DESC").replace("a.time", "a.time - INTERVAL '20 ms'")
+    for run, text in in_dialects(db, f"SELECT code FROM alarms a WHERE (SELECT kw {nearest}) > 5"):
+        assert run(text)[1] == [(2,)]
+        assert "asof join" in str(run(f"EXPLAIN {text}"))
+
+
+def probed_scans(db, text):
+    """Return the scans that each probe of a query reads, by its target and column."""
+    options = TableQueryOptions(ParseContext(UTC, 0, "ms"), "db")
+    probes = translate(options.workspace(options.dialect.split(text)), db.table).probes
+    return {(probe.target, probe.column): sorted(probe.inputs) for probe in probes}
+
+
+def test_a_probe_does_not_multiply_tables_that_a_later_condition_joins(db):
+    rows = "SELECT kw FROM alarms a, alarms b, readings r WHERE a.code = b.code AND r.time = a.time"
+    assert probed_scans(db, rows)["input2", "time"] == ["input0"]
+    rows = "SELECT kw FROM alarms a JOIN alarms b ON a.code = b.code JOIN readings r ON r.time = a.time"
+    assert probed_scans(db, rows)["input2", "time"] == ["input0", "input1"]
+
+
+def test_a_probe_does_not_repeat_a_choice_among_ties(db):
+    first, second = (f"(SELECT kw {NEAREST.format(*parts)})" for parts in (("<", "DESC"), (">", "ASC")))
+    probes = probed_scans(db, f"SELECT {first}, {second} FROM alarms a")
+    assert probes["input1", "time"] == probes["input2", "time"] == ["input0"]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT DISTINCT site FROM readings ORDER BY rank() OVER (ORDER BY site DESC)", ["s1", "s0"]),
+        ("SELECT DISTINCT upper(site) FROM readings ORDER BY -rank() OVER (ORDER BY upper(site)) LIMIT 1", ["S1"]),
+        ("SELECT DISTINCT count(kw) FROM readings GROUP BY site ORDER BY rank() OVER (ORDER BY count(kw))", [51]),
+        (
+            "table: SELECT kw, time FROM readings WHERE meter = 'm1' AND time BETWEEN 20 AND 50 FILL METHOD PREVIOUS "
+            "ORDER BY rank() OVER (ORDER BY kw DESC)",
+            [5.0, 3.0, 3.0, 2.0],
+        ),
+        (
+            "table: SELECT DISTINCT kw FROM readings WHERE meter = 'm1' AND time BETWEEN 20 AND 50 "
+            "FILL METHOD CONSTANT 4 ORDER BY rank() OVER (ORDER BY kw)",
+            [2.0, 3.0, 4.0, 5.0],
+        ),
+    ],
+)
+def test_a_window_call_in_order_by_reads_the_results(db, query, expected):
+    for run, text in in_dialects(db, query):
+        assert [row[0] for row in run(text)[1]] == expected
+
+
+def test_distinct_refuses_to_sort_by_a_window_call_over_other_columns(db):
+    with pytest.raises(CallerError, match="must appear in the select list"):
+        db.query("SELECT DISTINCT site FROM readings ORDER BY sum(kw) OVER (PARTITION BY site)")
 
 
 def test_an_outer_join_keeps_the_unmatched_rows_that_a_condition_allows(db):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from sqlglot import exp
@@ -96,6 +96,7 @@ class SelectBinder:
         options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
         self._has_ties = bool(options and options.args.get("with_ties") and self._workspace.dialect.is_postgres)
         self._result_scope: ColumnScope | None = None
+        self._window_sql: dict[str, str] = {}  # by column, the window calls that ORDER BY may apply to the results
 
     def bind(self) -> Relation:
         node, state = self._node, self._select_state
@@ -269,6 +270,8 @@ class SelectBinder:
         calls = {column.sql: call for column, call in self._select_state.window_calls.values()}
         if grouping is not None:
             calls = {name: grouping.resolve_window(call) for name, call in calls.items()}
+        if not (self._node.args.get("qualify") or self._distinct_on):  # these remove rows that the calls must see
+            self._window_sql = {name: call.sql for name, call in calls.items() if isinstance(call.sql, str)}
         return Window(rows, calls) if calls else rows
 
     def _grouping(self, items: Sequence[_Item]) -> GroupByBinder | None:
@@ -465,7 +468,9 @@ class SelectBinder:
     def _check_distinct(self, values: Sequence[SqlValue], order: Sequence[OrderTerm], names: dict[str, str]) -> None:
         allow_only(self._node.args["distinct"])
         check_comparable(*(value.type for value in values))
-        if any(not set(names_in(substitute(key.sql, names))) <= set(names.values()) for key in order):
+        columns = [name for key in order for name in names_in(substitute(key.sql, names))]
+        read = {name for each in columns for name in names_in(substitute(self._window_sql.get(each, each), names))}
+        if not read <= set(names.values()):
             raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list", "42P10")
 
     def _apply_fill(
@@ -482,5 +487,17 @@ class SelectBinder:
         results = [new_column(value.type) for value in values]
         filled = {column.sql: WindowColumn(sql) for column, sql in zip(results, expressions, strict=True)}
         names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if names_in(value.sql)}
-        order = [key._replace(sql=self._workspace.subqueries.substitute(key.sql, names)) for key in order]
-        return Window(rows, filled, f"fill {node.this.lower()}"), results, order, row_order
+        rows, order = self._order_of_filled(Window(rows, filled, f"fill {node.this.lower()}"), order, names)
+        return rows, results, order, row_order
+
+    def _order_of_filled(
+        self, rows: PlanNode, order: Sequence[OrderTerm], filled: Mapping[str, str]
+    ) -> tuple[PlanNode, list[OrderTerm]]:
+        """Make ORDER BY and its own window calls read the `filled` column of each entry of the select list."""
+        rewrite, new_name = self._workspace.subqueries.substitute, self._workspace.names.new
+        keys = [rewrite(key.sql, filled) for key in order]
+        repeated = {name: new_name() for sql in keys for name in names_in(sql) if name in self._window_sql}
+        self._window_sql = {new: rewrite(self._window_sql[name], filled) for name, new in repeated.items()}
+        if repeated:
+            rows = Window(rows, {name: WindowColumn(sql) for name, sql in self._window_sql.items()})
+        return rows, [key._replace(sql=rewrite(sql, repeated)) for key, sql in zip(order, keys, strict=True)]

@@ -371,8 +371,7 @@ class EngineConnection:
             try:
                 return self._relation(sql, inputs).to_arrow_table()
             except (duckdb.DataError, duckdb.InvalidInputException):
-                if self._failures:
-                    raise
+                self._failures.clear()  # those of functions that DuckDB calls in Python
                 return None
 
     def interrupt(self) -> None:

@@ -222,7 +222,12 @@ class _Writer:
         join = f"{node.kind.value} JOIN"
         pairs = [(self._expression(a.sql), symbol, self._expression(b.sql)) for a, symbol, b, _ in node.comparisons]
         if not node.returns_ties or _has_unique_matches(node):
-            return f"({left} ASOF {join} {right} ON {' AND '.join(map(' '.join, pairs))})"
+            lookup = f"ASOF {join} {right} ON {' AND '.join(map(' '.join, pairs))}"
+            if not node.keeps_order:
+                return f"({left} {lookup})"
+            position = f"position{next(self._numbers)}"
+            numbered = f"(SELECT *, row_number() OVER () AS {position} FROM {left})"
+            return f"(SELECT * EXCLUDE ({position}) FROM ({numbered} {lookup}) ORDER BY {position})"
         # Several rows can share the nearest time. DuckDB would pick any one of them; IoTDB returns all.
         keys = {f"nearest{next(self._numbers)}": pair for pair in pairs}
         # A table is read twice, but a subquery may contain further joins of this kind.

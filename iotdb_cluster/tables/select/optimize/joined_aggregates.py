@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.tables.select.optimize.reductions import push_reduction
 from iotdb_cluster.tables.select.optimize.states import push_states
 from iotdb_cluster.tables.select.plan.nodes import (
@@ -18,6 +19,8 @@ from iotdb_cluster.tables.select.plan.nodes import (
 from iotdb_cluster.tables.select.plan.passages import passages
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
+
+ORDINARY_MICROS_MAX = 6 * 10**16  # about 1,900 years before or after 1970
 
 
 def aggregate_before_joins(plan: QueryPlan) -> None:
@@ -41,7 +44,11 @@ def aggregate_before_joins(plan: QueryPlan) -> None:
 
 def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> bool:
     """Return whether a fragment would compute nothing that could fail for a row that the join drops."""
-    keys = [key for key in node.keys.values() if key.sql not in plan.time_keys.bins and not rows.is_per_device(key.sql)]
+    scan = rows.scan
+    # Computing the window of an extreme time overflows.
+    is_ordinary = max(-scan.low, scan.high) < min(INT64_MAX // 2, plan.calendar.units_of(ORDINARY_MICROS_MAX))
+    windows = {label for label, bins in plan.time_keys.bins.items() if is_ordinary and scan.is_time(bins.source)}
+    keys = [key for key in node.keys.values() if key.sql not in windows and not rows.is_per_device(key.sql)]
     values = [*keys, *(value for call in node.calls for value in call.call.values)]
     has_filter = any(call.call.filter for call in node.calls)
     return not has_filter and all(value.is_column or value.constant is not None for value in values)

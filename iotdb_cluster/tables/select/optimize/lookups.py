@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN
-from iotdb_cluster.tables.select.expressions.values import constant, names_in
+from iotdb_cluster.tables.select.expressions.values import constant, is_volatile, names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     AsofJoin,
     Comparison,
     Compute,
+    Expand,
     Filter,
     Join,
     JoinKind,
@@ -21,7 +23,9 @@ from iotdb_cluster.tables.select.plan.nodes import (
     Select,
     SingleRow,
     TableRead,
+    Values,
     defined_columns,
+    subtree,
 )
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
@@ -41,8 +45,23 @@ class _Lookup(NamedTuple):
     def is_found(self) -> str:
         return f"({self.scan.time} IS NOT NULL)"
 
+    @property
+    def checks_values(self) -> bool:
+        """Whether a comparison raises an error for invalid values, as a cast of text does."""
+        return any(is_volatile(each.left.sql) for each in self.comparisons)
+
     def joined_to(self, rows: PlanNode, kind: JoinKind) -> AsofJoin:
-        return AsofJoin(rows, TableRead(self.scan), kind, self.comparisons, returns_ties=False)
+        keeps_order = _is_ordered(rows)
+        return AsofJoin(rows, TableRead(self.scan), kind, self.comparisons, returns_ties=False, keeps_order=keeps_order)
+
+
+def _is_ordered(node: PlanNode) -> bool:
+    """Return whether the query sorts or lists these rows. An ASOF join would shuffle them, unlike a subquery."""
+    if isinstance(node, AsofJoin):
+        return node.keeps_order
+    if isinstance(node, Values | Expand) or (isinstance(node, Select) and node.order):
+        return True
+    return isinstance(node, Compute | Filter | Select) and _is_ordered(node.input)
 
 
 def join_lookups(plan: QueryPlan) -> None:
@@ -53,21 +72,26 @@ def join_lookups(plan: QueryPlan) -> None:
     nodes = list(plan.top_down())
     if any(isinstance(node, Recursion) for node in nodes):  # DuckDB has no ASOF join in a recursive CTE
         return
-    if any(isinstance(node, Select) and node.limit == 1 for node in nodes):
-        plan.replace_nodes(lambda node: _without_lateral(plan, node) if isinstance(node, Join) else node)
-        for root, holder in plan.subquery_holders().items():
-            if isinstance(holder, Compute | Filter | Select) and (lookup := _lookup(plan, root, holder.input)):
-                holder.input = lookup.joined_to(holder.input, JoinKind.LEFT)
-                # The subquery stays, and returns the joined row if there is one.
-                lookup.select.input = Filter(SingleRow(), [Condition(lookup.is_found)])
-                lookup.select.order = ()
-                lookup.select.limit = None
+    if not any(isinstance(node, Select) and node.limit == 1 for node in nodes):
+        return
+    # A condition may exclude the rows on which a lookup would fail, but DuckDB may evaluate it after an ASOF join.
+    guarded = {below for node in nodes if isinstance(node, Filter) for below in subtree(node)}
+    plan.replace_nodes(lambda node: _without_lateral(plan, node, guarded) if isinstance(node, Join) else node)
+    for root, holder in plan.subquery_holders().items():
+        if not isinstance(holder, Compute | Filter | Select) or not (lookup := _lookup(plan, root, holder.input)):
+            continue
+        if holder not in guarded or not lookup.checks_values:
+            holder.input = lookup.joined_to(holder.input, JoinKind.LEFT)
+            # The subquery stays, and returns the joined row if there is one.
+            lookup.select.input = Filter(SingleRow(), [Condition(lookup.is_found)])
+            lookup.select.order = ()
+            lookup.select.limit = None
 
 
-def _without_lateral(plan: QueryPlan, join: Join) -> PlanNode:
+def _without_lateral(plan: QueryPlan, join: Join, guarded: Collection[PlanNode]) -> PlanNode:
     if join.kind.keeps_right or any(condition.sql != _TRUE for condition in join.conditions):
         return join
-    if (lookup := _lookup(plan, join.right, join.left)) is None:
+    if (lookup := _lookup(plan, join.right, join.left)) is None or (join in guarded and lookup.checks_values):
         return join
     columns = {
         name: value.sql if value.sql in lookup.scan.columns else f"(CASE WHEN {lookup.is_found} THEN {value.sql} END)"

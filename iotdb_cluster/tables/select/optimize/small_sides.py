@@ -12,6 +12,7 @@ from iotdb_cluster.tables.select.expressions.values import SqlValue, calls_rando
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
     AsofJoin,
+    Compute,
     Filter,
     Join,
     PlanNode,
@@ -22,6 +23,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
     TableRead,
     Window,
     defined_columns,
+    subtree,
 )
 from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns, tested_inputs
 from iotdb_cluster.tables.select.plan.probes import PROBED, Probe
@@ -112,14 +114,29 @@ def _relations_with(columns: Collection[str], relations: Sequence[PlanNode]) -> 
     """Yield the relations that have all these columns, each followed by the parts of its joins that have them too."""
     for node in relations:
         if defined_columns(node).issuperset(columns):
-            yield node
-            if isinstance(node, Filter | Join):
+            if not _multiplies_tables(node):
+                yield node
+            if isinstance(node, AsofJoin | Filter | Join) or (
+                isinstance(node, Compute) and node.columns.keys().isdisjoint(columns)
+            ):
                 yield from _relations_with(columns, [passage.input for passage in passages(node)])
+
+
+def _multiplies_tables(node: PlanNode) -> bool:
+    """Return whether a relation pairs all rows of two tables. The query may join them by a condition further up."""
+    if isinstance(node, Filter):
+        return False
+    is_product = isinstance(node, Join) and not any(map(names_in, node.expressions()))
+    if is_product and all(any(isinstance(below, TableRead) for below in subtree(side)) for side in node.inputs()):
+        return True
+    return any(map(_multiplies_tables, node.inputs()))
 
 
 def _is_repeatable(node: PlanNode) -> bool:
     """Return whether a node can run on its own, and returns the same rows whenever it gets the same input."""
     if isinstance(node, Window | Recursion | SharedRead) or (isinstance(node, Select) and node.skips_rows):
+        return False
+    if isinstance(node, AsofJoin) and not node.returns_ties:  # it may choose another of the rows with the same time
         return False
     # Sums of floats, and lists, depend on the order of the rows.
     calls = node.calls if isinstance(node, Aggregate) else ()

@@ -344,12 +344,13 @@ class Comparison(NamedTuple):
 class AsofJoin(BinaryNode):
     """Pairs each left row with the right rows of the nearest time: all if it `returns_ties`, and otherwise any one.
 
-    Exactly one of `comparisons` is not an equality.
+    Exactly one of `comparisons` is not an equality. Without ties, it can also keep the order of the left rows.
     """
 
     kind: JoinKind
     comparisons: Sequence[Comparison]
     returns_ties: bool = True
+    keeps_order: bool = False
 
     def expressions(self) -> Iterable[str]:
         return (side.sql for each in self.comparisons for side in (each.left, each.right))
