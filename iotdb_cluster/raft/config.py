@@ -40,6 +40,7 @@ class Config:
     disable_conf_change_validation: bool = False
     step_down_on_removal: bool = False  # otherwise a removed leader goes on until it has handed over
     message_bytes_max: int = limits.APPEND_BYTES_MAX
+    reprobe_bytes_max: int = 0  # of a probe that repeats an unanswered one; 0: `message_bytes_max`
     inflight_messages_max: int = limits.INFLIGHT_MESSAGES_MAX
     inflight_bytes_max: int = limits.INFLIGHT_BYTES_MAX  # 0: no limit
     uncommitted_bytes_max: int = limits.UNCOMMITTED_BYTES_MAX

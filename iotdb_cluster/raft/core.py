@@ -192,7 +192,7 @@ class RaftCore:
             check(message.to != self.id, "a message of type %d to itself", kind)
             self.messages.append(message)
 
-    def send_append(self, to: int, *, if_empty: bool = True) -> bool:
+    def send_append(self, to: int, *, if_empty: bool = True, bytes_max: int = 0) -> bool:
         """Send an append, or a snapshot if the needed entries are compacted. Return whether anything was sent."""
         progress = self.progress[to]
         if progress.paused or progress.state is ProgressState.SNAPSHOT:
@@ -206,7 +206,7 @@ class RaftCore:
         entries = None
         if previous < log.last_index and not (progress.state is ProgressState.REPLICATE and progress.inflights.full):
             try:
-                entries = log.entries(previous + 1, self.config.message_bytes_max)
+                entries = log.entries(previous + 1, bytes_max or self.config.message_bytes_max)
             except Compacted:
                 # The log was compacted since `term` was read: only a snapshot helps.
                 return if_empty and self._send_snapshot(to, progress)

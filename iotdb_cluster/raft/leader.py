@@ -165,9 +165,11 @@ def _handle_append_ack(core: RaftCore, message: Message, progress: Progress) -> 
 
 
 def _handle_heartbeat_response(core: RaftCore, message: Message, progress: Progress) -> None:
+    # A member with a full or hung disk responds to no probe, and must not cost its whole backlog at every heartbeat.
+    is_unanswered = progress.paused and progress.state is ProgressState.PROBE
     progress.paused = False
     if progress.match < core.log.last_index or progress.state is ProgressState.PROBE:
-        core.send_append(message.source)
+        core.send_append(message.source, bytes_max=core.config.reprobe_bytes_max if is_unanswered else 0)
     if core.config.lease_reads or not message.context:
         return
     reads, configuration = core.read_index, core.configuration

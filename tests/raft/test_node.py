@@ -98,6 +98,30 @@ def test_promise_lasts_the_configured_timeout_even_if_that_was_stretched(ticks: 
     assert (follower.vote == 3) is can_vote
 
 
+def test_a_member_that_ignores_appends_is_probed_with_few_entries() -> None:
+    group = Group(3, reprobe_bytes_max=250)
+    leader = group.elect()
+    counts = []
+
+    def is_ignored(message: Message) -> bool:
+        if message.to == 3 and message.entries.terms:
+            counts.append(len(message.entries))
+            return True
+        return False
+
+    group.cut = is_ignored
+    leader.propose([bytes(100)] * 50)
+    for _ in range(4):
+        group.settle()
+        leader.tick()
+    group.settle()
+    assert counts == [50, 50, 2, 2, 2, 2]  # the entries, the first probe, and one probe per heartbeat
+    group.cut = lambda _: False
+    leader.tick()
+    group.settle()
+    assert group.nodes[3].commit == leader.commit == 51
+
+
 def test_follower_forwards_a_proposal_to_the_leader() -> None:
     group = Group(3)
     group.elect()

@@ -53,6 +53,7 @@ from iotdb_cluster.runtime.world import World, disk_is_full, make_durable_direct
 logger = logging.getLogger(__name__)
 
 TICKS_PER_HEARTBEAT = 1
+REPROBE_BYTES_MAX = 4_096  # a probe has at least one entry, however large
 IDLE_POLL_MS = 50  # polling interval for conditions that have no event
 
 
@@ -402,6 +403,7 @@ class Replicas:
             # All that one Ready can hold must fit into a segment.
             uncommitted_bytes_max=min(UNCOMMITTED_BYTES_MAX, settings.log_segment_bytes // 2),
             inflight_bytes_max=max(APPEND_BYTES_MAX, min(INFLIGHT_BYTES_MAX, settings.log_segment_bytes // 4)),
+            reprobe_bytes_max=REPROBE_BYTES_MAX,
             async_storage_writes=True,
             disable_proposal_forwarding=True,
             requester_confirms_reads=True,
