@@ -44,6 +44,7 @@ class LocalReads:
         self.transport = LocalTransport(node, catalog, confirmed)
         self._routing = RoutingContext(node, catalog, self.transport, now_ms, reader)
         self._matches = matches
+        self._node = node
 
     def execute(self, request: Request) -> Any:
         """Return the result of a request. Raises FastPathUnavailable, BarrierNeeded, CallerError or CorruptData."""
@@ -59,11 +60,15 @@ class LocalReads:
             return stop.value
         raise InvariantViolation(f"the router suspended on the fast path for {type(request).__name__}")
 
+    def _are_current(self, schemas: Sequence[SchemaVersion]) -> bool:
+        """Return whether the replicas still have these schemas. One that a snapshot has replaced never changes."""
+        return all(schema.is_valid_at(self._node) for schema in schemas)
+
     def _match(self, request: MatchSeries | MatchSets) -> list[list[SeriesInfo]] | Fleet:
         """Return the series that match the request, caching the result unless it is large or depends on a TTL."""
         key, index = (request, self._routing.reader), self.transport.recorder.meta_index
         cached = self._matches.get(key)
-        if cached is not None and cached.meta_index == index and all(schema.is_unchanged for schema in cached.schemas):
+        if cached is not None and cached.meta_index == index and self._are_current(cached.schemas):
             self.transport.depend_on(cached.schemas)
             return cached.result
         result: list[list[SeriesInfo]] | Fleet = self._route(request)
