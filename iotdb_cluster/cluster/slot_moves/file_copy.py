@@ -267,7 +267,10 @@ class FileFetcher:
         targets = [_IncomingFile(self._node.world, file, path) for file, path in files]
         try:
             for piece in self._pieces(targets, urgent):
-                while in_flight and not self._has_room([*(sent for sent, _ in in_flight), piece], urgent):
+                # Pieces that have arrived are stored at once, or a paced copy would show no progress until its end.
+                while in_flight and (
+                    in_flight[0][1].done() or not self._has_room([*(sent for sent, _ in in_flight), piece], urgent)
+                ):
                     await self._store_piece(node, *in_flight.popleft(), on_progress, syncs)
                 if not urgent:
                     await self._bandwidth.receiving.wait(
