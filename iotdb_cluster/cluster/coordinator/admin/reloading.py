@@ -70,7 +70,7 @@ class ConfigReloader:
             loaded = await self._node.world.workers.run(self._read, pool=Pool.SYNC)
             certificates = settings.credentials.renew_certificates(loaded.settings.credentials)
         except (BadConfiguration, OSError, ValueError) as error:
-            logger.error("the configuration was not loaded: %s", error)
+            logger.warning("the configuration was not loaded: %s", error)
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"The configuration was not loaded: {error}") from None
         for notice in loaded.notices:
             logger.warning(notice)
