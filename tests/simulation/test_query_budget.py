@@ -167,7 +167,9 @@ def test_concurrent_queries_wait_for_memory_instead_of_failing(nodes: Cluster, m
     monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))
 
     async def concurrently() -> list[Any]:
-        return await asyncio.gather(*(nodes.client().query(f"{SORTED} OFFSET {ROWS - 2}") for _ in range(8)))
+        # Depending on how often they are restarted, the queries take between 6 and 19 s together.
+        clients = [SimulatedClient(nodes.world, NAMES[0], CLIENT_PORT, 30_000, version="V_1_0") for _ in range(8)]
+        return await asyncio.gather(*(client.query(f"{SORTED} OFFSET {ROWS - 2}") for client in clients))
 
     assert [[values for _, values in rows] for rows in nodes.run(concurrently())] == [[(1,), (0,)]] * 8
     assert sum(node.query_budget.shortages for node in nodes.contexts) > 0

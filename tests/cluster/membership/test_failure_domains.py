@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.membership import registration
+from iotdb_cluster.cluster.membership import registration, upgrade_guard
 from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX
 from iotdb_cluster.meta.cluster import DOMAINS_LEVEL
 from iotdb_cluster.server.findings import placement_findings
@@ -62,6 +62,9 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
     async def ring_layout(*_: object) -> None:
         return None
 
+    # The nodes only pretend to be old, and would refuse each other. Full restarts have their own tests.
+    monkeypatch.setattr(upgrade_guard, "needs_full_restart", lambda _: False)
+    monkeypatch.setattr(upgrade_guard, "possibly_outdated", lambda _: [])
     with monkeypatch.context() as release:
         release.setattr(registration, "LEVEL", DOMAINS_LEVEL - 1)
         release.setattr(registration.Registration, "_initial_placement", ring_layout)
