@@ -12,20 +12,11 @@ from iotdb_cluster.cli.import_export.files.headers import is_device_header, time
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import RECORD_BYTES_MAX
 from iotdb_cluster.cli.import_export.files.tags import is_tag_name
+from iotdb_cluster.common.nested_json import add_field, flatten
 
-LIST_COLUMNS_MAX = 32  # a longer list is stored as one JSON string instead of one series per item
 DOUBLE_DIGITS = 17  # the most that are needed to write a double
 JsonRow: TypeAlias = dict[str, Any]
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
-
-
-def _add_field(row: JsonRow, name: str, value: Any) -> None:
-    """Add a field to a row. A duplicate name gets a numeric suffix, so that no value is lost."""
-    unique, count = name, 1
-    while unique in row:
-        count += 1
-        unique = f"{name}_{count}"
-    row[unique] = value
 
 
 def _build_object(pairs: list[tuple[str, Any]]) -> JsonRow:
@@ -33,7 +24,7 @@ def _build_object(pairs: list[tuple[str, Any]]) -> JsonRow:
     if len(fields) < len(pairs):
         fields = {}
         for name, value in pairs:
-            _add_field(fields, name, value)
+            add_field(fields, name, value)
     return fields
 
 
@@ -107,9 +98,7 @@ def flatten_record(record: JsonRow) -> list[JsonRow]:
     A list of objects that have their own times becomes one row per item. These rows inherit the other fields of the
     record, or only its tags if the record has a time too and is therefore a row itself.
     """
-    fields: JsonRow = {}
-    series: list[JsonRow] = []
-    _flatten(record, "", fields, series)
+    fields, series = flatten(record, _has_time)
     if not series:
         return [fields]
     rows = []
@@ -120,23 +109,10 @@ def flatten_record(record: JsonRow) -> list[JsonRow]:
         for row in flatten_record(item):
             merged = dict(fields)
             for name, value in row.items():
-                _add_field(merged, name, value)
+                add_field(merged, name, value)
             rows.append(merged)
     return rows
 
 
 def _has_time(item: Any) -> bool:
     return isinstance(item, dict) and any(time_rank(name) is not None for name in item)
-
-
-def _flatten(value: JsonRow | list[Any], prefix: str, fields: JsonRow, series: list[JsonRow]) -> None:
-    for key, child in value.items() if isinstance(value, dict) else enumerate(value):
-        name = f"{prefix}{key}"
-        if not isinstance(child, dict | list):
-            _add_field(fields, name, child)
-        elif isinstance(child, list) and child and all(map(_has_time, child)):
-            series += child
-        elif isinstance(child, list) and len(child) > LIST_COLUMNS_MAX:
-            _add_field(fields, name, json.dumps(child, ensure_ascii=False))
-        else:
-            _flatten(child, f"{name}.", fields, series)
