@@ -1,13 +1,13 @@
 """Measures the server CPU time of queries over long histories, and compares every result with DuckDB's.
 
 Parts:
-  history    twelve queries on a table of meters
-  tree       the same in the tree model
-  nodes      the same on four nodes with replication 1
-  short      the same with a history of --short-weeks
-  untidy     the same with 5 % late rows and some deletes
+  history    twelve queries on a table of meters, and twelve reports in both dialects
+  tree       the queries in the tree model
+  nodes      two queries and three reports on four nodes with replication 1
+  short      the queries with a history of --short-weeks
+  untidy     the queries with 5 % late rows and some deletes
   analytics  the 27 query types of the Time Series Benchmark Suite
-  billion    the twelve queries on --billion-points; runs only if named
+  billion    the queries and reports on --billion-points; runs only if named
 
 If QUESTDB_JAR is set, `history` and `analytics` also run on QuestDB. The last line is JSON. Exits with 1 if a request
 fails, a result is wrong or, at the default sizes, a target is missed. docs/performance.md describes the method.
@@ -22,10 +22,11 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass, replace
-from itertools import groupby
+from functools import partial
+from itertools import groupby, product
 from pathlib import Path
 
 from bench.harness.launcher import FAILURES, Server, this_server
@@ -38,8 +39,10 @@ from bench.history.analytics_data import Analytics
 from bench.history.clients import Client, LineProtocolClient, QuestDbClient, TabletClient, TreeModelClient
 from bench.history.meters import FIELDS, QUERIES, TICKS_PER_WEEK, Meters
 from bench.history.reference import Reference
+from bench.history.report_runs import ReportRunner
+from bench.history.reports import REPORTS
 from bench.history.run import Figures, QueryRunner, WrongResult, load, settle
-from bench.history.targets import SCALED_QUERIES, group_means, targets
+from bench.history.targets import REPORT_SUFFIXES, SCALED_QUERIES, SCALED_REPORTS, group_means, targets
 
 PARTS = ("history", "tree", "nodes", "short", "untidy", "analytics", "billion")
 SIZES = {  # the default, and that of --small
@@ -53,6 +56,7 @@ SIZES = {  # the default, and that of --small
     "iot_hours": (12, 2),
 }
 IN_MEMORY_ROWS_MAX = 60_000_000  # DuckDB needs about 80 bytes for each
+NODE_SETTINGS = {"replication": 1, "node_memory_mb": 1_024, "enable_postgres_port": "true"}
 LOAD_REPORT = "loaded.json"  # marks a directory whose load has finished
 
 
@@ -62,14 +66,19 @@ class Part:
     data: Meters | Analytics
     client: type[Client]
     queries: list[str]
+    reports: Sequence[str] = ()
     nodes: int = 1
+
+    @property
+    def times_reports_in_duckdb(self) -> bool:
+        return bool(self.reports) and self.name == "history"
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--parts", nargs="+", choices=PARTS, default=PARTS[:-1])
-    add("--queries", nargs="+", metavar="NAME", help="names of queries, or the groups narrow, latest, wide and rows")
+    add("--queries", nargs="+", metavar="NAME", help="query names, or the groups reports, narrow, latest, wide, rows")
     for name, (default, _) in SIZES.items():
         add(f"--{name.replace('_', '-')}", type=int, metavar="N", help=f"default: {default:,}")
     add("--seed", type=int, default=1)
@@ -88,7 +97,8 @@ def parse_options() -> argparse.Namespace:
             setattr(options, name, defaults[options.small])
         elif getattr(options, name) < 1:
             parser.error("sizes must be positive")
-    query_names = {*QUERIES, *ANALYTIC_QUERIES, *(query.group for query in ANALYTIC_QUERIES.values())}
+    query_names = {*QUERIES, *REPORTS, "reports", *ANALYTIC_QUERIES}
+    query_names |= {query.group for query in ANALYTIC_QUERIES.values()}
     if unknown := set(options.queries or ()) - query_names:
         parser.error(f"unknown queries: {', '.join(sorted(unknown))}; --show lists all")
     if not any(selected_parts(options)):
@@ -108,22 +118,24 @@ def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
     )
     analytics = Analytics(options.hosts, options.cpu_hours, options.trucks, options.iot_hours, options.seed)
     billion_weeks = -(-options.billion_points // (options.meters * TICKS_PER_WEEK * len(FIELDS)))
-    chosen = set(options.queries or [*QUERIES, *ANALYTIC_QUERIES])
+    chosen = set(options.queries or [*QUERIES, "reports", *ANALYTIC_QUERIES])
     queries = [name for name in QUERIES if name in chosen]
+    reports = [name for name in REPORTS if chosen & {name, "reports"}]
+    scaled_reports = [name for name in reports if name in chosen or name in SCALED_REPORTS]
     types = [name for name, query in ANALYTIC_QUERIES.items() if chosen & {name, query.group}]
     for part in (
-        Part("history", meters, tables, queries),
+        Part("history", meters, tables, queries, reports),
         Part("tree", meters, TreeModelClient, queries),
-        Part("nodes", meters, tables, queries if options.queries else [*SCALED_QUERIES], nodes=4),
+        Part("nodes", meters, tables, queries if options.queries else [*SCALED_QUERIES], scaled_reports, nodes=4),
         Part("short", replace(meters, weeks=options.short_weeks), tables, queries),
         Part("untidy", replace(meters, untidy=True), tables, queries),
         Part("analytics", analytics, tables, types),
-        Part("billion", replace(meters, weeks=billion_weeks, by_meter=True), tables, queries),
+        Part("billion", replace(meters, weeks=billion_weeks, by_meter=True), tables, queries, reports),
     ):
-        if part.name in options.parts and part.queries:
+        if part.name in options.parts and (part.queries or part.reports):
             yield part
-            if part.name in ("history", "analytics") and os.environ.get("QUESTDB_JAR"):
-                yield replace(part, name=f"{part.name} on questdb", client=QuestDbClient)
+            if part.name in ("history", "analytics") and part.queries and os.environ.get("QUESTDB_JAR"):
+                yield replace(part, name=f"{part.name} on questdb", client=QuestDbClient, reports=())
 
 
 class Benchmark:
@@ -138,8 +150,10 @@ class Benchmark:
             file = None if in_memory else self.root / f"{data}.duckdb"
             with closing(Reference(file, timestamps=isinstance(data, Analytics))) as reference:
                 for part in parts:
+                    is_compared = bool(part.queries) or part.times_reports_in_duckdb
+                    is_needed = is_compared and not (in_memory and self.options.load_only)
                     try:
-                        self._run_part(part, None if in_memory and self.options.load_only else reference)
+                        self._run_part(part, reference if is_needed else None)
                     except FAILURES as error:
                         self._fail(part.name, error)
                         if not reference.is_loaded:
@@ -155,7 +169,7 @@ class Benchmark:
         directory.mkdir(exist_ok=True)
         if part.client is QuestDbClient:
             return questdb(os.environ["QUESTDB_JAR"], directory)
-        return this_server(part.nodes, directory, self.options.checkout, replication=1)
+        return this_server(part.nodes, directory, self.options.checkout, **NODE_SETTINGS)
 
     def _run_part(self, part: Part, reference: Reference | None) -> None:
         directory, began = self.root / f"{part.data}-{part.client.name}-nodes{part.nodes}", time.monotonic()
@@ -168,11 +182,8 @@ class Benchmark:
             elif unloaded:
                 load(part.data, unloaded)
             figures = self.figures[part.name] = json.loads(report.read_text())
-            if reference and not self.options.load_only:
-                brief = self.options.brief or part.name == "billion"
-                figures |= self._measure(
-                    part, QueryRunner(client, server.pids, reference, settle(server.pids, 1), brief)
-                )
+            if not self.options.load_only:
+                figures |= self._measure(part, server, client, reference)
             figures["peak_mb"] = max(figures["load_peak_mb"], _peak_mb(server))
             if server.cluster:
                 figures["bytes_per_point"] = round(server.stored_bytes() / figures["points"], 3)
@@ -189,21 +200,38 @@ class Benchmark:
         cost = round(1e6 * (cpu_ms(*server.pids) - before) / points)
         return {"points": points, "load_ns_per_point": cost, "load_peak_mb": _peak_mb(server)}
 
-    def _measure(self, part: Part, run: QueryRunner) -> Figures:
+    def _measure(self, part: Part, server: Server, client: Client, reference: Reference | None) -> Figures:
         print_heading("CPU ms", "server", "DuckDB", "ratio", "first")
-        data, queries = part.data, {}
-        for name in part.queries:
+        data = part.data
+        brief = self.options.brief or part.name == "billion"
+        queries: Figures = {}
+        if reference and part.queries:
+            run = QueryRunner(client, server.pids, reference, settle(server.pids, 1), brief)
+            measure = partial(run.history, data) if isinstance(data, Meters) else partial(run.analytics, data)
+            queries |= self._costs(part, {name: partial(measure, name) for name in part.queries})
+        if isinstance(data, Meters) and part.reports:
+            reports = ReportRunner(server, data, reference if part.times_reports_in_duckdb else None, brief)
+            runs = product(part.reports, REPORT_SUFFIXES.items())
+            queries |= self._costs(
+                part, {name + suffix: partial(reports.measure, name, dialect) for name, (dialect, suffix) in runs}
+            )
+        means = group_means(queries)
+        for group, costs in means.items():
+            _print_costs(f"geometric mean: {group}", costs)
+        return {"queries": queries, "means": means}
+
+    def _costs(self, part: Part, measurements: Mapping[str, Callable[[], Figures]]) -> Figures:
+        """Take and print measurements. Return the figures of those that succeed."""
+        queries = {}
+        for name, measure in measurements.items():
             try:
-                costs = run.history(data, name) if isinstance(data, Meters) else run.analytics(data, name)
+                costs = measure()
             except (*FAILURES, WrongResult) as error:
                 self._fail(f"{part.name}, {name}", error)
             else:
                 queries[name] = {key: round(float(cost), 2) for key, cost in costs.items()}
                 _print_costs(name, costs)
-        means = group_means(queries)
-        for group, costs in means.items():
-            _print_costs(f"geometric mean: {group}", costs)
-        return {"queries": queries, "means": means}
+        return queries
 
 
 def _peak_mb(server: Server) -> int:
@@ -211,8 +239,9 @@ def _peak_mb(server: Server) -> int:
 
 
 def _print_costs(name: str, costs: Figures) -> None:
-    server, duckdb = costs["ms"], costs["duckdb_ms"]
-    print_row(name, server, duckdb, server / duckdb, costs.get("first_ms", ""))
+    server, duckdb = costs["ms"], costs.get("duckdb_ms")
+    note = "spilled" if costs.get("spills") else ""
+    print_row(name, server, duckdb, duckdb and server / duckdb, costs.get("first_ms", ""), note=note)
 
 
 def main() -> int:
@@ -222,6 +251,8 @@ def main() -> int:
             build = Meters.sql if isinstance(part.data, Meters) else analytics_sql
             for name in part.queries:
                 print(f"{part.name}, {name}: {build(part.data, name, part.client.dialect, 0)}")
+            for name, (dialect, suffix) in product(part.reports, REPORT_SUFFIXES.items()):
+                print(f"{part.name}, {name}{suffix}: {REPORTS[name].sql(dialect)}")
         return 0
     baseline = json.loads(options.baseline.read_text().splitlines()[-1])["parts"] if options.baseline else {}
     with tempfile.TemporaryDirectory(prefix="iotdb-history-") as temporary:

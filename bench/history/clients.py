@@ -1,14 +1,16 @@
-"""How the history benchmark loads and queries each server. All queries use HTTP and JSON."""
+"""How the history benchmark loads and queries each server."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Sequence
 from contextlib import closing
+from datetime import datetime
 from typing import Any, ClassVar
 
 import msgspec
 import numpy as np
+import psycopg
 
 from bench.harness.http import AUTHORIZATION, POLL_S, HttpClient
 from bench.harness.launcher import Server
@@ -105,6 +107,29 @@ class TreeModelClient(TabletClient):
         if columns and result["expressions"][0] in ("Device", "Timeseries"):
             columns = [[path.split(".")[3] for path in columns[0]], columns[1]]
         return [result["timestamps"], *columns] if any(result["timestamps"] or ()) else columns
+
+
+class PostgresClient:
+    """A client that queries tables on the PostgreSQL port."""
+
+    def __init__(self, server: Server, database: str) -> None:
+        url = f"postgresql://root:root@127.0.0.1:{server.processes.member(1).postgres_port}/{database}"
+        self._connection = psycopg.connect(url, autocommit=True, options="-c TimeZone=UTC")
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def query(self, sql: str) -> list[tuple[Any, ...]]:
+        try:
+            return self._connection.execute(sql.encode()).fetchall()
+        except psycopg.Error as error:
+            raise RequestFailed(str(error)) from None
+
+    def columns(self, rows: list[tuple[Any, ...]]) -> Columns:
+        return [
+            [round(1_000 * cell.timestamp()) for cell in cells] if isinstance(cells[0], datetime) else cells
+            for cells in zip(*rows, strict=True)
+        ]
 
 
 class QuestDbClient(HttpClient):

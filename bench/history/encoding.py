@@ -1,4 +1,4 @@
-"""Encodes Arrow tables as write requests. A table has `time`, then dictionary-encoded tags, then numeric fields."""
+"""Encodes Arrow tables as write requests. A table has `time`, then dictionary-encoded tags, then fields."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from bench.harness.thrift import DOUBLE, FIELD, INT64, STRING, TAG, THRIFT
 
 Chunk = dict[str, pa.Table]  # rows that arrive in the same period, by table
 TABLET_CELLS, LINES_PER_REQUEST = 400_000, 10_000
+_FIELD_TYPES = {pa.int64(): INT64, pa.string(): STRING}
 
 
 def tag_column(values: Sequence[str], codes: np.ndarray, nulls: np.ndarray | None = None) -> pa.Array:
@@ -31,6 +32,8 @@ def _concatenated(strings: pa.Array) -> bytes:
 
 
 def _tablet_cells(column: pa.Array) -> bytes:
+    if pa.types.is_string(column.type):
+        column = column.dictionary_encode()
     if not pa.types.is_dictionary(column.type):
         return column.fill_null(0).to_numpy().byteswap().tobytes()
     cells = [struct.pack(">i", len(tag)) + tag.encode() for tag in column.dictionary.to_pylist()]
@@ -47,7 +50,7 @@ def _null_bitmap(column: pa.Array) -> bytes:
 def table_tablets(session_id: int, table: str, rows: pa.Table) -> Iterator[Any]:
     """Yield insertTablet requests that keep the order of the rows."""
     tags, fields = tags_and_fields(rows)
-    types = [STRING] * len(tags) + [INT64 if rows[name].type == pa.int64() else DOUBLE for name in fields]
+    types = [STRING] * len(tags) + [_FIELD_TYPES.get(rows[name].type, DOUBLE) for name in fields]
     for batch in rows.to_batches(TABLET_CELLS // rows.num_columns):
         times, *columns = batch.columns
         cells = b"".join([*map(_tablet_cells, columns), *map(_null_bitmap, columns)])

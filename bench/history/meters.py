@@ -87,7 +87,7 @@ class Meters:
         meters = sorted(range(self.meters), key=lambda number: (len(str(number)), number % SITES))
         order = np.add.outer(meters, self.meters * np.arange(TICKS_PER_WEEK)).ravel()
         for week in range(self.weeks):
-            rows = self._week(week).take(order) if self.by_meter else self._week(week)
+            rows = self.week(week).take(order) if self.by_meter else self.week(week)
             if self.untidy:
                 rng = np.random.default_rng([self.seed, week, 1])
                 delays = (rng.random(len(rows)) < LATE_SHARE) * rng.integers(1, LATE_WEEKS_MAX + 1, len(rows))
@@ -98,7 +98,8 @@ class Meters:
         for late in pending.values():
             yield {"meters": pa.concat_tables(late).combine_chunks()}
 
-    def _week(self, week: int) -> pa.Table:
+    def week(self, week: int) -> pa.Table:
+        """Return all rows of a week, by time and meter."""
         rng, shape = np.random.default_rng([self.seed, week]), (TICKS_PER_WEEK, self.meters)
         ticks, numbers = week * TICKS_PER_WEEK + np.arange(TICKS_PER_WEEK)[:, None], np.arange(self.meters)
         sizes = numbers % 17

@@ -40,6 +40,11 @@ class Reference:
             self._db.execute(f"INSERT INTO {table} SELECT {self._columns} FROM chunk")
             self._db.unregister("chunk")
 
+    def replace_tables(self, chunk: Chunk) -> None:
+        for table in chunk:
+            self._db.execute(f"DROP TABLE IF EXISTS {table}")
+        self.write(chunk)
+
     def finish_load(self, deletes: Sequence[str]) -> None:
         for sql in (*deletes, *self._after_load):
             self._db.execute(sql)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import product
 from statistics import geometric_mean
 from typing import Any, NamedTuple
 
 from bench.history.analytics import QUERIES as ANALYTIC_QUERIES
 from bench.history.meters import QUERIES
+from bench.history.reports import REPORTS
 
 Parts = dict[str, dict[str, Any]]  # figures by part
 HISTORY_RATIOS = {
@@ -23,6 +25,9 @@ ANALYTICS_RATIOS = {"wide": 1.5, "rows": 4, "all": 1.1}
 VARIANT_RATIO = 2
 GROWTH_QUERIES, GROWTH_RATIO = ("latest", "newest_rows", "meter_day"), 1.5
 SCALED_QUERIES, BUSIEST_NODE_RATIO = ("expression", "filtered"), 0.4
+SCALED_REPORTS = ("daily_energy", "increase", "weighted_mean")
+BUSIEST_NODE_REPORT_RATIO = 0.45
+REPORT_SUFFIXES = {"table": "", "postgres": " (PostgreSQL)"}  # of a report's name in the figures, by dialect
 PEAK_MB = 600
 RELEASED_BYTES_PER_POINT, SIZE_RATIO = {"history": 0.991, "analytics": 0.367}, 1.15  # measured at 742e3cc2
 
@@ -65,6 +70,13 @@ def targets(parts: Parts, baseline: Parts) -> Iterator[Target]:
         if name in SCALED_QUERIES:
             busiest = _cost(parts, "nodes", name, "busiest_ms")
             ratios.append((f"{name}: busiest / single node", busiest, cost, BUSIEST_NODE_RATIO))
+    for (report_name, report), suffix in product(REPORTS.items(), REPORT_SUFFIXES.values()):
+        name = report_name + suffix
+        cost = _cost(parts, "history", name)
+        ratios.append((f"{name} / DuckDB", cost, _cost(parts, "history", name, "duckdb_ms"), report.ratio_max))
+        if report_name in SCALED_REPORTS:
+            busiest = _cost(parts, "nodes", name, "busiest_ms")
+            ratios.append((f"{name}: busiest / single node", busiest, cost, BUSIEST_NODE_REPORT_RATIO))
     for group, limit in ANALYTICS_RATIOS.items():
         means = parts.get("analytics", {}).get("means", {}).get(group, {})
         ratios.append((f"analytics, {group} / DuckDB", means.get("ms"), means.get("duckdb_ms"), limit))
@@ -75,5 +87,7 @@ def targets(parts: Parts, baseline: Parts) -> Iterator[Target]:
         if numerator and denominator:
             yield Target(name, numerator / denominator, limit)
     for part, figures in parts.items():
+        if spills := [costs["spills"] for costs in figures.get("queries", {}).values() if "spills" in costs]:
+            yield Target(f"{part}: reports that spilled", sum(map(bool, spills)), 0)
         if "peak_mb" in figures and not part.endswith("questdb"):
             yield Target(f"{part}: peak memory, MB", figures["peak_mb"], PEAK_MB)
