@@ -47,7 +47,8 @@ class ClaimChanges(EntryBody, frozen=True):
 class ReleaseChanges(EntryBody, frozen=True):
     """A log entry that removes the `refreshed` ranges from a claim, unless a later claim has replaced it.
 
-    The claimed devices are replaced by `device_ranges`, the times of their rows.
+    The claimed devices are replaced by `device_ranges`, the times of their rows and of the counter readings that
+    follow a change.
     """
 
     kind: ClassVar = EntryKind.RELEASE_CHANGES

@@ -32,6 +32,7 @@ class Features(NamedTuple):
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
     move_loads: bool  # a group's leader reports which shards are flushed, so that more of them move at a time
+    view_counters: bool  # the query of a materialized view can have `counter_diff`
     view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
     meta_digests: bool  # a digest can be requested for the meta group
 
@@ -44,6 +45,7 @@ FEATURE_LEVELS: Final = {
     "expiry_grace": 7,
     "line_sources": 6,
     "move_loads": 7,
+    "view_counters": 7,
     "view_repairs": 7,
     "meta_digests": 7,
 }

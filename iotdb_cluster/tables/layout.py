@@ -4,6 +4,9 @@ A device's path has one node per tag: `v` and the escaped value, or `n` for null
 tag changes no path. A field is the series `f<column id>`. Every row also has a point in the series `ROW_MARKER`, which
 keeps rows without values, and whose attributes are those of the device, by column id. Line protocol stores the
 nanoseconds that it cuts off a row's timestamp in the series `REMAINDER`.
+
+A row of a materialized view with `counter_diff` has the time of the earliest reading that it was computed from in
+`EARLIEST_READING`, and whether any of its readings had no previous one in `HAS_FIRST_READING`.
 """
 
 from __future__ import annotations
@@ -22,6 +25,9 @@ from iotdb_cluster.tables.errors import semantic_error
 
 ROW_MARKER = "r"
 REMAINDER = "s"
+EARLIEST_READING = "p"
+HAS_FIRST_READING = "q"
+INTERNAL_SERIES = frozenset((ROW_MARKER, REMAINDER, EARLIEST_READING, HAS_FIRST_READING))
 NULL_NODE = "n"
 STORAGE_NODES = 2  # levels in the hidden database's path
 DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement

@@ -12,6 +12,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.rollups.counters import CounterQueries
 from iotdb_cluster.tables.rollups.windows import RollupWindows
 from iotdb_cluster.tables.select.bind.scopes import GroupedSelect, Workspace
 from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
@@ -19,12 +20,11 @@ from iotdb_cluster.tables.select.expressions.values import names_in
 from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.planner import translate
 
-_OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort")
+_OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
 _OPERATION_NAMES = {
     "window": "a window function",
     "gap fill": "gap filling",
     "diff": "diff",
-    "counter_diff": "counter_diff",
 }
 
 
@@ -33,7 +33,7 @@ class RollupPlan:
     """The analyzed query of a materialized view.
 
     `source_columns` has the name and id of each column that it reads. `tag_columns` maps the position of each source
-    tag that is a group key to the index of its column in the view.
+    tag that is a group key to the index of its column in the view. `counters` is set if it has `counter_diff`.
     """
 
     source: Table
@@ -41,6 +41,7 @@ class RollupPlan:
     columns: tuple[TableColumn, ...]
     windows: RollupWindows
     tag_columns: Mapping[int, int]
+    counters: CounterQueries | None
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -74,11 +75,17 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
     selected = {scan.columns.get(field.value.sql): index for index, field in enumerate(select.fields)}
     tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
-    return RollupPlan(scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns)
+    counters = None
+    if "counter_diff" in translation.operations:
+        counters = CounterQueries(query, parse(workspace.statement), scan.table, list(scan.columns.values()))
+        source = counters.source
+        # A query that cannot be rewritten, for example at a size limit, must be refused now.
+        translate(options.workspace(options.dialect.split(counters.rows_from(0))), lambda *_: source)
+    return RollupPlan(scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns, counters)
 
 
 def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
-    """Refuse a query in which a window's rows can depend on anything but the source's rows in that window."""
+    """Refuse a query in which a window's rows depend on more than its source rows and the previous readings."""
     tree = parse(workspace.statement)
     if tree.find(exp.Join):
         raise _refusal("a join")

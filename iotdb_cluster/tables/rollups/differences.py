@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows, pick
 from iotdb_cluster.common.cutoffs import Cutoffs
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.tables.arrays import from_arrow, to_arrow, to_int64
@@ -23,6 +23,7 @@ from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.deletes import field_patterns
 from iotdb_cluster.tables.layout import devices_of_tags, measurement_name
 from iotdb_cluster.tables.rollups.analysis import RollupPlan
+from iotdb_cluster.tables.rollups.counters import HIDDEN_COLUMNS
 from iotdb_cluster.tables.rows import stored_shape
 
 TABLET_BYTES = 2 * MIB
@@ -93,6 +94,37 @@ def _group_rows(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int64Ar
     return groups, examples
 
 
+def _group_cutoffs(plan: RollupPlan, cutoffs: Cutoffs, rows: RowBatch) -> tuple[Int64Array, list[int]]:
+    """Group a view's rows by the source's tags. Return each row's group, and each group's cutoff."""
+    tags = [rows.columns[index] for index in plan.tag_columns.values()]
+    groups, examples = _group_rows(tags, len(rows))
+    values = [to_arrow(tag[examples], ClientType.STRING).to_pylist() for tag in tags]
+    return groups, list(cutoffs.of_groups(list(plan.tag_columns), zip(*values, strict=True) if tags else [()]))
+
+
+def keep_expired_steps(
+    plan: RollupPlan, view: Table, cutoffs: Cutoffs, computed: Sequence[RowBatch], stored: Sequence[RowBatch]
+) -> list[RowBatch]:
+    """Return the computed rows, but the stored one where a counter's step began at a reading that has expired."""
+    if plan.counters is None or cutoffs.latest == INT64_MIN or not sum(map(len, stored)):
+        return list(computed)
+    rows = concat_rows([*computed, *stored])
+    columns = dict(zip(view.columns, rows.columns, strict=True))
+    earliest, has_first = (np.asarray(columns[column].values) for column in HIDDEN_COLUMNS)
+    keys = _RowKeys(view, np.asarray(columns[view.time].values), [columns[tag] for tag in view.tags]).keys
+    groups, group_cutoffs = _group_cutoffs(plan, cutoffs, rows)
+    has_expired = columns[HIDDEN_COLUMNS[0]].mask() & (earliest < np.array(group_cutoffs, np.int64)[groups])
+    count = sum(map(len, computed))
+    _, new, old = np.intersect1d(keys[:count], keys[count:], return_indices=True)
+    old += count
+    is_kept = has_expired & plan.counters.has_having  # without its step, a row may no longer pass HAVING
+    is_kept[:count] = True
+    # A reading before a cutoff can still exist, and a late row can have replaced it as the previous one.
+    is_kept[old] = has_expired[old] & has_first[new] & (earliest[new] > earliest[old])
+    is_kept[new] = ~is_kept[old]
+    return [rows[np.flatnonzero(is_kept)]]
+
+
 def keep_frozen_rows(
     plan: RollupPlan, cutoffs: Cutoffs, computed: Sequence[RowBatch], stored: Sequence[RowBatch]
 ) -> list[RowBatch]:
@@ -100,10 +132,7 @@ def keep_frozen_rows(
     if not sum(map(len, (*computed, *stored))):
         return []
     rows = concat_rows([*computed, *stored])
-    tags = [rows.columns[index] for index in plan.tag_columns.values()]
-    groups, examples = _group_rows(tags, len(rows))
-    values = [to_arrow(tag[examples], ClientType.STRING).to_pylist() for tag in tags]
-    group_cutoffs = cutoffs.of_groups(list(plan.tag_columns), zip(*values, strict=True) if tags else [()])
+    groups, group_cutoffs = _group_cutoffs(plan, cutoffs, rows)
     first_unfrozen = np.array(list(map(cache(plan.windows.first_start_from), group_cutoffs)), np.int64)
     times = rows.columns[[column.category for column in plan.columns].index(Category.TIME)].values
     is_stored = np.arange(len(rows)) >= sum(map(len, computed))

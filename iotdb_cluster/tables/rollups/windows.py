@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
 from iotdb_cluster.tables.errors import semantic_error
@@ -62,6 +63,13 @@ class RollupWindows:
         """Extend time ranges to whole windows."""
         valid = intersect([ranges, (self.domain,)])
         return unite([((self.bounds(low)[0], self.bounds(high)[1]),) for low, high in valid])
+
+    def cells_of(self, times: Int64Array) -> Intervals:
+        """Return the cells of the grid that contain these times."""
+        width, origin = self.grid
+        valid = times[(times >= self.domain[0]) & (times <= self.domain[1])]
+        starts = np.unique(valid - (valid - origin) % width).tolist()
+        return unite([tuple((start, start + width - 1) for start in starts)])
 
     def starting_in(self, ranges: Intervals) -> Intervals:
         """Return the windows that start in these time ranges."""

@@ -84,7 +84,7 @@ class QueryText:
         return shorten(_PLACEHOLDER.sub(literal, shape))
 
 
-def _tokens(text: str) -> Iterator[re.Match[str]]:
+def query_tokens(text: str) -> Iterator[re.Match[str]]:
     position, previous = 0, ""
     while token := _TOKEN.match(text, position):
         if token.lastgroup == "time" and is_arithmetic(text, *token.span(), previous):
@@ -99,7 +99,7 @@ def split_statement(text: str) -> QueryText:
     literals: list[LiteralToken] = []
     pushdown = True
     date: re.Match[str] | None = None
-    for token in interruptible(_tokens(text)):
+    for token in interruptible(query_tokens(text)):
         kind = token.lastgroup or ""
         if kind in ("word", "symbol"):
             pieces.append(token[0])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import closing
 from functools import partial
 
 import numpy as np
@@ -15,16 +16,19 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBindi
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, unite
+from iotdb_cluster.data.change_tracking import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.information_schema import quoted_name
-from iotdb_cluster.tables.rollups.analysis import RollupPlan, plan_rollup
+from iotdb_cluster.tables.rollups.analysis import plan_rollup
+from iotdb_cluster.tables.rollups.counters import HIDDEN_COLUMNS
 from iotdb_cluster.tables.scans import DeviceFilter
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe
 
@@ -44,9 +48,10 @@ class _BoundReader(ClusterTableReader):
 
 
 class RollupReads:
-    """Runs the reads of one view as queries of its owner, at strong consistency.
+    """Runs the reads of one view as queries of its owner, at strong consistency. Create it on a worker.
 
-    `latest_ms` is the highest wall-clock time at which a read has applied the TTLs.
+    `latest_ms` is the highest wall-clock time at which a read has applied the TTLs. The rows have the columns of
+    `view`, which include any hidden ones.
     """
 
     def __init__(
@@ -64,6 +69,10 @@ class RollupReads:
         self._session = Session(
             0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
         )
+        times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
+        self.plan = plan_rollup(binding.rollup.query, times, self._reader(binding.source, 0).table)
+        hidden = HIDDEN_COLUMNS if self.plan.counters else ()
+        self.view = structs.replace(binding.view, columns=(*binding.view.columns, *hidden))
 
     def _call(self, text: str = "") -> StatementCall:
         text, zone = text or self._binding.rollup.query, zone_info(self._session.zone)
@@ -73,19 +82,34 @@ class RollupReads:
         self.latest_ms = max(self.latest_ms, now_ms)
         return _BoundReader(self._node, self._session, table, now_ms)
 
-    def plan(self) -> RollupPlan:
-        """Analyze the view's query. Call this on a worker."""
-        times = ParseContext(zone_info(self._session.zone), precision=self._node.settings.timestamp_precision)
-        reader = self._reader(self._binding.source, 0)
-        return plan_rollup(self._binding.rollup.query, times, reader.table)
-
     async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
+        if counters := self.plan.counters:
+            return await self._select(self._call(counters.rows_from(low)), counters.source, (INT64_MIN, high), account)
         return await self._select(self._call(), self._binding.source, (low, high), account)
 
     async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
-        view = self._binding.view
+        view = self.view
         return await self._select(self._call(f"SELECT * FROM {quoted_name(view.name)}"), view, (low, high), account)
+
+    async def next_readings(self, changed: Intervals) -> Intervals:
+        """Return time ranges with each counter's first reading after a changed range, whose step may have changed."""
+        node = self._node
+        following: Intervals = ()
+        if (counters := self.plan.counters) is None:
+            return following
+        # A reading beyond the next changed range is also the first one after that range.
+        for unchanged in complement(changed):
+            if unchanged[0] == INT64_MIN:
+                continue
+            with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+                call = self._call(counters.first_reading_times())
+                for batch in await self._select(call, counters.source, unchanged, account):
+                    following = await node.world.workers.run(self._with_times, following, batch, pool=Pool.LONG)
+        return following
+
+    def _with_times(self, ranges: Intervals, times: RowBatch) -> Intervals:
+        return coarsen(unite([ranges, self.plan.windows.cells_of(np.asarray(times.columns[0].values))]), RANGES_MAX)
 
     async def _select(
         self, call: StatementCall, table: Table, time_range: tuple[int, int], account: MemoryAccount

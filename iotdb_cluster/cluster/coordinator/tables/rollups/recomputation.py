@@ -54,6 +54,9 @@ class RangeRecomputer(ViewRefresher):
             raise RefreshSuperseded
         self._expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
 
+    def _step_cutoffs(self) -> Cutoffs:
+        return self._cutoffs() | self._stored
+
     async def _apply(self, differences: RowDifferences) -> int:
         if self._is_overriding:
             times, outcome = differences.reduced_times, self._outcome
@@ -76,7 +79,7 @@ class RangeRecomputer(ViewRefresher):
         # The leader has ignored the changes that arrived in these windows since they were read.
         self._is_overriding = False
         await self._confirm_binding()
-        await self._compute(unfrozen)
+        await self._compute(unite([unfrozen, await self._reads.next_readings(computed)]))
         await self._missed.update((), unite(corrected))
         outcome.written_rows = self._counters["written"]
         return outcome
@@ -112,7 +115,7 @@ class RangeRecomputer(ViewRefresher):
                 if not sum(map(len, restored)):
                     return await self._reads.next_row_time(first, last) is not None
                 stored = await self._reads.stored_rows(first, last, account)
-                arguments = self.binding.view, restored, stored, first, last
+                arguments = self._reads.view, restored, stored, first, last
                 differences = await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG)
         return bool(len(differences.reduced_times))
 

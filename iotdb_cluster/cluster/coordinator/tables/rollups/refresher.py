@@ -28,7 +28,7 @@ from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import attribute_key
-from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows, keep_frozen_rows
+from iotdb_cluster.tables.rollups.differences import RowDifferences, compare_rows, keep_expired_steps, keep_frozen_rows
 
 PHASE_MS = 10_000  # of each refresh, for new changes, for the backlog, and for windows that failed before
 FAILED_WINDOWS_MAX = 8  # per phase
@@ -58,7 +58,7 @@ class ViewRefresher:
         node = self._node = services.node
         self._services, self.binding, self._counters = services, binding, counters
         self._reads = RollupReads(node, services.executor, services.queries, services.next_query_id, binding)
-        self._plan = self._reads.plan()
+        self._plan = self._reads.plan
         self.windows = self._plan.windows
         self._trackers = TrackerClient(node, binding.storage_id)
         source, used = binding.source, dict(binding.rollup.source_columns)
@@ -114,6 +114,10 @@ class ViewRefresher:
         hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
         return self._expired | Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms)) | hidden
 
+    def _step_cutoffs(self) -> Cutoffs:
+        """Return the times before which a counter's missing reading counts as expired, and not as deleted."""
+        return self._cutoffs()
+
     def _first_unfrozen(self) -> int:
         """Return the start of the first window in which any row of the view can still change."""
         cutoffs = self._cutoffs()
@@ -121,9 +125,13 @@ class ViewRefresher:
 
     async def _refresh_claims(self, claims: Mapping[int, ChangeTracker], new: Intervals, result: RefreshResult) -> None:
         devices = {device for tracker in claims.values() for device in tracker.claimed_devices}
-        device_ranges = await self._reads.source_extent(INT64_MIN, INT64_MAX, devices) if devices else ()
+        derived = await self._reads.source_extent(INT64_MIN, INT64_MAX, devices) if devices else ()
         unfrozen = self._missed.unfrozen()
-        claimed = unite([device_ranges, self._missed.computable(), *(tracker.claimed for tracker in claims.values())])
+        claimed = unite([derived, self._missed.computable(), *(tracker.claimed for tracker in claims.values())])
+        changeable = intersect([claimed, ((self._first_unfrozen(), INT64_MAX),)])
+        # These ranges join the claim when the changes that they follow are released.
+        derived = unite([derived, await self._reads.next_readings(changeable)])
+        claimed = unite([claimed, derived])
         outstanding = intersect([claimed, unfrozen])
         try:
             # A long backlog must not delay new changes, and windows that keep failing must not block the backlog.
@@ -134,7 +142,7 @@ class ViewRefresher:
                 result.is_complete = False
         except (CallerError, RefreshSuperseded) as error:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
-                await self._trackers.release(claims, result.refreshed, device_ranges)
+                await self._trackers.release(claims, result.refreshed, derived)
             if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
                 await self._missed.update(unite([result.failed, outstanding]), intersect([result.refreshed, unfrozen]))
             raise
@@ -144,7 +152,7 @@ class ViewRefresher:
         await self._missed.update(missed, intersect([result.refreshed, unfrozen]))
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._expired.earliest, INT64_MAX),), (self.windows.domain,)])
-        await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), device_ranges)
+        await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), derived)
 
     async def _refresh_ranges(self, changed: Intervals, result: RefreshResult) -> bool:
         """Refresh the windows of some ranges slice by slice, the shortest range first. Return False if time ran out."""
@@ -208,11 +216,17 @@ class ViewRefresher:
             self._adapt_span(high - low + 1, account.used_bytes, timer.elapsed_ms)
             if (low := max(low, await self._confirm_read())) > high:
                 return False
-            if (cutoffs := self._cutoffs()).latest > low:
+            view = self._reads.view
+            cutoffs = self._cutoffs()
+            if self._plan.counters:
+                computed = await node.world.workers.run(
+                    keep_expired_steps, self._plan, view, self._step_cutoffs(), computed, stored, pool=Pool.LONG
+                )
+            if cutoffs.latest > low:
                 computed = await node.world.workers.run(
                     keep_frozen_rows, self._plan, cutoffs, computed, stored, pool=Pool.LONG
                 )
-            arguments = self.binding.view, computed, stored, low, high
+            arguments = view, computed, stored, low, high
             stored_from = await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
         result.refreshed = unite([result.refreshed, intersect([((low, high),), ((stored_from, INT64_MAX),)])])
         self._counters["computed"] += sum(map(len, computed))

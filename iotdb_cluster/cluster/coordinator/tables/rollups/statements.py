@@ -75,6 +75,8 @@ class RollupStatements:
 
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
+        if plan.counters and not node.meta.state.features.view_counters:
+            raise semantic_error("a materialized view can have counter_diff once all nodes are upgraded")
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
