@@ -100,21 +100,27 @@ def literal(value: object) -> str:
     return "null" if value is None else str(value)
 
 
-def load(rng: random.Random, database: str, writers: Sequence[TableClient]) -> MemoryTables:
-    """Write the same rows to each cluster, in random order, with a flush and a delete in between."""
-    model, script = MemoryTables(), [f"CREATE DATABASE {database}", f"USE {database}"]
+def table_script(table: str, rows: list[tuple]) -> tuple[list[str], list[tuple]]:
+    """Return statements that write rows with a flush and a delete in between, and the rows that remain."""
     names = ", ".join(["time", *(column.split()[0] for column in COLUMNS.split(","))])
+    early, late = rows[: len(rows) // 2], rows[len(rows) // 2 :]
+    low, high = early[0][0], early[0][0] + 200 * HOUR
+    inserts = [
+        f"INSERT INTO {table}({names}) VALUES " + ", ".join(f"({', '.join(map(literal, row))})" for row in part)
+        for part in (early, late)
+    ]
+    delete = f"DELETE FROM {table} WHERE time >= {low} AND time <= {high}"
+    script = [f"CREATE TABLE {table} ({COLUMNS})", inserts[0], "FLUSH", delete, inserts[1]]
+    return script, [row for row in early if not low <= row[0] <= high] + late
+
+
+def load(rng: random.Random, database: str, writers: Sequence[TableClient]) -> MemoryTables:
+    """Write the same rows to each cluster, in random order."""
+    model, script = MemoryTables(), [f"CREATE DATABASE {database}", f"USE {database}"]
     for table, count in (("m", 240), ("n", 60)):
-        rows = random_rows(rng, count)
-        early, late = rows[: len(rows) // 2], rows[len(rows) // 2 :]
-        low, high = early[0][0], early[0][0] + 200 * HOUR
-        inserts = [
-            f"INSERT INTO {table}({names}) VALUES " + ", ".join(f"({', '.join(map(literal, row))})" for row in part)
-            for part in (early, late)
-        ]
-        delete = f"DELETE FROM {table} WHERE time >= {low} AND time <= {high}"
-        script += [f"CREATE TABLE {table} ({COLUMNS})", inserts[0], "FLUSH", delete, inserts[1]]
-        model.create(table, COLUMNS, [row for row in early if not low <= row[0] <= high] + late)
+        statements, rows = table_script(table, random_rows(rng, count))
+        script += statements
+        model.create(table, COLUMNS, rows)
     for writer in writers:
         for statement in script:
             writer.start(statement)

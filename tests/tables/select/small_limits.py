@@ -1,0 +1,16 @@
+"""Runs the `iotdb` command with limits so low that a few hundred rows take the paths of a large table."""
+
+import sys
+from unittest.mock import patch
+
+from iotdb_cluster.cli.main import main
+
+LIMITS = {
+    "execution.READ_AHEAD_BYTES": 2_000,
+    "early_stops.FIRST_ROWS": 4,
+}
+
+if __name__ == "__main__":
+    for name, value in LIMITS.items():
+        patch(f"iotdb_cluster.tables.select.execute.{name}", value).start()
+    sys.exit(main())
