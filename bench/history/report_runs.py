@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, contextmanager
+from glob import glob
 from statistics import median
 from typing import Any
 
@@ -44,10 +45,10 @@ class ReportRunner:
 
     @contextmanager
     def _client(self, dialect: str) -> Iterator[PostgresClient | TabletClient]:
-        """Connect and log in, and have the server load its query engine."""
+        """Connect and log in, and have each node load its query engine."""
         kind = PostgresClient if dialect == "postgres" else TabletClient
         with closing(kind(self._server, self._data.database)) as client:
-            client.query("SELECT count(*) FROM alarms")
+            client.query("SELECT count(*) FROM meters WHERE meter = 'm0' AND kw * amps > 0")
             yield client
 
     def measure(self, name: str, dialect: str) -> Figures:
@@ -80,5 +81,5 @@ class ReportRunner:
         with ThreadPoolExecutor(1) as pool:
             response = pool.submit(client.query, sql)
             while wait([response], SPILL_POLL_S).not_done:
-                has_spilled = has_spilled or any(any(path.glob(f"{SPILL_PREFIX}*/*")) for path in directories)
+                has_spilled = has_spilled or any(glob(f"{SPILL_PREFIX}*/*", root_dir=path) for path in directories)
         return response.result(), has_spilled

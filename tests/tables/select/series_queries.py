@@ -170,6 +170,7 @@ class SeriesQueries(CombinedQueries):
                 f"SELECT c.s, {call} FROM m a {pick(('', 'LEFT', 'RIGHT'))} JOIN ({latest}) c "
                 f"ON {self.same_keys('c', 'a')} GROUP BY 1",
                 f"SELECT c.s, {call} FROM n c LEFT JOIN m a ON {self.same_keys('c', 'a')} GROUP BY 1",
-                f"SELECT k, {call} FROM (SELECT a.*, c.s k FROM m a, n c WHERE {self.same_keys('c', 'a')}) a GROUP BY 1",
+                f"SELECT k, {call} FROM (SELECT a.*, c.s k FROM m a, n c WHERE {self.same_keys('c', 'a')}) a "
+                "GROUP BY 1",
             )
         )
