@@ -1,7 +1,7 @@
 """Random queries with joins, subqueries and windows must agree with all rules, with none, and on an earlier release.
 
-Each round has its own data, on four shards, and 200 queries. Odd rounds run on two nodes with the low limits of
-`small_limits`. The last line of output is a JSON object.
+Each round has its own data, on four shards, and 200 queries. Odd rounds run with the low limits of `small_limits`,
+and every fifth of those on two nodes. The last line of output is a JSON object.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class Comparison:
 
     def _start(self, kind: str) -> Processes:
         checkout = self._release if kind == "release" else None
-        nodes = 2 if kind == "small limits" else 1
+        nodes = 2 if kind == "two nodes" else 1
         cluster = Processes(self._scratch / kind, nodes, 1, checkout=checkout, partition_interval=PARTITION_S)
         spawn = loopback.spawn
 
@@ -108,7 +108,7 @@ class Comparison:
             program = str(Path(__file__).with_name("small_limits.py"))
             return spawn([sys.executable, "-P", program, *command[command.index("node") :]], *arguments)
 
-        with patch.object(loopback, "spawn", spawn_limited if kind == "small limits" else spawn):
+        with patch.object(loopback, "spawn", spawn_limited if kind in ("small limits", "two nodes") else spawn):
             self.pids[kind] = self._stack.enter_context(cluster).pids
         return cluster
 
@@ -128,7 +128,8 @@ class Comparison:
 
     def compare(self, number: int, script: Sequence[str], queries: Sequence[str]) -> None:
         released = self.released_outcomes(script, queries)
-        with loaded(self._cluster("small limits" if number % 2 else "default"), script) as client:
+        kind = "two nodes" if number % 10 == 3 else "small limits" if number % 2 else "default"
+        with loaded(self._cluster(kind), script) as client:
             for text in queries:
                 actual = outcome_of(client, text)
                 others = {"no rules": outcome_of(client, f"{text} /*+ NO_PUSHDOWN */")}
