@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import closing, contextmanager
-from glob import glob
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -74,12 +74,21 @@ class ReportRunner:
         return figures | {"ms": median(totals), "first_ms": totals[0], "busiest_ms": median(map(max, costs))}
 
     def _watched_query(self, client: PostgresClient | TabletClient, sql: str) -> tuple[Any, bool]:
-        """Return a query's response, and whether any node had a spill file meanwhile."""
-        directories = [member.directory / "data" / "system" for member in self._server.processes.members]
-        assert all(directory.is_dir() for directory in directories)
+        """Return a query's response, and whether any node wrote to a spill file meanwhile."""
+        earlier = self._spill_files()  # an idle engine can still have those of another query
         has_spilled = False
         with ThreadPoolExecutor(1) as pool:
             response = pool.submit(client.query, sql)
             while wait([response], SPILL_POLL_S).not_done:
-                has_spilled = has_spilled or any(glob(f"{SPILL_PREFIX}*/*", root_dir=path) for path in directories)
+                has_spilled |= bool(self._spill_files() - earlier)
         return response.result(), has_spilled
+
+    def _spill_files(self) -> set[tuple[Path, int]]:
+        """Return the spill files of all nodes, each with the time of its last change."""
+        files: set[tuple[Path, int]] = set()
+        for member in self._server.processes.members:
+            directory = member.directory / "data" / "system"
+            assert directory.is_dir()
+            with suppress(FileNotFoundError):  # a query has just ended
+                files.update((path, path.stat().st_mtime_ns) for path in directory.glob(f"{SPILL_PREFIX}*/*"))
+        return files
