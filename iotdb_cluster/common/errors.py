@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
+from typing import Self
 
 
 class Status(IntEnum):
@@ -88,6 +89,7 @@ class CallerError(Exception):
     """
 
     code: Status
+    offset: int | None = None  # where in the text of a statement the error is, if that is known
 
     def __init__(
         self, code: Status, message: str, parts: Sequence[CallerError | None] = (), *, detailed_code: int = 0
@@ -100,6 +102,18 @@ class CallerError(Exception):
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.code.name}={int(self.code)}, {self.message!r})"
+
+    def at(self, offset: int | None) -> Self:
+        """Set the error's place in the text of a statement, and return the error."""
+        self.offset = offset
+        return self
+
+
+class OverBudget(CallerError):
+    """A query needs more memory than one query may use."""
+
+    def __init__(self, message: str, detailed_code: int = 0) -> None:
+        super().__init__(Status.QUERY_PROCESS_ERROR, message, detailed_code=detailed_code)
 
 
 READ_ONLY_MESSAGE = "Current system mode is read-only, does not support non-query operation"

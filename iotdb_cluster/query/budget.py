@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.columns import Array, Column, RowBatch, TextColumn
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, OverBudget, Status
 from iotdb_cluster.common.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_DIVISOR
 from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_inline
 
@@ -137,8 +137,7 @@ class MemoryAccount:
         if is_inline():
             raise Abandoned  # the distributed path repeats the query, and counts the refusal
         self._node.refusals[QUERY_KEY] += 1
-        raise CallerError(
-            Status.QUERY_PROCESS_ERROR,
+        raise OverBudget(
             f"the query needs more than {limit // MIB} MiB of memory for {purpose}: select fewer series or "
             f"a shorter time range, add a LIMIT, or raise {QUERY_KEY}",
         )
@@ -269,8 +268,8 @@ def take_within_budget(column: Column, index: Array, purpose: str) -> Column:
 
 
 def is_over_budget(error: CallerError) -> bool:
-    """Return whether a query exceeded its own memory limit. The message is tested, since the error may be remote."""
-    return error.message.endswith(f"or raise {QUERY_KEY}")
+    """Return whether a query exceeded its own memory limit."""
+    return isinstance(error, OverBudget)
 
 
 def shortage_key(error: CallerError) -> str | None:

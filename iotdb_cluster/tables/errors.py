@@ -6,6 +6,7 @@ import string
 from enum import IntEnum
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.postgres.errors import LexicalError
 
 
 class TableStatus(IntEnum):
@@ -75,7 +76,7 @@ def postgres_error(message: str, sqlstate: str) -> CallerError:
 
 def sqlstate_of(error: CallerError) -> str:
     """Return the SQLSTATE of an error in a query's text or values, and '' for any other error."""
-    if isinstance(error, SemanticError):
+    if isinstance(error, SemanticError | LexicalError):
         return error.sqlstate
     if error.code == Status.SQL_PARSE_ERROR:
         return "42601"

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import TextColumn, decode_blobs
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext

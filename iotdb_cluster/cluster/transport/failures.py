@@ -9,7 +9,16 @@ import msgspec
 
 from iotdb_cluster.cluster.transport.messages import RemoteFailure
 from iotdb_cluster.cluster.transport.methods import encode_body
-from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.errors import (
+    CallerError,
+    CorruptData,
+    Moved,
+    NotLeader,
+    OutcomeUnknown,
+    OverBudget,
+    StaleSchema,
+    Status,
+)
 from iotdb_cluster.common.packing import Buffer, split
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 
@@ -24,7 +33,9 @@ _KINDS: dict[type[CallerError], str] = {
     NotLeader: "not leader",
     NotReady: "not ready",
     Retiring: "retiring",
+    OverBudget: "over budget",  # a node that does not know a kind raises a plain CallerError
 }
+_OVER_BUDGET_ENDING = "or raise query_memory_mb"  # 0.4.0 sends that error without its kind
 
 
 def failure_of(error: CallerError) -> RemoteFailure:
@@ -53,6 +64,8 @@ def error_of(failure: RemoteFailure) -> CallerError:
         return NotReady(message, bool(failure.shard_closed))
     if failure.kind == "retiring":
         return Retiring(message, failure.number or 0, tuple(failure.partitions or ()))
+    if failure.kind == "over budget" or message.endswith(_OVER_BUDGET_ENDING):
+        return OverBudget(message, failure.detailed_code)
     parts = [None if part is None else error_of(part) for part in failure.parts]
     return CallerError(Status(failure.code), message, parts, detailed_code=failure.detailed_code)
 

@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
-from iotdb_cluster.common.postgres_queries import BackendActivity
+from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain

@@ -130,6 +130,10 @@ class ClientChannel(asyncio.Protocol):
             self._buffers.end_upload(self)
         return body
 
+    def has_input(self) -> bool:
+        """Return whether bytes have arrived that have not been read."""
+        return bool(self._input)
+
     async def read_message(self, kinds: bytes, bytes_max: int) -> tuple[bytes, bytes]:
         """Return the type and the body of the next message, whose type must be one of `kinds`."""
         await self._fill(1)

@@ -18,11 +18,15 @@ class EmptyCommand(SessionCommand, frozen=True):
 
 
 class RunQuery(SessionCommand, frozen=True):
-    """A query, or EXPLAIN. `views` are the `SESSION_VIEWS` whose names occur in it."""
+    """A query, or EXPLAIN. `views` are the `SESSION_VIEWS` whose names occur in it.
+
+    `offset` is where the text starts in the client's message, or None if the port has written it.
+    """
 
     text: str
     views: tuple[str, ...] = ()
     is_explain: bool = False
+    offset: int | None = None
 
 
 class SessionCall(NamedTuple):

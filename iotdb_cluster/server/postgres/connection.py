@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,8 @@ from iotdb_cluster.cluster.transport.messages import SignalBackend
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import POSTGRES_LOGIN_MS_MAX, POSTGRES_STARTUP_BYTES_MAX
-from iotdb_cluster.common.postgres_queries import BackendActivity
+from iotdb_cluster.common.postgres.queries import BackendActivity
+from iotdb_cluster.common.postgres.zones import fixed_zone_name, session_zone
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.clients.service import REPLACEABLE_IDLE_S, ClientService
 from iotdb_cluster.rpc.handler import Session
@@ -33,7 +35,6 @@ from iotdb_cluster.server.postgres.protocol import QueryProtocol
 from iotdb_cluster.server.postgres.queries import SessionQueries
 from iotdb_cluster.server.postgres.resources import PortResources, SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings, startup_settings
-from iotdb_cluster.server.postgres.zones import fixed_zone_name, resolve_zone
 
 logger = logging.getLogger(__name__)
 
@@ -46,7 +47,7 @@ def _default_zone() -> str:
     if is_offset(name):
         offset = zone_info(name).utcoffset(None)
         name = fixed_zone_name(int(offset.total_seconds())) if offset else "UTC"
-    return resolve_zone(name.removeprefix("posix/").removeprefix("right/"))[0]
+    return session_zone(name.removeprefix("posix/").removeprefix("right/"))[0]
 
 
 class PostgresServer:
@@ -59,6 +60,7 @@ class PostgresServer:
         log, buffer_bytes = LimitLog("PostgreSQL"), node.settings.client_buffer_bytes
         self.node = node
         self.zone = _default_zone()
+        self.start_ms = time.time_ns() // 1_000_000
         self.limit = SessionLimit(log, _KEY, REPLACEABLE_IDLE_S)
         self.buffers = TransferBuffers(log, node.memory.buffers.add_port("postgres", 4 * buffer_bytes), buffer_bytes)
         self.resources = PortResources(node.memory.buffers, buffer_bytes)
@@ -77,7 +79,7 @@ class PostgresConnection:
     def __init__(self, server: PostgresServer, channel: ClientChannel) -> None:
         self._server, self._channel, self._node = server, channel, server.node
         self._host = client_host(channel.address)
-        self._interrupts = Interrupts()
+        self._interrupts = Interrupts(channel.has_input)
 
     def end(self, reason: str) -> None:
         """End the session, and send the reason to the client."""
@@ -218,7 +220,7 @@ class PostgresConnection:
             for name, value in settings.take_reports():
                 channel.send(messages.parameter_status(name, value))
             channel.send(messages.backend_key(pid, secret))
-            queries = SessionQueries(coordinator, session, activity, server.tasks)
+            queries = SessionQueries(coordinator, session, activity, server.tasks, server.start_ms)
             resources = SessionResources(server.resources, self._client_name(session), world.workers)
             protocol = QueryProtocol(channel, self._interrupts, queries, settings, resources)
             await protocol.serve(lambda: server.limit.logged_in.touch(self))

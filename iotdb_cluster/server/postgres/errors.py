@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from iotdb_cluster.cluster.coordinator.read.active_query import QueryKilled
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, OverBudget, Status
 from iotdb_cluster.tables.errors import sqlstate_of
 
 
@@ -86,6 +86,6 @@ def state_of(error: CallerError) -> str:
         return error.state
     if isinstance(error, QueryKilled):
         return SqlState.CANCELED
-    if error.message.endswith("raise query_memory_mb"):  # this error has no status code of its own
+    if isinstance(error, OverBudget):
         return SqlState.OUT_OF_MEMORY
     return sqlstate_of(error) or _STATES.get(error.code, SqlState.SYSTEM_ERROR)

@@ -10,8 +10,8 @@ from itertools import product
 import pyarrow as pa
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn, PostgresSession, ViewRow
-from iotdb_cluster.common.postgres_types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn, PostgresSession, ViewRow
+from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.server.postgres import commands, session_views
@@ -73,7 +73,12 @@ class SessionExecutor:
     def _environment(self) -> QueryEnvironment:
         login, settings = self._queries.activity, self._settings
         session = PostgresSession(
-            login.database, login.user, login.pid, settings.state.current, self.transaction.start_ms()
+            login.database,
+            login.user,
+            login.pid,
+            settings.state.current,
+            self.transaction.start_ms(),
+            server_start_ms=self._queries.server_start_ms,
         )
         return QueryEnvironment(session, settings.zone, settings.duration_ms("statement_timeout"))
 
@@ -89,12 +94,12 @@ class SessionExecutor:
         columns: Sequence[PostgresColumn] | None
         match command:
             case commands.RunQuery():
-                parameters, columns = await self._queries.describe(command.text, self._environment(), oids)
+                parameters, columns = await self._queries.describe(command, self._environment(), oids)
             case commands.DeclareCursor(query=query):
-                parameters, _ = await self._queries.describe(query.text, self._environment(), oids)
+                parameters, _ = await self._queries.describe(query, self._environment(), oids)
                 columns = None
             case commands.CallFunctions(calls, commands.RunQuery() as source):
-                parameters, columns = await self._queries.describe(source.text, self._environment(), oids)
+                parameters, columns = await self._queries.describe(source, self._environment(), oids)
                 columns = _call_columns(calls, columns)
             case commands.RefusedWrite(verb):
                 raise read_only_error(verb)
@@ -235,7 +240,7 @@ class SessionExecutor:
         views = {name: await self._view_rows(name) for name in query.views}
         environment = portal.environment._replace(session=portal.environment.session._replace(views=views))
         with self._resources.messages.reserve(session_views.ROW_BYTES * sum(map(len, views.values()))):
-            result = await self._queries.execute(query.text, environment, portal.parameters, batch_rows)
+            result = await self._queries.execute(query, environment, portal.parameters, batch_rows)
         views.clear()  # the query has copied them into its own budget
         return QueryRowStream(result, self._queries.close, self._resources.objects)
 
@@ -252,7 +257,7 @@ class SessionExecutor:
                 rows = session_views.cursor_rows(self.objects)
             else:
                 backends = await self._queries.coordinator.backends.visible_to(self._queries.session.user)
-                rows = (session_views.tls_rows if name == "pg_stat_ssl" else session_views.activity_rows)(backends)
+                rows = session_views.BACKEND_VIEWS[name](backends)
             return [row async for row in paced(rows)]
 
     # --- settings and functions ---------------------------------------------------------------------------------------
@@ -357,7 +362,7 @@ class SessionExecutor:
     async def _prepare_by_name(self, command: commands.PrepareQuery, text: str) -> None:
         oids = []
         if command.types:  # the translator resolves the names of types
-            casts = "SELECT " + ", ".join(f"CAST(NULL AS {name})" for name in command.types)
+            casts = commands.RunQuery("SELECT " + ", ".join(f"CAST(NULL AS {name})" for name in command.types))
             oids = [column.type.oid for column in (await self._queries.describe(casts, self._environment())).columns]
         statement = await self.prepare(command.query, text, oids)
         self.objects.add_statement(command.name, replace(statement, is_from_sql=True))

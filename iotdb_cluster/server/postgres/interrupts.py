@@ -3,39 +3,54 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState
 
 
 class Interrupts:
-    """The interruptible step of one connection. Steps do not nest, so work is never cancelled twice."""
+    """The interruptible step of one connection. Steps do not nest, so work is never cancelled twice.
 
-    def __init__(self) -> None:
+    `has_input` returns whether the client has sent messages that have not been read yet.
+    """
+
+    def __init__(self, has_input: Callable[[], bool]) -> None:
+        self._has_input = has_input
+        self._is_serving = False
+        self._is_cancel_pending = False
         self._timeout: asyncio.Timeout | None = None
         self._is_statement = False
-        self._reason = ""  # why the step is interrupted
         self._ending: tuple[SqlState, str] | None = None
 
     @asynccontextmanager
     async def step(self, timeout_ms: int, state: SqlState, reason: str) -> AsyncIterator[None]:
         """Run a block with a timeout, or without one for 0. Its error is fatal unless `state` is CANCELED."""
-        self._raise_if_ending()
-        self._is_statement, self._reason = state is SqlState.CANCELED, reason
+        self._is_statement = state is SqlState.CANCELED
+        self._raise_if_interrupted()
         try:
             async with asyncio.timeout(timeout_ms / 1000 or None) as self._timeout:
                 yield
         except TimeoutError:
-            self._raise_if_ending()
-            raise (PostgresError if self._is_statement else FatalError)(state, self._reason) from None
+            self._raise_if_interrupted()
+            raise (PostgresError if self._is_statement else FatalError)(state, reason) from None
         finally:
             self._timeout = None
 
+    @contextmanager
+    def serving(self) -> Iterator[None]:
+        """Mark the handling of a message. A cancel request outlives it only if the next message has already arrived."""
+        self._is_serving = True
+        try:
+            yield
+        finally:
+            self._is_serving = False
+            self._is_cancel_pending &= self._has_input()
+
     def cancel(self) -> None:
-        """Cancel the running statement, if there is one."""
+        """Cancel the running statement, or else the next one of a pipeline. An idle session ignores this."""
+        self._is_cancel_pending = self._is_serving or self._has_input()
         if self._is_statement:
-            self._reason = "canceling statement due to user request"
             self._expire()
 
     def end(self, state: SqlState, reason: str) -> None:
@@ -43,9 +58,12 @@ class Interrupts:
         self._ending = self._ending or (state, reason)
         self._expire()
 
-    def _raise_if_ending(self) -> None:
+    def _raise_if_interrupted(self) -> None:
         if self._ending is not None:
             raise FatalError(*self._ending) from None
+        if self._is_statement and self._is_cancel_pending:
+            self._is_cancel_pending = False
+            raise PostgresError(SqlState.CANCELED, "canceling statement due to user request") from None
 
     def _expire(self) -> None:
         if self._timeout is not None and not self._timeout.expired():

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.postgres_queries import PostgresColumn
+from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, state_of
 
 CANCEL_REQUEST, TLS_REQUEST, GSS_REQUEST = 80877102, 80877103, 80877104
@@ -203,6 +203,8 @@ def copy_out_response(width: int, is_binary: bool) -> bytes:
 
 def error_response(error: CallerError, severity: str = "ERROR") -> bytes:
     fields = [f"S{severity}", f"V{severity}", f"C{state_of(error)}", f"M{error.message[:ERROR_CHARS_MAX]}"]
+    if error.offset is not None:
+        fields.append(f"P{error.offset + 1}")
     if isinstance(error, PostgresError) and error.routine:
         fields.append(f"R{error.routine}")
     return message(b"E", _strings(*fields, ""))

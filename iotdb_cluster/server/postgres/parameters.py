@@ -10,8 +10,8 @@ from decimal import Decimal
 from functools import partial
 
 from iotdb_cluster.common.limits import POSTGRES_MESSAGE_BYTES_MAX
-from iotdb_cluster.common.postgres_queries import BoundParameter
-from iotdb_cluster.common.postgres_types import TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.common.postgres.types import TYPES_BY_OID, PostgresType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.messages import BindMessage, FieldReader, decode_text, violation

@@ -6,14 +6,15 @@ import re
 from collections.abc import Callable
 from functools import partial
 
-from iotdb_cluster.common.postgres_queries import SESSION_VIEWS
+from iotdb_cluster.common.postgres.queries import SESSION_VIEWS
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.server.postgres import commands
 from iotdb_cluster.server.postgres.commands import SessionCommand
 from iotdb_cluster.server.postgres.copy_options import parse_copy_options
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.session_calls import parse_session_calls
 from iotdb_cluster.server.postgres.settings import ISOLATION_LEVELS
-from iotdb_cluster.server.postgres.tokens import TokenStream, quote_name, split_statements
+from iotdb_cluster.server.postgres.tokens import TokenStream, split_statements
 
 _QUERY_STARTS = ("select", "with", "values", "table", "(")
 _WRITES = {
@@ -48,7 +49,7 @@ def _command(tokens: TokenStream) -> SessionCommand:
     if first in _QUERY_STARTS:
         return parse_session_calls(tokens) or _query(tokens)
     if first == "explain":
-        return commands.RunQuery(tokens.source_until(), tokens.names_among(SESSION_VIEWS), is_explain=True)
+        return _remaining_query(tokens)
     if first in _WRITES:
         tokens.source_until()
         return commands.RefusedWrite(first.upper())
@@ -68,7 +69,14 @@ def _query(tokens: TokenStream) -> commands.RunQuery:
     first = tokens.peek().text
     if first not in _QUERY_STARTS:
         raise read_only_error(first.upper()) if first in _WRITES else tokens.error()
-    return commands.RunQuery(tokens.source_until(), tokens.names_among(SESSION_VIEWS))
+    return _remaining_query(tokens)
+
+
+def _remaining_query(tokens: TokenStream) -> commands.RunQuery:
+    first = tokens.peek()
+    return commands.RunQuery(
+        tokens.source_until(), tokens.names_among(SESSION_VIEWS), first.text == "explain", first.start
+    )
 
 
 def _copy(tokens: TokenStream) -> SessionCommand:
@@ -194,7 +202,7 @@ def _fetch(tokens: TokenStream, *, returns_rows: bool) -> SessionCommand:
         direction, count = _SINGLE_ROWS[direction]
     elif not is_position and tokens.accept("all"):
         count = None
-    elif is_position or tokens.peek().kind in ("number", "symbol"):
+    elif is_position or tokens.peek().kind in ("number", "operator"):
         sign = tokens.accept("-", "+")
         if not re.fullmatch("[0-9]{1,18}", tokens.peek().text):
             raise tokens.error()

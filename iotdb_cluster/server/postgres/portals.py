@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from iotdb_cluster.common.limits import KIB, SESSION_QUERIES_MAX
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn
-from iotdb_cluster.common.postgres_types import PostgresType
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn
+from iotdb_cluster.common.postgres.types import PostgresType
 from iotdb_cluster.server.postgres.commands import CopyOut, ExecutePrepared, PrepareQuery, SessionCommand
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.queries import QueryEnvironment

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, POSTGRES_MESSAGE_BYTES_MAX
-from iotdb_cluster.common.postgres_queries import PostgresColumn
+from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.server.postgres import commands, messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
@@ -74,8 +74,12 @@ class QueryProtocol:
         """Respond to a message, and return whether the session continues."""
         if kind == b"X":
             return False
-        if self._awaits_sync and kind != b"S":
-            return True
+        with self._interrupts.serving():
+            if kind == b"S" or not self._awaits_sync:
+                await self._respond(kind, body)
+        return True
+
+    async def _respond(self, kind: bytes, body: bytes) -> None:
         try:
             with self._resources.messages.reserve(messages.decoded_bytes(body)):
                 await self._dispatch(kind, body)
@@ -88,7 +92,6 @@ class QueryProtocol:
             self._fail(PostgresError(SqlState.INTERNAL_ERROR, text))
         if kind in b"QSF":
             self._ready()
-        return True
 
     async def _dispatch(self, kind: bytes, body: bytes) -> None:
         match kind:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import tzinfo
 from typing import TYPE_CHECKING, NamedTuple
@@ -11,10 +12,12 @@ from typing import TYPE_CHECKING, NamedTuple
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.cluster.transport.messages import SignalBackend
-from iotdb_cluster.common.postgres_queries import BackendActivity, BoundParameter, PostgresSession, QueryDescription
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.postgres.queries import BackendActivity, BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.server.postgres.commands import RunQuery
 
 if TYPE_CHECKING:
     from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
@@ -36,6 +39,7 @@ class SessionQueries:
     session: Session
     activity: BackendActivity
     closing_tasks: Tasks
+    server_start_ms: int
 
     @property
     def clients(self) -> ClientService:
@@ -46,15 +50,19 @@ class SessionQueries:
         query_id = self.clients.next_query_id()
         return StatementCall(self.session, text, environment.zone, rows, environment.timeout_ms, query_id)
 
-    async def describe(self, text: str, environment: QueryEnvironment, oids: Sequence[int] = ()) -> QueryDescription:
-        call = self._call(text, environment, 1)
-        return await self.coordinator.tables.queries.describe(call, environment.session, oids)
+    async def describe(
+        self, query: RunQuery, environment: QueryEnvironment, oids: Sequence[int] = ()
+    ) -> QueryDescription:
+        call = self._call(query.text, environment, 1)
+        with _offsets_in_message(query):
+            return await self.coordinator.tables.queries.describe(call, environment.session, oids)
 
     async def execute(
-        self, text: str, environment: QueryEnvironment, parameters: Sequence[BoundParameter], batch_rows: int
+        self, query: RunQuery, environment: QueryEnvironment, parameters: Sequence[BoundParameter], batch_rows: int
     ) -> ArrowResult:
-        call = self._call(text, environment, batch_rows)
-        return await self.coordinator.tables.queries.execute_postgres(call, environment.session, parameters)
+        call = self._call(query.text, environment, batch_rows)
+        with _offsets_in_message(query):
+            return await self.coordinator.tables.queries.execute_postgres(call, environment.session, parameters)
 
     def close(self, result: ArrowResult) -> None:
         """Close a result on a separate task, which a cancel request cannot interrupt."""
@@ -70,3 +78,13 @@ class SessionQueries:
         session, coordinator = self.session, self.coordinator
         delivery = coordinator.backends.signal(SignalBackend(pid, 0, session.user, function == "pg_terminate_backend"))
         return await coordinator.audit.run_operation(session.user, session.client, function, {"pid": pid}, delivery)
+
+
+@contextmanager
+def _offsets_in_message(query: RunQuery) -> Iterator[None]:
+    """Make the offset of an error in a query relative to the message that contains the query."""
+    try:
+        yield
+    except CallerError as error:
+        error.offset = None if error.offset is None or query.offset is None else query.offset + error.offset
+        raise

@@ -10,10 +10,11 @@ import re
 from contextlib import suppress
 from typing import NamedTuple
 
-from iotdb_cluster.common.postgres_queries import SESSION_VIEWS
+from iotdb_cluster.common.postgres.queries import SESSION_VIEWS
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.server.postgres import commands
 from iotdb_cluster.server.postgres.errors import PostgresError, not_supported
-from iotdb_cluster.server.postgres.tokens import TokenStream, quote_name
+from iotdb_cluster.server.postgres.tokens import TokenStream
 
 # The argument types and the result type of each function. current_setting must see the effect of an earlier call.
 SESSION_FUNCTIONS = {

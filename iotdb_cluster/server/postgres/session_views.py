@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from iotdb_cluster.common.postgres_queries import BackendActivity, ViewRow
+from iotdb_cluster.common.postgres.queries import BackendActivity, ViewRow
 from iotdb_cluster.server.postgres.portals import SessionObjects
 
 ROW_BYTES = 1_500  # estimated size of a row, with a typical statement
 
 
-def activity_rows(backends: Sequence[BackendActivity]) -> Iterator[ViewRow]:
+def _activity_rows(backends: Sequence[BackendActivity]) -> Iterator[ViewRow]:
     """Yield the rows of pg_stat_activity."""
     for backend in backends:
         host, _, port = backend.address.rpartition(":")
@@ -34,11 +34,18 @@ def activity_rows(backends: Sequence[BackendActivity]) -> Iterator[ViewRow]:
         }
 
 
-def tls_rows(backends: Sequence[BackendActivity]) -> Iterator[ViewRow]:
+def _tls_rows(backends: Sequence[BackendActivity]) -> Iterator[ViewRow]:
     """Yield the rows of pg_stat_ssl."""
     for backend in backends:
         cipher, version, bits = backend.cipher or (None, None, None)
         yield {"pid": backend.pid, "ssl": cipher is not None, "version": version, "cipher": cipher, "bits": bits}
+
+
+def _gssapi_rows(backends: Sequence[BackendActivity]) -> Iterator[ViewRow]:
+    return ({"pid": backend.pid, "gss_authenticated": False, "encrypted": False} for backend in backends)
+
+
+BACKEND_VIEWS = {"pg_stat_activity": _activity_rows, "pg_stat_gssapi": _gssapi_rows, "pg_stat_ssl": _tls_rows}
 
 
 def statement_rows(objects: SessionObjects) -> Iterator[ViewRow]:

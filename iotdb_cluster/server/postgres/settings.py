@@ -8,9 +8,9 @@ from datetime import tzinfo
 from sys import getsizeof
 from typing import NamedTuple
 
-from iotdb_cluster.common.postgres_settings import DURATION_SETTINGS, format_duration, parse_duration
+from iotdb_cluster.common.postgres.settings import DURATION_SETTINGS, format_duration, parse_duration
+from iotdb_cluster.common.postgres.zones import session_zone
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
-from iotdb_cluster.server.postgres.zones import resolve_zone
 
 SETTING_CHARS_MAX = 1_024  # of a name and its value together
 CUSTOM_SETTINGS_MAX = 100
@@ -45,7 +45,9 @@ def parse_encoding(text: str) -> str:
     """Return the name of an encoding that needs no conversion from UTF-8. Raises ValueError."""
     name = {"utf8": "UTF8", "unicode": "UTF8", "sqlascii": "SQL_ASCII"}.get(re.sub("[^a-z0-9]", "", text.lower()))
     if name is None:
-        raise ValueError("the only supported encoding is UTF8")
+        raise ValueError(
+            "the only supported encoding is UTF8; for psql, set the environment variable PGCLIENTENCODING=UTF8"
+        )
     return name
 
 
@@ -110,7 +112,7 @@ _SETTINGS = {
         _Setting("ssl_renegotiation_limit", "0", _one_of("0")),  # Npgsql sends it over TLS
         _Setting("standard_conforming_strings", "on", _one_of("on", normalize=parse_boolean), is_reported=True),
         *(_Setting(name, "0", lambda text: format_duration(parse_duration(text))) for name in DURATION_SETTINGS),
-        _Setting("TimeZone", "UTC", lambda text: resolve_zone(text)[0], is_reported=True),
+        _Setting("TimeZone", "UTC", lambda text: session_zone(text)[0], is_reported=True),
         _Setting("transaction_deferrable", "off", parse_boolean),
         _Setting("transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
         _Setting("transaction_read_only", "on", parse_boolean),
@@ -185,7 +187,7 @@ class SessionSettings:
 
     @property
     def zone(self) -> tzinfo:
-        return resolve_zone(self.get("timezone"))[1]
+        return session_zone(self.get("timezone"))[1]
 
     def get(self, name: str) -> str:
         if name not in self.state.current:

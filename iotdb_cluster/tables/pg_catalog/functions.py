@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Container, Iterator
 from typing import Any, NamedTuple
 
-from iotdb_cluster.common.postgres_types import TYPES_BY_OID
+from iotdb_cluster.common.postgres.types import TYPES_BY_OID
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog import privileges
 from iotdb_cluster.tables.pg_catalog.identifiers import quote_identifier, quote_literal, split_qualified_name

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.tables.errors import semantic_error
 
 # The keywords that need quotes, by their category in pg_get_keywords().
@@ -31,7 +32,7 @@ _PART = r'\s*+(?:"((?>[^"]|"")++)"|([^\s".,]++))\s*+'
 
 
 def quote_identifier(name: str) -> str:
-    return name if _PLAIN.fullmatch(name) and name not in KEYWORDS else '"' + name.replace('"', '""') + '"'
+    return name if _PLAIN.fullmatch(name) and name not in KEYWORDS else quote_name(name)
 
 
 def quote_literal(text: str) -> str:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, NoReturn
 
-from iotdb_cluster.common.postgres_types import TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.types import TYPES_BY_OID, PostgresType
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.identifiers import quote_identifier, split_qualified_name
 from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG, SCHEMA_OIDS

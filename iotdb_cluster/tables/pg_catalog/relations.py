@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from importlib.resources import files
 from typing import NamedTuple
 
-from iotdb_cluster.common.postgres_types import COLUMN_TYPES, TYPES_BY_NAME, PostgresType
+from iotdb_cluster.common.postgres.types import COLUMN_TYPES, TYPES_BY_NAME, PostgresType
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Table
 from iotdb_cluster.tables.information_schema import definition
 

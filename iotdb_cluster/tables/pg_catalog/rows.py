@@ -11,11 +11,11 @@ from functools import partial
 from itertools import islice
 from operator import attrgetter, itemgetter, methodcaller
 from typing import Any, TypeAlias
-from zoneinfo import ZoneInfo, available_timezones
 
-from iotdb_cluster.common.postgres_queries import SESSION_VIEWS
-from iotdb_cluster.common.postgres_settings import DURATION_SETTINGS, parse_duration
-from iotdb_cluster.common.postgres_types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.queries import SESSION_VIEWS
+from iotdb_cluster.common.postgres.settings import DURATION_SETTINGS, parse_duration
+from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.zones import ABBREVIATED_HOURS, SUMMER_HOURS, all_regions
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.identifiers import KEYWORDS
 from iotdb_cluster.tables.pg_catalog.object_names import PROCEDURE_OIDS, io_procedure
@@ -239,11 +239,19 @@ def _pg_settings(catalog: SessionCatalog) -> _Content:
 
 def _pg_timezone_names(catalog: SessionCatalog) -> _Content:
     now_s = (catalog.session.transaction_start_ms or 0) // 1000
-    return (datetime.fromtimestamp(now_s, ZoneInfo(name)) for name in sorted(available_timezones())), {
+    return (datetime.fromtimestamp(now_s, region) for region in all_regions()), {
         "name": attrgetter("tzinfo.key"),
         "abbrev": datetime.tzname,
         "utc_offset": lambda time: f"{time.utcoffset().total_seconds():.0f} seconds",
         "is_dst": lambda time: bool(time.dst()),
+    }
+
+
+def _pg_timezone_abbrevs(_catalog: SessionCatalog) -> _Content:
+    return sorted(ABBREVIATED_HOURS), {
+        "abbrev": str,
+        "utc_offset": lambda name: f"{ABBREVIATED_HOURS[name]} hours",
+        "is_dst": lambda name: name in SUMMER_HOURS,
     }
 
 
@@ -369,6 +377,7 @@ _CONTENTS: dict[str, Callable[[SessionCatalog], _Content]] = {
     "pg_proc": _pg_proc,
     "pg_roles": _pg_roles,
     "pg_settings": _pg_settings,
+    "pg_stat_database": lambda catalog: (catalog.database_oids.items(), {"datid": _SECOND, "datname": _FIRST}),
     "pg_stat_user_tables": _table_statistics,
     "pg_statio_user_tables": _table_statistics,
     "pg_tables": _relation_list("r", "table"),
@@ -376,6 +385,7 @@ _CONTENTS: dict[str, Callable[[SessionCatalog], _Content]] = {
         [_TABLESPACE_OID],
         {"oid": int, "spcname": "pg_default", "spcowner": ADMINISTRATOR_OID},
     ),
+    "pg_timezone_abbrevs": _pg_timezone_abbrevs,
     "pg_timezone_names": _pg_timezone_names,
     "pg_type": _pg_type,
     "pg_user": _pg_user,

@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 
 from iotdb_cluster.auth.state import AuthState
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.common.postgres_queries import PostgresSession
+from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
 from iotdb_cluster.tables.pg_catalog.identifiers import identifiers_in
 from iotdb_cluster.tables.pg_catalog.relations import (

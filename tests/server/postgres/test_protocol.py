@@ -212,3 +212,21 @@ def test_privileges_audit_and_drop_user_apply(node: PostgresNode, client: RawCli
     target = Target(node.cluster, 0)
     with closing(target.admin):
         assert target.metric('iotdb_requests_total{method="postgres query",status="602"}') == 3
+
+
+def test_a_cancel_request_is_not_lost_between_the_statements_of_a_pipeline(
+    node: PostgresNode, client: RawClient
+) -> None:
+    pipeline = raw.parse("RESET jit") + raw.FLUSH + (raw.bind() + raw.execute()) * 1_000
+    last = raw.parse("SELECT pg_sleep(10)") + raw.bind() + raw.execute() + SYNC
+    for _ in range(5):
+        client.exchange(pipeline + last, until="1")
+        raw.cancel(node.port, client.key)
+        assert states(client.exchange()) == ["57014"]
+        raw.cancel(node.port, client.key)  # the session is idle now
+        assert_usable(client)
+
+
+def test_a_login_with_another_encoding_is_told_what_to_set(node: PostgresNode) -> None:
+    with pytest.raises(psycopg.OperationalError, match="PGCLIENTENCODING=UTF8"):
+        node.connect(client_encoding="WIN1252")

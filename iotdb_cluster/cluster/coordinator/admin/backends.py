@@ -13,7 +13,7 @@ from typing import NamedTuple
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.postgres_queries import BackendActivity
+from iotdb_cluster.common.postgres.queries import BackendActivity
 
 PIDS_PER_NODE = 1 << 18
 PID_PREFIXES = (1 << 31) // PIDS_PER_NODE

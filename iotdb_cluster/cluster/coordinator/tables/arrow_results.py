@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 
 import pyarrow as pa
 
-from iotdb_cluster.common.postgres_queries import PostgresColumn
+from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.rpc.handler import ResultSet
 from iotdb_cluster.tables.select.execute.postgres import ArrowRows
 

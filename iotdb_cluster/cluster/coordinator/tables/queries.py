@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.coordinator.tables.engine_pool import EngineLease, En
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, SMALL_QUERY_DIVISOR
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresColumn, PostgresSession, QueryDescription
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn, PostgresSession, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps

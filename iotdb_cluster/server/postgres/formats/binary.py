@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.common.postgres_types import TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.types import TYPES_BY_OID, PostgresType
 from iotdb_cluster.server.postgres.errors import not_supported
 from iotdb_cluster.server.postgres.formats import buffers
 from iotdb_cluster.server.postgres.formats.times import DAY_US

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.common.postgres_queries import PostgresColumn
+from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.copy_options import ALL_COLUMNS, CopyOptions
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from iotdb_cluster.common.postgres_doubles import MIDPOINT_RANGE, large_double_text
+from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE, large_double_text
 from iotdb_cluster.server.postgres.formats import buffers, times
 from iotdb_cluster.server.postgres.formats.buffers import STRING, choose, concatenate
 

@@ -11,8 +11,8 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.postgres.zones import offset_text
 from iotdb_cluster.server.postgres.formats.buffers import STRING, arrow_array, choose, concatenate, string_array
-from iotdb_cluster.server.postgres.zones import offset_text
 
 DAY_S = 86_400
 SECOND_US = 1_000_000

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog

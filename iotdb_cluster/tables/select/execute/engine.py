@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 from duckdb.func import FunctionNullHandling, PythonUDFType
 from duckdb.sqltypes import BIGINT, BLOB, BOOLEAN, DOUBLE, VARCHAR
 
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, OverBudget, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
@@ -441,9 +441,10 @@ class EngineConnection:
         if "max_temp_directory_size" in text or kind == "IO":
             return out_of_disk()
         if kind == "Out of Memory":
-            return semantic_error(
+            return OverBudget(
                 f"the query needs more than {self._engine.limits.memory_bytes // MIB} MiB of memory, even with "
-                f"spilling: select fewer rows or columns, or raise {QUERY_KEY}"
+                f"spilling: select fewer rows or columns, or raise {QUERY_KEY}",
+                TableStatus.SEMANTIC_ERROR,
             )
         if "expression depth" in message.lower():
             return too_complex()

@@ -14,7 +14,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
-from iotdb_cluster.common.postgres_queries import BoundParameter, PostgresSession
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64

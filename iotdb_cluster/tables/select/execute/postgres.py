@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.postgres_queries import PostgresColumn, QueryDescription
+from iotdb_cluster.common.postgres.queries import PostgresColumn, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.errors import semantic_error

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import partial, reduce
 
-from iotdb_cluster.common.postgres_doubles import large_double_text
+from iotdb_cluster.common.postgres.doubles import large_double_text
 from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
 
 NUMERIC_DIGITS_MAX = 1_000  # on each side of the decimal point

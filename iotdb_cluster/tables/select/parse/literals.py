@@ -7,18 +7,19 @@ durations.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from sqlglot.dialects.dialect import Dialect
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.postgres.errors import LexicalError
+from iotdb_cluster.common.postgres.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is_arithmetic
-from iotdb_cluster.tables.errors import syntax_error
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex
-from iotdb_cluster.tables.select.parse.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
 
 _TOKEN = re.compile(
     r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
@@ -73,6 +74,12 @@ class QueryText:
     pushdown: bool
     grammar: Dialect | None = None
     parameter_bytes: int = 0  # the size of the longest parameter value
+    # Given the number of characters from a token to the end of the shape, returns the token's offset in the query.
+    locate: Callable[[int], int | None] | None = field(default=None, compare=False)
+
+    def source_offset(self, offset: int | None) -> int | None:
+        """Convert the offset of a token in the shape to that in the query, if the dialect reports positions."""
+        return None if offset is None or self.locate is None else self.locate(len(self.shape) - offset)
 
     def restore(self, shape: str) -> str:
         """Substitute the literals for their placeholders in a piece of the query, for use in messages."""
@@ -93,6 +100,13 @@ def query_tokens(text: str) -> Iterator[re.Match[str]]:
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
 
 
+def _escaped_string(token: str) -> LiteralToken:
+    try:
+        return LiteralToken("string", standard_string(token))
+    except LexicalError as error:
+        raise semantic_error(error.message) from None
+
+
 def split_statement(text: str) -> QueryText:
     """Split a query into its literals and a text with numbered placeholders. Raises CallerError for invalid tokens."""
     pieces: list[str] = []
@@ -108,7 +122,7 @@ def split_statement(text: str) -> QueryText:
             pieces.append(" ")
         elif kind == "escaped":
             pieces.append(f" '{len(literals)}'")
-            literals.append(LiteralToken("string", standard_string(token[0])))
+            literals.append(_escaped_string(token[0]))
         elif kind == "invalid":
             problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
             raise syntax_error(f"{problem} at: {shorten(text[token.start() :])}")

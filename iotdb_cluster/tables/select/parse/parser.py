@@ -24,7 +24,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_CACHE_CHARS_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.select.errors import too_complex, unsupported
+from iotdb_cluster.tables.select.errors import SHOWN_CHARS_MAX, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions.temporal.units import UNITS
 from iotdb_cluster.tables.select.parse.literals import QueryText
 
@@ -407,6 +407,7 @@ def parse(statement: QueryText) -> exp.Expr:
 
 def _parse(statement: QueryText) -> exp.Expr:
     shape, grammar = statement.shape, statement.grammar or _TABLE_GRAMMAR
+    tokens: list[Token] = []
     try:
         tokens = grammar.tokenize(shape)
         _check_tokens(statement, tokens)
@@ -415,7 +416,9 @@ def _parse(statement: QueryText) -> exp.Expr:
         details = (getattr(error, "errors", None) or [{}])[0]
         if isinstance(error.__context__, RecursionError) or "Maximum number" in str(details.get("description")):
             raise too_complex() from None
-        raise _invalid(statement, (details.get("highlight") or "") + (details.get("end_context") or "")) from None
+        place = details.get("line"), details.get("col")
+        offset = next((token.start for token in tokens if (token.line, token.col) == place), len(shape))
+        raise _invalid(statement, offset) from None
     if len(trees) != 1 or trees[0] is None:
         raise syntax_error("expected exactly one query")
     return trees[0]
@@ -430,16 +433,17 @@ def _check_tokens(statement: QueryText, tokens: list[Token]) -> None:
         if (kind is TokenType.COMMA and (before in _NOT_BEFORE_COMMA or after in _NOT_AFTER_COMMA)) or (
             kind is TokenType.DOT and after in (TokenType.DOT, TokenType.NUMBER)
         ):
-            raise _invalid(statement, statement.shape[token.start :])
+            raise _invalid(statement, token.start)
         if kind is TokenType.ALIAS and after in (TokenType.FROM, TokenType.COMMA, TokenType.R_PAREN):
-            raise _invalid(statement, statement.shape[token.start :])
+            raise _invalid(statement, token.start)
 
 
-def _invalid(statement: QueryText, rest: str) -> CallerError:
+def _invalid(statement: QueryText, offset: int) -> CallerError:
     for pattern, construct in _FOREIGN_SYNTAX.items():
         if re.search(pattern, statement.shape, re.IGNORECASE):
             return unsupported(construct)
-    return syntax_error(f"syntax error at or near: {' '.join(statement.restore(rest).split()) or 'the end'}")
+    rest = " ".join(statement.restore(statement.shape[offset : offset + SHOWN_CHARS_MAX]).split())
+    return syntax_error(f"syntax error at or near: {rest or 'the end'}").at(statement.source_offset(offset))
 
 
 _CONSTRUCTS = {

@@ -10,6 +10,7 @@ import re
 
 from sqlglot import exp
 
+from iotdb_cluster.common.postgres.quoting import quote_name, unquote
 from iotdb_cluster.tables.select.parse.parser import Conversion
 
 NAME_BYTES_MAX = 63
@@ -49,10 +50,10 @@ def decode_names(text: str) -> str:
 
 def truncated_name(token: str) -> str:
     """Shorten an encoded name, which may be quoted, to the length that PostgreSQL keeps."""
-    name = decode_names(token[1:-1].replace('""', '"') if token[0] == '"' else token).encode()
+    name = decode_names(unquote(token) if token[0] == '"' else token).encode()
     if len(name) <= NAME_BYTES_MAX:
         return token
-    return '"' + encode_name(name[:NAME_BYTES_MAX].decode(errors="ignore")).replace('"', '""') + '"'
+    return quote_name(encode_name(name[:NAME_BYTES_MAX].decode(errors="ignore")))
 
 
 def column_label(node: exp.Expr) -> str:

@@ -166,9 +166,12 @@ def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
         for field in () if node.table else visible_fields(compiler.scope):
             if field.is_whole_row and field.qualifier == (node.name,):
                 return field.value
+        error.offset = compiler.workspace.statement.source_offset(node.parts[0].meta_get("start"))
         tables = {field.qualifier[-1] for field in visible_fields(compiler.scope) if field.qualifier}
         if node.table and node.table not in tables:
-            raise semantic_error(f'missing FROM-clause entry for table "{shorten(node.table)}"', "42P01") from None
+            raise semantic_error(f'missing FROM-clause entry for table "{shorten(node.table)}"', "42P01").at(
+                error.offset
+            ) from None
         if node.is_star or (node.name in tables and error.detailed_code == TableStatus.COLUMN_NOT_EXIST):
             raise unsupported("a whole row as a value") from None
         raise

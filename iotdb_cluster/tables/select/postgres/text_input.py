@@ -10,9 +10,9 @@ from decimal import Decimal
 import numpy as np
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.postgres.zones import parse_zone
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten
-from iotdb_cluster.tables.select.expressions.temporal.zones import region_named
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
@@ -42,7 +42,7 @@ _MICROSECOND = timedelta(microseconds=1)
 _DATE_TIME = re.compile(
     r"""(?:(?:(?P<year>\d{4})(?P<dash>[-/.])(?P<month>\d\d?)(?P=dash)(?P<day>\d\d?)|(?P<compact>\d{8}))(?!\d)(?:T|\s*))?
     (?:(?P<hour>\d\d?):(?P<minute>\d\d?)(?::(?P<second>\d\d?)(?P<fraction>\.\d{1,20})?)?\s*(?:(?P<half>[AP])M(?![A-Z])\s*)?)?
-    (?:(?P<utc>Z|UTC|GMT)|(?P<zone>[A-Z]{1,20}(?:/[-\w+]{1,30}){0,2})
+    (?:(?P<zone>[A-Z]{1,20}(?:/[-\w+]{1,30}){0,2})
       |(?P<sign>[-+])(?P<hours>\d\d?)(?::?(?P<minutes>[0-5]\d)(?::(?P<seconds>[0-5]\d))?)?)?""",
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
@@ -105,6 +105,10 @@ def _invalid(text: str, kind: Type, sqlstate: str = "22P02") -> CallerError:
     return semantic_error(f'invalid input syntax for type {postgres_type(kind).sql_name}: "{shorten(text)}"', sqlstate)
 
 
+def _unsupported_format(text: str) -> CallerError:
+    return semantic_error(f'the time "{shorten(text)}" is not in a supported format: write YYYY-MM-DD HH:MM:SS+HH')
+
+
 def _with_iso_date(text: str, order: str) -> str:
     """Rewrite a leading date such as 3/9/2025, March 9, 2025 or 9-Mar-2025."""
     if parts := _YEAR_LAST.match(text):
@@ -118,14 +122,8 @@ def _with_iso_date(text: str, order: str) -> str:
 
 def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
     parts = _DATE_TIME.fullmatch(text)
-    if parts and parts["zone"] and "/" not in parts["zone"] and region_named(parts["zone"]) is None:
-        parts = None  # an abbreviation, or another word such as BC
     if parts is None or not (parts["hour"] if kind is TIME_OF_DAY else parts["year"] or parts["compact"]):
-        if _OTHER_TIME_FORMATS.search(text):
-            raise semantic_error(
-                f'the time "{shorten(text)}" is not in a supported format: write YYYY-MM-DD HH:MM:SS+HH'
-            )
-        raise _invalid(text, kind, "22007")
+        raise _unsupported_format(text) if _OTHER_TIME_FORMATS.search(text) else _invalid(text, kind, "22007")
     hour, minute, second = (int(parts[name] or 0) for name in ("hour", "minute", "second"))
     if parts["half"]:
         if hour > 12:
@@ -148,11 +146,14 @@ def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
 
 def _zone(parts: re.Match[str]) -> tzinfo | None:
     if parts["zone"]:
-        if (region := region_named(parts["zone"])) is None:
-            raise semantic_error(f'time zone "{parts["zone"]}" not recognized', "22023")
-        return region
+        try:
+            return parse_zone(parts["zone"])
+        except ValueError:
+            if "/" not in parts["zone"]:  # a rare abbreviation, or another word such as BC
+                raise _unsupported_format(parts[0]) from None
+            raise semantic_error(f'time zone "{parts["zone"]}" not recognized', "22023") from None
     if not parts["sign"]:
-        return UTC if parts["utc"] else None
+        return None
     if int(parts["hours"]) > 15:
         raise semantic_error(f'time zone displacement out of range: "{shorten(parts[0])}"', "22009")
     offset = timedelta(**{name: int(parts[name] or 0) for name in ("hours", "minutes", "seconds")})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from iotdb_cluster.common.postgres_doubles import MIDPOINT_RANGE
+from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from iotdb_cluster.common.postgres_types import COLUMN_TYPES, TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.postgres.types import COLUMN_TYPES, TYPES_BY_NAME, TYPES_BY_OID, PostgresType
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.types import (

@@ -18,7 +18,7 @@ import psycopg
 from psycopg.pq import DiagnosticField, ExecStatus
 
 from bench.harness.postgres import real_postgres
-from iotdb_cluster.common.postgres_types import TYPES_BY_OID
+from iotdb_cluster.common.postgres.types import TYPES_BY_OID
 from tests.support.postgres_port import postgres_node
 from tests.tables.select.postgres.dataset import ZONES, load_postgres, make_rows, table_statements
 from tests.tables.select.postgres.generator import generate

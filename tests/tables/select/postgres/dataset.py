@@ -7,7 +7,7 @@ import random
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
-from iotdb_cluster.common.postgres_types import COLUMN_TYPES
+from iotdb_cluster.common.postgres.types import COLUMN_TYPES
 from iotdb_cluster.common.value_types import ClientType
 
 ZONES = ("UTC", "America/New_York", "Australia/Lord_Howe")  # the last one changes by half an hour

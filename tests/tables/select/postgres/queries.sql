@@ -203,3 +203,10 @@ SELECT timestamptz '2025-04-09 08:00 America/New_York', timestamptz '2025-04-09 
 SELECT timestamptz '2025-07-01 12:00 europe/berlin', timestamptz '2025-07-01 12:00 Japan', timestamptz '2025-07-01 Turkey', timestamptz '2025-07-01 12:00am Etc/UTC', timestamptz '2025-07-01 1:00 PM+02', timestamptz '2025-07-01 1:00 Zulu'
 SELECT count(*) FROM readings WHERE time >= $1 USING: 2025-03-09 08:00 America/Chicago
 SELECT timestamptz '2025-04-09 08:00 America/Nowhere'
+
+-- One lexer and one parser of zones
+SELECT 1 AS temp_°c, 2 AS €, make_interval(days := 1, hours => 2)
+SELECT temp_°C FROM (SELECT 1 AS "temp_°c") s
+SELECT 1x
+SELECT time AT TIME ZONE 'EST5', time AT TIME ZONE '<+02>-02', time AT TIME ZONE 'cet' FROM readings ORDER BY id
+SELECT timestamptz '2025-07-01 12:00 europe/berlin', timestamptz '2025-07-01 12:00 Japan', timestamptz '2025-07-01 12:00 EST', timestamptz '2025-07-01 12:00 CET'

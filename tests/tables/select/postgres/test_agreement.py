@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from psycopg.pq import DiagnosticField
 from psycopg.types.json import Jsonb
 
 from tests.tables.select.postgres.agree import Verdict, compare, loaded_servers, run, set_zone
@@ -86,6 +87,48 @@ def test_long_arrays_have_limits(servers, text, value):
     assert run(servers[1], GeneratedQuery(text, parameters=(value,))).sqlstate == "54000"
 
 
+@pytest.mark.parametrize("zone", ["2", "-3.5", "'EST5'", "'utc+2'", "'europe/berlin'", "'Japan'", "'<+03>-03'"])
+def test_the_zone_of_a_session_is_valid_in_queries(servers, zone):
+    text = "SELECT time, time AT TIME ZONE current_setting('timezone') FROM readings ORDER BY id"
+    assert compare(*servers, GeneratedQuery(f"SET TIME ZONE {zone}; {text}")) == (Verdict.SAME_ROWS, "")
+
+
+@pytest.mark.parametrize("literal", [r"E'\ud83d\ude00'", r"E'\303\244\t'", "$°$a;'$°$", r"E'\u12'", r"E'\xff'"])
+def test_settings_and_queries_decode_strings_alike(servers, literal):
+    for text in (f"SET application_name={literal}; SET a.b={literal}; SHOW a.b", f"SELECT {literal}"):
+        assert compare(*servers, GeneratedQuery(text))[0] in (Verdict.SAME_ROWS, Verdict.SAME_ERROR)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT 'ä', /* a /* b */ */ 1.50 AS \"Two\nLines\",\n  missing FROM readings;",
+        "SELECT 1;  EXPLAIN (COSTS off) SELECT n FROM readings r WHERE r.missing > 1",
+        "COPY (SELECT x.n FROM readings) TO STDOUT",
+        "SELECT 'text', n FROM readings ORDER BY n WHERE n > 1",
+        "SELECT n,, id FROM readings",
+        "SELECT 1; SELEC 2",
+        "SELECT 'unclosed",
+        "SHOW",
+    ],
+)
+def test_errors_have_the_same_position(servers, text):
+    expected, actual = (
+        server.pgconn.exec_(text.encode()).error_field(DiagnosticField.STATEMENT_POSITION) for server in servers
+    )
+    assert int(actual) == int(expected)
+
+
+@pytest.mark.parametrize(
+    ("options", "analyzes"), [("(ANALYZE, BUFFERS)", True), ("(ANALYZE false, FORMAT TEXT)", False), ("VERBOSE", False)]
+)
+def test_explain_takes_options(servers, options, analyzes):
+    plain, actual = (
+        servers[1].execute(f"EXPLAIN {words} SELECT n FROM readings").fetchall() for words in ("", options)
+    )
+    assert len(actual) > len(plain) if analyzes else actual == plain
+
+
 def test_jsonb_has_a_binary_format(servers):
     assert servers[1].execute("SELECT %b -> 'a', NULL::jsonb", [Jsonb({"a": [1]})], binary=True).fetchall() == [
         ([1], None)
@@ -113,7 +156,9 @@ def test_generated_queries_give_the_same_results(servers, zone):
         "SELECT to_jsonb(n) FROM readings ORDER BY 1",
         "SELECT count(DISTINCT to_jsonb(n)) FROM readings",
         "WITH RECURSIVE a AS (SELECT * FROM events), events AS (SELECT 1) SELECT * FROM a",
-        "SELECT timestamptz '2025-01-01 10:00 EST'",
+        "SELECT timestamptz '2025-01-01 10:00 IST'",
+        "SELECT now() AT TIME ZONE 'IST'",
+        "EXPLAIN (FORMAT XML) SELECT 1",
         "SELECT 1e2000",
         "SELECT big::numeric * big * big FROM readings",
         "SELECT (SELECT max(r.n)) FROM readings r",

@@ -6,7 +6,7 @@ from datetime import UTC
 
 import pytest
 
-from iotdb_cluster.common.postgres_queries import BoundParameter
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.planner import translate

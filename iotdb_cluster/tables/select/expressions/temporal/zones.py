@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
-from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
-from functools import cache
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from itertools import pairwise
-from zoneinfo import ZoneInfo, available_timezones
 
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.postgres.zones import UnsupportedZone, parse_zone
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten
@@ -20,40 +18,16 @@ BLOCK_US = 366 * DAY_US  # clock changes are searched and cached for periods of 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _EARLIEST, _LATEST = ((day - _EPOCH.date()).days * DAY_US for day in (date(1, 1, 3), date(9999, 12, 29)))
-_OFFSET = re.compile(r"(?:utc|gmt)?([-+]?)(0?[0-9]|1[0-8])(?::([0-5][0-9]))?")
-# An abbreviation is a fixed offset, even if a zone with clock changes has the same name.
-_ABBREVIATIONS = {
-    -10: "hst", -9: "akst", -8: "pst akdt", -7: "mst pdt", -6: "cst mdt", -5: "est cdt", -4: "edt",
-    0: "utc etc/utc gmt z zulu wet", 1: "cet met bst", 2: "eet cest", 3: "eest", 9: "jst", 10: "aest", 11: "aedt",
-}  # fmt: skip
-_ABBREVIATED_HOURS = {name: hours for hours, names in _ABBREVIATIONS.items() for name in names.split()}
-
 _changes: Cache[tuple[tzinfo, int], list[int]] = Cache("clock_changes", bytes_max=CACHED_BLOCKS_MAX * 256)
-
-
-@cache
-def _zone_keys() -> dict[str, str]:
-    return {key.lower(): key for key in available_timezones()}
-
-
-def region_named(text: str) -> tzinfo | None:
-    """Return the zone of the time zone database with this name, ignoring case. An abbreviation gives None."""
-    name = text.lower()
-    is_abbreviation = name in _ABBREVIATED_HOURS and "/" not in name and name != "zulu"
-    return None if is_abbreviation or name not in _zone_keys() else ZoneInfo(_zone_keys()[name])
 
 
 def zone_named(text: str, *, west_is_positive: bool) -> tzinfo:
     """Return the zone with a name, abbreviation or offset, ignoring case. Raises CallerError."""
-    name = text.lower()
-    if name in _ABBREVIATED_HOURS:
-        return timezone(timedelta(hours=_ABBREVIATED_HOURS[name]))
-    if match := _OFFSET.fullmatch(name):
-        offset = timedelta(hours=int(match[2]), minutes=int(match[3] or 0))
-        return timezone(offset if (match[1] == "-") == west_is_positive else -offset)
-    if name not in _zone_keys():
-        raise semantic_error(f"unknown time zone '{shorten(text)}': use a name such as 'Europe/Berlin'", "22023")
-    return ZoneInfo(_zone_keys()[name])
+    try:
+        return parse_zone(text, west_is_positive=west_is_positive)
+    except ValueError as error:
+        sqlstate = "0A000" if isinstance(error, UnsupportedZone) else "22023"
+        raise semantic_error(f"unknown time zone '{shorten(text)}': {error}", sqlstate) from None
 
 
 def fixed_offset(zone: tzinfo) -> int | None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from sqlglot import exp
 
-from iotdb_cluster.common.postgres_types import TYPES_BY_NAME
+from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS

@@ -7,9 +7,9 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from iotdb_cluster.common.postgres_types import PostgresType
+from iotdb_cluster.common.postgres.types import PostgresType
 
-SESSION_VIEWS = frozenset(("pg_stat_activity", "pg_stat_ssl", "pg_prepared_statements", "pg_cursors"))
+SESSION_VIEWS = frozenset(("pg_stat_activity", "pg_stat_gssapi", "pg_stat_ssl", "pg_prepared_statements", "pg_cursors"))
 ViewRow: TypeAlias = Mapping[str, str | int | None]  # by column; times are in microseconds, and omitted columns null
 
 
@@ -25,6 +25,7 @@ class PostgresSession(NamedTuple):
     settings: Mapping[str, str]
     transaction_start_ms: int | None = None
     views: Mapping[str, Sequence[ViewRow]] = {}
+    server_start_ms: int = 0
 
 
 class BackendActivity(Struct):
