@@ -52,10 +52,11 @@ def _unpack_windows(buffers: Buffers) -> list[Int64Array]:
 
 
 def encode_request(request: PointRequest) -> bytes:
-    windows = (request.starts, request.ends) if isinstance(request, Aggregate) else ()
-    # The last field of a scan, `shards_max`, is only used for routing and is not sent.
-    header = ("scan", *msgspec.structs.astuple(request)[:-1]) if isinstance(request, Scan) else request
-    return join(_REQUEST_ENCODER.encode(header), _pack_windows(windows))
+    if isinstance(request, Aggregate):
+        return join(_REQUEST_ENCODER.encode(request), _pack_windows((request.starts, request.ends)))
+    # The last field of the other requests is only used for routing and is not sent.
+    tag = "scan" if isinstance(request, Scan) else "latest"
+    return join(_REQUEST_ENCODER.encode((tag, *msgspec.structs.astuple(request)[:-1])), [])
 
 
 def decode_request(data: bytes | memoryview) -> PointRequest:

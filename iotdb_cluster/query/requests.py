@@ -401,12 +401,13 @@ class Latest(_PointRequestBase, frozen=True):
     """Requests each series' latest point with low <= time <= high. Response: a `StatesByKind` keyed by output index.
 
     Each series has its own output index and needs `ENDS`. The point is the state's last one, or its first with
-    `earliest`.
+    `earliest`. If `any_series` suffices, the search may end at the first partition in which one has a point.
     """
 
     low: int = INT64_MIN
     high: int = INT64_MAX
     earliest: bool = False
+    any_series: bool = False  # must remain the last field; see `encode_request`
 
     @property
     def span(self) -> tuple[int, int]:
@@ -519,8 +520,16 @@ class ListRollups:
     """Requests the states of all materialized views from the leader of the meta group. Response: list[RollupStatus]."""
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class Concurrent:
+    """Sends independent requests of a table query at the same time. Response: the list of their responses."""
+
+    requests: list[Request]
+
+
 Request: TypeAlias = (
-    MatchSeries
+    Concurrent
+    | MatchSeries
     | MatchSets
     | ListTableDevices
     | ListLiveDevices

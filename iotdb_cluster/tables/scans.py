@@ -130,6 +130,8 @@ class LatestScan:
     The columns are `device` and `last_time`, and for `fields[i]` `last_i` and `last_time_i`, as in `AggregateScan`. The
     last row of a device has the value `last_i` if `last_time_i = last_time`, and null otherwise. That is for the end
     "last"; the columns of "first" are named accordingly.
+
+    If `any_device` suffices, those may be left out whose row is farther from that end than all returned rows.
     """
 
     devices: DeviceList
@@ -137,6 +139,7 @@ class LatestScan:
     low: int = INT64_MIN
     high: int = INT64_MAX
     ends: tuple[str, ...] = ("last",)
+    any_device: bool = False
 
 
 TableScan = RowScan | FragmentScan | AggregateScan | LatestScan

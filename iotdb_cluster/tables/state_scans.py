@@ -228,7 +228,9 @@ class LatestCursor:
             parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)), len(chunk))
             results, has_rows = [], np.ones(len(chunk), np.bool_)
             for end in self._scan.ends:
-                response: StatesByKind = yield Latest(parts, self._scan.low, self._scan.high, end == "first")
+                response: StatesByKind = yield Latest(
+                    parts, self._scan.low, self._scan.high, end == "first", self._scan.any_device
+                )
                 times, has_end = self._row_times(response, end, len(chunk))
                 results.append((end, response, times))
                 has_rows &= has_end

@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read import local_queries
+from iotdb_cluster.cluster.coordinator.read import local_queries, read_indexes
 from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
 from iotdb_cluster.cluster.coordinator.read.result_cache import ResultCache
@@ -219,7 +219,7 @@ def test_result_cache_stays_within_its_byte_limit() -> None:
 def test_series_created_during_a_read_barrier_cause_no_second_barrier(monkeypatch: pytest.MonkeyPatch) -> None:
     set_fast_path(monkeypatch, works=True)
     rounds: list[set[int]] = []
-    confirm = local_queries.wait_until_current
+    confirm = read_indexes.wait_until_current
     with Simulation(5) as simulation:
         reader, writer, _ = cluster(simulation)
         simulation.run(insert(writer, 1.0))
@@ -230,6 +230,6 @@ def test_series_created_during_a_read_barrier_cause_no_second_barrier(monkeypatc
             await confirm(driver, groups, deadline)
 
         assert simulation.run(reader.query("SELECT s FROM root.a.d")) == [(1, (1.0,))]
-        monkeypatch.setattr(local_queries, "wait_until_current", create_and_confirm)
+        monkeypatch.setattr(read_indexes, "wait_until_current", create_and_confirm)
         assert simulation.run(reader.query("SELECT * FROM root.a.d")) == [(1, (2.0, 1.0))]
     assert len(rounds) == 1

@@ -32,7 +32,7 @@ def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlSession]:
     monkeypatch.setattr(listings, "SEARCHED_DEVICES_MIN", 10)
     monkeypatch.setattr(listings, "NAMED_DEVICES_MAX", 3)
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 64)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.statement_reads.LISTING_PAGE_CHARS", 500)
+    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.table_listings.LISTING_PAGE_CHARS", 500)
     monkeypatch.setattr("iotdb_cluster.cluster.serving.census.PAGE_CHARS", 50)
     monkeypatch.setattr("iotdb_cluster.tables.row_scans.FIRST_DEVICES", 2)
     sql = SqlSession(trial)

@@ -260,12 +260,12 @@ class RaftDriver:
             raise group.not_leader()
         if self.try_local_read(group):
             return group.raw.commit
-        index = await self._request_read_index(group)
+        index = await self.request_read_index(group)
         if group.applied < index:
             await self.wait_applied(group, index)
         return index
 
-    def _request_read_index(self, group: RaftGroup) -> asyncio.Future[int]:
+    def request_read_index(self, group: RaftGroup) -> asyncio.Future[int]:
         """Return a future for the group's read index, which is requested from the leader at the end of the turn."""
         if group.closed:
             raise group.not_leader()
@@ -277,7 +277,7 @@ class RaftDriver:
 
     async def read_barriers(self, groups: Sequence[RaftGroup]) -> None:
         """Pass a read barrier in several groups at once, so that they share the messages of a turn."""
-        for group, index in zip(groups, await asyncio.gather(*map(self._request_read_index, groups)), strict=True):
+        for group, index in zip(groups, await asyncio.gather(*map(self.request_read_index, groups)), strict=True):
             await self.wait_applied(group, index)
 
     def try_local_read(self, group: RaftGroup) -> bool:

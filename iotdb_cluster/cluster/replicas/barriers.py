@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.runtime.world import Pool, Workers
@@ -55,6 +56,13 @@ def is_current(driver: RaftDriver, group_id: int) -> bool:
     return driver.try_local_read(local_replica(driver, group_id))
 
 
+def has_applied(group: RaftGroup | None, confirmed: ConfirmedIndex | None) -> bool:
+    """Return whether a replica has applied a statement's read index, so that it can serve the statement."""
+    if group is None or confirmed is None:
+        return False
+    return not group.closed and group.generation == confirmed.generation and group.applied >= confirmed.index
+
+
 async def wait_until_current(driver: RaftDriver, group_ids: Iterable[int], deadline: Deadline) -> None:
     """Wait until this node's replicas of the groups have applied every write acknowledged before the call.
 
@@ -72,13 +80,18 @@ async def wait_until_current(driver: RaftDriver, group_ids: Iterable[int], deadl
 
 
 async def barrier_at_leader(
-    driver: RaftDriver, group_id: int, consistency: str, deadline: Deadline, lag_max: int | None = None
+    driver: RaftDriver,
+    group_id: int,
+    consistency: str,
+    deadline: Deadline,
+    lag_max: int | None = None,
+    confirmed: ConfirmedIndex | None = None,
 ) -> RaftGroup:
     """Return this node's replica once it may be read at a consistency level.
 
-    At `strong`, the replica must be the leader and have applied everything acknowledged before the call. At `weak`
-    there is no condition. At `mid`, at most `lag_max` entries may be committed but not applied. Raises NotLeader, or
-    705 if no majority confirms the leader in time or the replica lags too much.
+    At `strong`, the replica must have applied `confirmed`, or else be the leader and have applied everything
+    acknowledged before the call. At `weak` there is no condition. At `mid`, at most `lag_max` entries may be committed
+    but not applied. Raises NotLeader, or 705 if no majority confirms the leader in time or the replica lags too much.
     """
     group = local_replica(driver, group_id)
     if consistency == "mid" and lag_max is not None and group.raw.commit - group.applied > lag_max:
@@ -87,7 +100,7 @@ async def barrier_at_leader(
             Status.CONSISTENCY_FAILURE,
             f"this replica of group {group_id} is {lag} entries behind, max_read_log_lag allows {lag_max}: try again",
         )
-    if consistency != "strong":
+    if consistency != "strong" or has_applied(group, confirmed):
         return group
     try:
         async with deadline.within(BARRIER_MS_MAX).timeout():

@@ -25,7 +25,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import PointRequest, Pull, Scan
-from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, coalesce
 from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
@@ -42,15 +42,16 @@ _ONE_PULL = Pull((0,))
 class _Cursor:
     pins: ExitStack  # also closes the account
     account: MemoryAccount
-    rows: Iterator[RowBatch]
+    rows: Iterator[tuple[RowBatch, bool]]
     used_ms: float
     group: int
     client: str
     busy: bool = False
+    is_drained: bool = False  # the next pull is known to return no rows
 
 
 class PointServing:
-    """Serves point reads and scan cursors: `POINTS`, `SCAN_OPEN`, `SCAN_PULL` and `SCAN_CLOSE`."""
+    """Serves point reads, scan cursors and read indexes."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -60,6 +61,8 @@ class PointServing:
         self._close_reasons: OrderedDict[int, str] = OrderedDict()  # why the latest cursors were closed early, by id
         node.calls.serve(messages.POINTS, self.points)
         node.calls.serve(messages.SCAN_OPEN, self.open_scan)
+        node.calls.serve(messages.SCAN_START, self.start_scan)
+        node.calls.serve(messages.READ_INDEX, self.read_index)
         node.calls.serve(messages.SCAN_PULL, self.pull)
         node.calls.serve(messages.SCAN_CLOSE, self.close_scans)
         self._trimming = False
@@ -80,10 +83,16 @@ class PointServing:
     def open_cursors(self) -> int:
         return len(self._cursors)
 
+    async def read_index(self, request: messages.GroupRequest, deadline: Deadline) -> messages.ConfirmedIndex:
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        return messages.ConfirmedIndex(group.generation, group.applied)
+
     async def _pin_shards(self, message: ReadPoints, pins: ExitStack, deadline: Deadline) -> list[ReadableShard]:
         """Pin the shards that a request names, and return those that have points, in time order."""
         node, group_id, interval = self._node, message.group, message.interval
-        await barrier_at_leader(node.driver, group_id, message.consistency, deadline, node.settings.read_lag_max)
+        await barrier_at_leader(
+            node.driver, group_id, message.consistency, deadline, node.settings.read_lag_max, message.confirmed
+        )
         data = node.machines[group_id].data
         shards: list[ReadableShard] = []
         for key, slot, epoch in sorted(message.shards, key=lambda shard: key_partition(shard[0])):
@@ -135,13 +144,22 @@ class PointServing:
         except BaseException:
             pins.close()
             raise
-        rows = open_cursor(shards, request)
+        rows = coalesce(open_cursor(shards, request), request.batch_rows)
         cursor_id = self._next_cursor_id
         self._next_cursor_id += 1
         self._cursors[cursor_id] = _Cursor(
             pins, self._account(pins), rows, self._node.world.clock.monotonic_ms(), message.group, message.client
         )
         return messages.CursorId(cursor_id)
+
+    async def start_scan(self, message: ReadPoints, deadline: Deadline) -> messages.StartedScan:
+        """Open a cursor and pull its first batch, so that a small scan takes a single call."""
+        opened = await self.open_scan(message, deadline)
+        cursor = self._cursors[opened.cursor]
+        first = await self.pull(opened, deadline)
+        if cursor.is_drained:
+            self._end(opened.cursor)
+        return messages.StartedScan(cursor=None if cursor.is_drained else opened.cursor, buffers=[first])
 
     async def pull(self, message: messages.CursorId, _: Deadline) -> memoryview | bytes:
         cursor_id = message.cursor
@@ -154,9 +172,7 @@ class PointServing:
         cursor.busy = True
         encoded: bytes
         try:
-            encoded, more = await self._node.world.workers.run(
-                cursor.account.run, _pull_one, cursor.rows, pool=Pool.LONG
-            )
+            encoded, more = await self._node.world.workers.run(cursor.account.run, _pull_one, cursor, pool=Pool.LONG)
         except CorruptData as error:
             self._end(cursor_id)
             # With other copies, the coordinator starts the statement again if the client has no rows yet.
@@ -235,9 +251,9 @@ def corruption_error(node: NodeContext, group_id: int, error: CorruptData) -> Ca
     )
 
 
-def _pull_one(rows: Iterator[RowBatch]) -> tuple[bytes, bool]:
-    """Pull one batch from a cursor. Return the encoded response, and whether more rows may follow."""
-    batch = next(rows, None)
+def _pull_one(cursor: _Cursor) -> tuple[bytes, bool]:
+    """Pull one batch from a cursor. Return the encoded response, and whether it has rows."""
+    batch, cursor.is_drained = next(cursor.rows, (None, True))
     return codec.encode_response(_ONE_PULL, [batch]), batch is not None
 
 

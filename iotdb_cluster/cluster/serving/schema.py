@@ -53,7 +53,9 @@ class SchemaServing:
         node = self._node
         group = request.group
         read: SchemaRead[Any] = request.read
-        await barrier_at_leader(node.driver, group, request.consistency, deadline, node.settings.read_lag_max)
+        await barrier_at_leader(
+            node.driver, group, request.consistency, deadline, node.settings.read_lag_max, request.confirmed
+        )
         data, generation = node.machines[group].data, node.driver.groups[group].generation
         schemas = [_Schema.of(data, generation, *database) for database in request.databases]
         if all(read.is_quick(schema.tree, schema.version) for schema in schemas):

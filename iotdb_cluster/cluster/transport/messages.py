@@ -103,6 +103,13 @@ AWAIT_DELETE = PeerMethod("retired", AwaitDelete, NoneType)
 # --- points, at the leader of a group ---------------------------------------------------------------------------------
 
 
+class ConfirmedIndex(PeerMessage, frozen=True, array_like=True):
+    """A position in a group's log that includes every write acknowledged before a statement arrived."""
+
+    generation: int
+    index: int
+
+
 class ReadPoints(WithBuffers, frozen=True, kw_only=True, rename={"database_id": "storage_group", "shards": "units"}):
     """A request for points. Its one buffer is encoded by `query.codec`; `shards` has (key, slot, epoch) tuples."""
 
@@ -113,12 +120,19 @@ class ReadPoints(WithBuffers, frozen=True, kw_only=True, rename={"database_id": 
     shards: Sequence[tuple[int, int, int]]
     interval: int
     client: str = ""  # the address of the client that the query is for
+    confirmed: ConfirmedIndex | None = None
 
 
 class CursorId(PeerMessage, frozen=True):
     """The id of an open scan on another node."""
 
     cursor: int
+
+
+class StartedScan(WithBuffers, frozen=True, kw_only=True):
+    """A new scan. Its one buffer is the response to the first pull, and `cursor` is None if no rows follow."""
+
+    cursor: int | None
 
 
 class CursorIds(PeerMessage, frozen=True):
@@ -131,6 +145,8 @@ class CursorIds(PeerMessage, frozen=True):
 POINTS = PeerMethod("points", ReadPoints, memoryview, read=True)
 SCAN_PULL = PeerMethod("scan pull", CursorId, memoryview, read=True)
 SCAN_OPEN = PeerMethod("scan open", ReadPoints, CursorId, read=True)
+SCAN_START = PeerMethod("scan start", ReadPoints, StartedScan, read=True, needs=lambda features: features.short_reads)
+READ_INDEX = PeerMethod("read index", GroupRequest, ConfirmedIndex, needs=lambda features: features.short_reads)
 SCAN_CLOSE = PeerMethod("scan close", CursorIds, NoneType)
 
 

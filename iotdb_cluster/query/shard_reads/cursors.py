@@ -21,11 +21,12 @@ from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
 from iotdb_cluster.query.operators.joining import JoinSource, next_rows, row_sizes
 from iotdb_cluster.query.requests import MeasurementInfo, Scan
 from iotdb_cluster.query.shard_reads.device_batches import device_batches
-from iotdb_cluster.runtime.cancellation import is_inline
+from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.storage import ReadInterface, ShardReader
 from iotdb_cluster.storage.statistics.sums import round_column
 
 DEVICE_ROWS_MIN = 256  # the minimum read-ahead per device, unless the batch size is smaller
+COALESCED_BYTES_MAX = 256 * KIB  # larger batches are worth a round trip of their own
 REFILL_BYTES_MAX = 4 * KIB  # a device with more rows left is not read ahead
 
 
@@ -132,6 +133,26 @@ def _refill(source: JoinSource, batches: Iterator[RowBatch], batch_rows: int) ->
     source.done = rows is None
     if rows is not None:
         source.rows = rows if remaining is None else concat_rows([remaining, rows])
+
+
+def coalesce(batches: Iterator[RowBatch], batch_rows: int) -> Iterator[tuple[RowBatch, bool]]:
+    """Concatenate small batches, such as those of sparse shards. Yield each result, and True if none can follow."""
+    held: list[RowBatch] = []
+    count = size = 0
+    for rows in interruptible(batches):
+        if held and (count + len(rows) > batch_rows or size + batch_bytes(rows) > COALESCED_BYTES_MAX):
+            yield concat_rows(held), False
+            held.clear()
+            count = size = 0
+        held.append(rows)
+        count += len(rows)
+        size += batch_bytes(rows)
+        if count >= batch_rows or size >= COALESCED_BYTES_MAX:
+            yield concat_rows(held), False
+            held.clear()
+            count = size = 0
+    if held:
+        yield concat_rows(held), True
 
 
 def split_batches(rows: RowBatch, batch_rows: int) -> Iterator[RowBatch]:

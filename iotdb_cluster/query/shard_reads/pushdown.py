@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.columns import RowBatch, concat_rows
+from iotdb_cluster.common.limits import SCAN_BATCH_BYTES, SCAN_BATCH_ROWS
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, concat_device_rows, first_devices
@@ -25,6 +25,7 @@ from iotdb_cluster.query.shard_reads.aggregation import aggregate
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.latest import read_latest
 from iotdb_cluster.query.shard_reads.rows import part_rows
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import (
     DeviceRows,
     ScanCounters,
@@ -61,22 +62,18 @@ def _read_page(
     shards: Sequence[ReadableShard], part: DevicePart, request: Scan, available: int, counters: ScanCounters | None
 ) -> ScanPage:
     """Read the rows of as many leading devices of a part as fit in `available` bytes."""
-    devices = part.devices
-    if request.rows_per_device:  # a few rows of a long history are found faster by a scan of that device
-        long = has_long_history(readers_within(shards, *request.span), devices)
-        devices = devices[: int(np.argmax(long))] if long.any() else devices
-    if available <= 0 or not devices:
+    if available <= 0:
         return ScanPage(0)
-    cells = (
-        scale_to_budget(SLICE_CELLS)
-        if part.where is not None
-        else min(scale_to_budget(SLICE_CELLS), available // 8 + 1)
-    )
+    done = len(part.devices)
+    long: list[int] = []
+    if request.rows_per_device:  # a few rows of a long history are found faster by a scan of that device
+        long = np.flatnonzero(has_long_history(readers_within(shards, *request.span), part.devices)).tolist()
+        if long and (part.where is not None or len(request.intervals) > 1):  # the coordinator streams and filters it
+            done = long[0]
+            long = []
+            part = structs.replace(part, devices=part.devices[:done])
     slices: list[DeviceRows] = []
-    done, part = len(devices), structs.replace(part, devices=devices)
-    for passed in part_rows(shards, part, request.intervals, ordered=True, slice_cells=cells, counters=counters):
-        rows = DeviceRows(passed.devices, passed.starts, passed.times, passed.columns[: part.returned])
-        rows = _limit_per_device(rows, request.rows_per_device) if request.rows_per_device else rows
+    for rows in _page_slices(shards, part, request, long, available, counters):
         size = batch_of(rows).nbytes
         if size > available:
             row = min(int(np.searchsorted(np.cumsum(row_sizes(batch_of(rows))), available)), len(rows) - 1)
@@ -86,6 +83,56 @@ def _read_page(
         slices.append(rows)
         available -= size
     return ScanPage(done, concat_device_rows(slices, ordered=True))
+
+
+def _page_slices(
+    shards: Sequence[ReadableShard],
+    part: DevicePart,
+    request: Scan,
+    long: Sequence[int],
+    available: int,
+    counters: ScanCounters | None,
+) -> Iterator[DeviceRows]:
+    """Yield the requested rows of a part by device and time. The devices at the positions `long` are read singly."""
+    cells = scale_to_budget(SLICE_CELLS)
+    cells = cells if part.where is not None else min(cells, available // 8 + 1)
+    first = 0
+    for stop in interruptible((*long, len(part.devices))):
+        if first < stop:
+            run = structs.replace(part, devices=part.devices[first:stop])
+            for passed in part_rows(shards, run, request.intervals, ordered=True, slice_cells=cells, counters=counters):
+                rows = DeviceRows(passed.devices + first, passed.starts, passed.times, passed.columns[: part.returned])
+                yield _limit_per_device(rows, request.rows_per_device) if request.rows_per_device else rows
+        if stop < len(part.devices) and (end_rows := _end_rows(shards, part, stop, request, available)) is not None:
+            yield end_rows
+        first = stop + 1
+
+
+def _end_rows(
+    shards: Sequence[ReadableShard], part: DevicePart, position: int, request: Scan, available: int
+) -> DeviceRows | None:
+    """Read the first or last rows of one device from that end. Stop early once they exceed `available` bytes."""
+    missing, ascending = abs(request.rows_per_device), request.rows_per_device > 0
+    device = structs.replace(part, devices=[part.devices[position]])
+    scan = Scan((device,), request.intervals, batch_rows=min(missing, SCAN_BATCH_ROWS), ascending=ascending)
+    batches = []
+    for batch in interruptible(cursors.scan(shards, scan)):
+        batches.append(RowBatch(batch.times, batch.columns[: part.returned])[:missing])
+        missing -= len(batches[-1])
+        if not missing or (
+            sum([each.nbytes for each in batches]) > available and _copy(batches, ascending).nbytes > available
+        ):
+            break
+    if not batches:
+        return None
+    rows = _copy(batches, ascending)
+    return DeviceRows(np.array([position], np.int32), np.array([0, len(rows)]), rows.times, list(rows.columns))
+
+
+def _copy(batches: Sequence[RowBatch], ascending: bool) -> RowBatch:
+    """Return the rows in ascending order, as a copy that does not keep their pages in memory."""
+    rows = concat_rows(batches)
+    return rows[np.arange(len(rows))[:: 1 if ascending else -1]]
 
 
 def _limit_per_device(rows: DeviceRows, count: int) -> DeviceRows:

@@ -116,6 +116,13 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
         "1],[2,7376,2]]}",
         READ_POINTS,
     ),
+    (
+        "scan start",
+        '{"consistency":"mid","group":1,"interval":1000,"schema_epoch":3,"storage_group":7,"units":[[-1,7396,'
+        "1],[2,7376,2]]}",
+        READ_POINTS,
+    ),
+    ("read index", '{"group":1}', m.GroupRequest(1)),
     ("scan pull", '{"cursor":5}', m.CursorId(5)),
     ("scan close", '{"cursors":[5,6]}', m.CursorIds([5, 6])),
     (
@@ -296,6 +303,8 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("relay", b"response", b"response"),
     ("scan pull", b"\x01\x00\x00\x00\x06[null]", b"\1\0\0\0\6[null]"),
     ("read schema", '[{"epoch":0,"partitions":[2],"value":7}]', [SchemaResponse(0, [2], Raw(b"7"))]),
+    ("scan start", '{"cursor":null}', m.StartedScan(cursor=None)),
+    ("read index", "[1,70]", m.ConfirmedIndex(1, 70)),
     ("scan open", '{"cursor":5}', m.CursorId(5)),
     ("copy piece", b"\x01\x00\x00\x00\x04null\x00\x00\x00\x05bytes", pack(None, [b"bytes"])),
     (

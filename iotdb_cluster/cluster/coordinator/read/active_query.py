@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.query.budget import NODE_KEY, MemoryAccount
@@ -50,6 +51,7 @@ class ActiveQuery:
     close_result: Callable[[], None] | None = None
     trace: QueryTrace | None = None
     account: MemoryAccount | None = None
+    indexes: ReadIndexes | None = None  # of the next attempt, if the query only reads points
     is_restartable: bool = True  # true until the query returns or writes rows
     needed_bytes: int = 0  # memory to queue for, estimated from earlier attempts
     preemptions: int = 0

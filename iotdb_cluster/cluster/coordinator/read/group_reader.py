@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.revalidation import is_still_valid
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -38,11 +40,25 @@ class OwnedShards:
 class GroupReader:
     """Sends the reads of one statement to the leaders of data groups. `deadline` is that of the current fetch."""
 
-    def __init__(self, node: NodeContext, deadline: Deadline, client: str) -> None:
+    def __init__(self, node: NodeContext, deadline: Deadline, client: str, indexes: ReadIndexes | None = None) -> None:
         self._node = node
+        self._indexes = indexes
         self._client = client
         self.consistency = node.settings.consistency
         self.deadline = deadline
+
+    def confirmed(self, owner: int) -> messages.ConfirmedIndex | None:
+        """Return the read index to send with a request to a group, if the statement has one."""
+        return None if self._indexes is None else self._indexes.required_of(owner)
+
+    async def read_nearby(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+        """Run a read like `read`, but on this node's replica if that is up to date."""
+        if self._indexes is not None:
+            await self._indexes.wait_for(owner)
+            if self._indexes.is_current(owner):
+                with suppress(CallerError):  # the leader has the final word, for example on a slot that is moving
+                    return await attempt(self._node.id, self.deadline, "strong")
+        return await self.read(owner, attempt)
 
     async def read(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read on the leader of group `owner`, or on another member if the consistency level allows it.
@@ -53,6 +69,8 @@ class GroupReader:
         async def read(node: int, deadline: Deadline) -> T:
             return await attempt(node, deadline, "strong" if self.consistency == "mid" else self.consistency)
 
+        if self._indexes is not None:
+            await self._indexes.wait_for(owner)
         if self.consistency == "weak":
             return await self._node.leaders.nearest(owner, read, self.deadline)
         if self.consistency == "strong":
@@ -75,7 +93,8 @@ class GroupReader:
 
         async def attempt(node: int, deadline: Deadline, consistency: str) -> tuple[int, ResponseT]:
             cost = len(request.parts) / INLINE_ITEMS_MAX
-            body = await run_by_cost(self._node.world.workers, cost, self._encode, target, request, consistency)
+            arguments = target, request, consistency, self.confirmed(target.owner)
+            body = await run_by_cost(self._node.world.workers, cost, self._encode, *arguments)
             return node, await self._node.calls.call(node, method, body, deadline)
 
         try:
@@ -85,7 +104,7 @@ class GroupReader:
             node, response = await self.read_with_memory_retries(target.owner, attempt)
             if await is_still_valid(self._node, target.database, request, self.deadline):
                 return node, response
-            if isinstance(response, messages.CursorId):
+            if isinstance(response, messages.CursorId | messages.StartedScan) and response.cursor is not None:
                 await self._node.calls.collect_responses(
                     [node], messages.SCAN_CLOSE, messages.CursorIds([response.cursor]), self.deadline
                 )
@@ -102,7 +121,9 @@ class GroupReader:
             await asyncio.sleep(pause_ms / 1000)
         return await self.read(owner, attempt)
 
-    def _encode(self, target: OwnedShards, request: PointRequest, consistency: str) -> bytes:
+    def _encode(
+        self, target: OwnedShards, request: PointRequest, consistency: str, confirmed: messages.ConfirmedIndex | None
+    ) -> bytes:
         message = messages.ReadPoints(
             group=target.owner,
             consistency=consistency,
@@ -111,6 +132,7 @@ class GroupReader:
             shards=target.shards,
             interval=self._node.partition_interval,
             client=self._client,
+            confirmed=confirmed,
             buffers=[codec.encode_request(request)],
         )
         return bytes(encode_body(message))

@@ -7,19 +7,22 @@ on the distributed path. Only the checks that replicas are up to date leave the 
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import Generic, NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult, result_header
-from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
+from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies, DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads, MatchCache
 from iotdb_cluster.cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable
 from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivileges
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
-from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
-from iotdb_cluster.cluster.replicas import NodeContext, is_current, wait_until_current
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX, MATCHES_CACHED_MAX
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount
@@ -28,8 +31,9 @@ from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
 
+T = TypeVar("T")
+
 PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
-CONFIRM_MS_MAX = 500  # timeout for the leaders' responses; the distributed path also tries other nodes
 _NUMBER = re.compile(r"\d+")
 
 
@@ -74,20 +78,31 @@ def _plan_and_fetch(statement: Statement, context: QueryContext, rows: int) -> S
     plan = yield from prepare(statement, context)
     batch = yield from plan.fetch(rows)
     yield from plan.look_ahead()
+    if not plan.ended:
+        raise Abandoned
     return plan, batch
 
 
-class _Attempt:
+class LocalStatement(NamedTuple, Generic[T]):
+    """A statement for the fast path. `plan` returns its steps, and is called again if a schema changes meanwhile."""
+
+    text: str
+    statement: Statement
+    user: str
+    dialect: Dialect
+    now_ms: int
+    plan: Callable[[], Steps[T]]
+
+
+class _Attempt(Generic[T]):
     """One attempt to run a statement on the fast path."""
 
-    def __init__(
-        self, steps: Steps[tuple[QueryPlan, RowBatch]], reads: LocalReads, privileges: QueryPrivileges
-    ) -> None:
+    def __init__(self, steps: Steps[T], reads: LocalReads, privileges: QueryPrivileges) -> None:
         self._steps = steps
         self._reads = reads
         self._privileges = privileges
         self._request: Request | None = None
-        self.result: tuple[QueryPlan, RowBatch] | None = None
+        self.result: T | None = None
 
     def advance(self) -> bool:
         """Resume the query. Return True if its result is complete, or False if some groups must be confirmed first."""
@@ -126,36 +141,48 @@ def _cache_key(text: str, context: QueryContext, rows: int) -> Hashable:
 class LocalQueries:
     """Runs the small queries of one node's clients, and owns the result cache."""
 
-    def __init__(self, node: NodeContext, catalog: SchemaCatalog) -> None:
-        self._node = node
-        self._catalog = catalog
+    def __init__(self, services: ReadServices) -> None:
+        self._node = services.node
+        self._services = services
         self._matches = MatchCache("matched_series", entries_max=MATCHES_CACHED_MAX)
         self._results = ResultCache()
         self._slow = _SlowShapes()
 
     async def try_execute(
-        self, text: str, statement: Statement, context: QueryContext, rows: int
+        self, text: str, statement: Statement, context: QueryContext, rows: int, indexes: ReadIndexes
     ) -> BufferedResult | None:
-        """Return the whole result if it has at most `rows` rows, or None if the query needs the distributed path."""
-        if not only_reads_points(statement):
-            return None
+        """Return a tree query's whole result if it has at most `rows` rows, or None if it needs the other path."""
         key = _cache_key(text, context, rows)
-        try:
-            cached = self._results.get(key)
-            if cached is not None and (cached.statement is statement or cached.statement == statement):
-                if await self._is_valid(cached):
+        cached = self._results.get(key)
+        if cached is not None and (cached.statement is statement or cached.statement == statement):
+            try:
+                if await self._is_valid(cached, indexes):
                     return BufferedResult(cached.header, cached.rows)
-                self._results.pop(key)
-            if self._slow.should_skip(text):
-                return None
-            confirmed: set[int] = set()  # shared, so that planning again after a schema change needs no new round
+            except (CallerError, CorruptData):
+                return None  # the distributed path retries, or reports the error
+            self._results.pop(key)
+        steps = partial(_plan_and_fetch, statement, context, rows)
+        local = LocalStatement(text, statement, context.user, context.dialect, context.now_ms, steps)
+        if (outcome := await self.try_run(local, indexes)) is None:
+            return None
+        (plan, first), recorder = outcome
+        header, dependencies = result_header(plan.header), recorder.dependencies()
+        if dependencies is not None:
+            self._results.add(key, statement, dependencies, header, first)
+        return BufferedResult(header, first)
+
+    async def try_run(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
+        """Run a statement's steps. Return their result and what they read, or None if they need the other path."""
+        if self._slow.should_skip(local.text):
+            return None
+        try:
             for _ in range(PLANS_MAX):
-                result = await self._attempt(key, statement, context, rows, confirmed)
-                if result is not None:
-                    self._slow.record_success(text)
-                    return result
+                outcome = await self._attempt(local, indexes)
+                if outcome is not None:
+                    self._slow.record_success(local.text)
+                    return outcome
         except Abandoned:
-            self._slow.record_failure(text)
+            self._slow.record_failure(local.text)
         except (CallerError, CorruptData, FastPathUnavailable, RecursionError):
             pass  # the distributed path retries, or reports the error
         return None
@@ -175,50 +202,37 @@ class LocalQueries:
             _cache_key(text, context, rows), statement, dependencies, result_header(plan.header), all_rows
         )
 
-    async def _is_valid(self, cached: CachedResult) -> bool:
+    async def _is_valid(self, cached: CachedResult, indexes: ReadIndexes) -> bool:
         """Return whether the query would give this result again. Raises CallerError or CorruptData."""
         node = self._node
         if not cached.dependencies.are_valid_at(node):
             return False
         if node.settings.consistency == "weak":
             return True
-        unconfirmed = {
-            group for group in (META_GROUP, *cached.dependencies.groups) if not is_current(node.driver, group)
-        }
+        unconfirmed = {group for group in (META_GROUP, *cached.dependencies.groups) if not indexes.is_current(group)}
         if not unconfirmed:
             return True
-        await wait_until_current(node.driver, unconfirmed, node.patient_deadline(CONFIRM_MS_MAX))
+        await indexes.wait_until_current(unconfirmed)
         return cached.dependencies.are_valid_at(node)
 
-    async def _attempt(
-        self, key: Hashable, statement: Statement, context: QueryContext, rows: int, confirmed: set[int]
-    ) -> BufferedResult | None:
+    async def _attempt(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
         """Try to run the statement locally. Return its result, or None if a schema changed meanwhile.
 
         Raises `Abandoned` if it takes too long or has too many rows.
         """
         node = self._node
-        reader = context.user if context.dialect.exact_patterns else ""
-        privileges = QueryPrivileges(node.meta.state.auth, context.user, context.dialect, statement)
-        reads = LocalReads(node, self._catalog, self._matches, context.now_ms, reader, confirmed)
-        steps = _plan_and_fetch(statement, context, rows)
+        reader = local.user if local.dialect.exact_patterns else ""
+        privileges = QueryPrivileges(node.meta.state.auth, local.user, local.dialect, local.statement)
+        reads = LocalReads(self._services, self._matches, local.now_ms, reader, indexes)
+        steps = local.plan()
         run = _Attempt(steps, reads, privileges)
         account = MemoryAccount(node.query_budget, node.settings)
         try:
             while not node.world.workers.inline(lambda: account.run(run.advance)):
-                await wait_until_current(
-                    node.driver, reads.transport.unconfirmed, node.patient_deadline(CONFIRM_MS_MAX)
-                )
-                reads.transport.confirm()
+                await reads.transport.confirm()
                 if not reads.transport.is_unchanged:
                     return None
-            if run.result is None or not run.result[0].ended:
-                raise Abandoned
-            plan, first = run.result
-            header, dependencies = result_header(plan.header), reads.transport.recorder.dependencies()
-            if dependencies is not None:
-                self._results.add(key, statement, dependencies, header, first)
-            return BufferedResult(header, first)
+            return None if run.result is None else (run.result, reads.transport.recorder)
         finally:
             account.close()
             steps.close()

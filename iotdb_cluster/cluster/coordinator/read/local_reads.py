@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import SchemaVersion
-from iotdb_cluster.cluster.coordinator.read.local_transport import FastPathUnavailable, LocalTransport
+from iotdb_cluster.cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable, LocalTransport
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
-from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.cluster.coordinator.read.table_listings import list_table_devices
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INLINE_SERIES_MAX, INT64_MIN, MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.query.devices.sets import Fleet
-from iotdb_cluster.query.requests import MatchSeries, MatchSets, Request, SeriesInfo
+from iotdb_cluster.query.requests import Concurrent, ListTableDevices, MatchSeries, MatchSets, Request, SeriesInfo
 
 
 class _CachedMatch(NamedTuple):
@@ -34,28 +36,46 @@ class LocalReads:
 
     def __init__(
         self,
-        node: NodeContext,
-        catalog: SchemaCatalog,
+        services: ReadServices,
         matches: MatchCache,
         now_ms: int,
         reader: str,
-        confirmed: set[int],
+        indexes: ReadIndexes,
     ) -> None:
-        self.transport = LocalTransport(node, catalog, confirmed)
+        node, catalog = services.node, services.catalog
+        self._listings = services.table_listings
+        self._responses: dict[Request, Any] = {}  # to the parts of a `Concurrent` that waits for a barrier
+        self.transport = LocalTransport(node, catalog, indexes)
         self._routing = RoutingContext(node, catalog, self.transport, now_ms, reader)
         self._matches = matches
         self._node = node
 
     def execute(self, request: Request) -> Any:
         """Return the result of a request. Raises FastPathUnavailable, BarrierNeeded, CallerError or CorruptData."""
+        if isinstance(request, Concurrent):
+            return self._execute_all(request.requests)
         return self._match(request) if isinstance(request, (MatchSeries, MatchSets)) else self._route(request)
 
+    def _execute_all(self, requests: Sequence[Request]) -> list[Any]:
+        """Serve several requests. All are tried before BarrierNeeded is raised, so that they share its round."""
+        for request in requests:
+            if request not in self._responses:
+                with suppress(BarrierNeeded):
+                    self._responses[request] = self.execute(request)
+        if not self._responses.keys() >= set(requests):
+            raise BarrierNeeded
+        responses, self._responses = self._responses, {}
+        return [responses[request] for request in requests]
+
     def _route(self, request: Request) -> Any:
-        handler = HANDLERS.get(type(request))
-        if handler is None:
+        if (handler := HANDLERS.get(type(request))) is not None:
+            routed = handler(self._routing, request)
+        elif isinstance(request, ListTableDevices):
+            routed = list_table_devices(self._routing, self._listings, request)
+        else:
             raise FastPathUnavailable
         try:
-            handler(self._routing, request).send(None)
+            routed.send(None)
         except StopIteration as stop:
             return stop.value
         raise InvariantViolation(f"the router suspended on the fast path for {type(request).__name__}")

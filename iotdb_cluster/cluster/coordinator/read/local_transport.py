@@ -13,10 +13,11 @@ from typing import Any, TypeAlias, TypeVar
 from msgspec import structs
 
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder, SchemaVersion, ShardVersion
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
-from iotdb_cluster.cluster.replicas import NodeContext, is_current
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INLINE_CELLS_MAX, INLINE_PIECES_MAX
 from iotdb_cluster.data.outcomes import NotReady
@@ -45,19 +46,18 @@ class BarrierNeeded(Exception):
 
 
 class LocalTransport:
-    """The read transport of one fast-path statement. Its coroutines never suspend. Always call `close`."""
+    """The read transport of one fast-path statement. Only `confirm` suspends. Always call `close`."""
 
     counters: Mapping[str, int] = MappingProxyType({})  # only EXPLAIN needs them, and it takes the distributed path
 
-    def __init__(self, node: NodeContext, catalog: SchemaCatalog, confirmed: set[int]) -> None:
-        """Create the transport. It adds to `confirmed`, the groups confirmed up to date since the statement arrived."""
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog, indexes: ReadIndexes) -> None:
         self._node = node
         self._catalog = catalog
         self._weak = node.settings.consistency == "weak"
         self._open_shards: dict[tuple[int, int], ReadableShard | None] = {}
         self._readers: list[ShardReader] = []
         self._cursors: list[Iterator[RowBatch]] = []
-        self._confirmed = confirmed
+        self._indexes = indexes
         self.unconfirmed: set[int] = set()
         self.recorder = DependencyRecorder(node)
         self.last_schemas: Sequence[SchemaVersion] = ()  # the schemas of the latest `read_schemas`
@@ -66,17 +66,15 @@ class LocalTransport:
     # --- replicas -----------------------------------------------------------------------------------------------------
 
     def _require_current(self, group: int) -> None:
-        """Record whether a group needs a read barrier. Raises CallerError if this node has no replica of it."""
-        if group in self._confirmed or self._weak:
-            return
-        if is_current(self._node.driver, group):
-            self._confirmed.add(group)
-        else:
+        """Record whether a group needs a read barrier. Raises FastPathUnavailable if it has no replica here."""
+        if group not in self._node.driver.groups:
+            raise FastPathUnavailable
+        if not self._weak and not self._indexes.is_current(group):
             self.unconfirmed.add(group)
 
-    def confirm(self) -> None:
-        """Mark the data groups that were waiting for a read barrier as up to date."""
-        self._confirmed |= self.unconfirmed
+    async def confirm(self) -> None:
+        """Wait for a read barrier in the groups that need one. Raises CallerError."""
+        await self._indexes.wait_until_current(self.unconfirmed)
         self.unconfirmed = set()
 
     @property

@@ -184,6 +184,8 @@ async def latest(routing: RoutingContext, request: Latest) -> StatesByKind:
         pending = [part for part in pending if unread[part.database_id].partitions]
         if not pending or sum(map(len, states.values())) == sum([len(p.devices) * len(p.outputs) for p in parts]):
             return states
+        if request.any_series and len(unread) == 1 and any(map(len, states.values())):
+            return states
         if states:
             results = [states]
             pending = await routing.compute(partial(_without_points, pending, states), cost=_routing_cost(pending))

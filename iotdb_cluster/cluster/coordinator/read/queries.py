@@ -11,13 +11,14 @@ from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.coordinator.buffered_result import non_null_points, result_header
+from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.cluster.coordinator.read.query_queue import QueryQueue
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.cluster.coordinator.read.series_listing import SeriesListing
 from iotdb_cluster.cluster.coordinator.read.slow_queries import SlowQueryLog
@@ -31,6 +32,7 @@ from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount, MemoryShortage, shortage_key
 from iotdb_cluster.query.requests import (
     Aggregate,
+    Concurrent,
     Latest,
     ListLiveDevices,
     ListQueries,
@@ -50,6 +52,7 @@ from iotdb_cluster.runtime.offload import (
     fits_inline,
     run_by_cost,
 )
+from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.sql.ast.queries import Query
@@ -63,7 +66,7 @@ REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series
 SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the largest grant
 SHORTAGE_PAUSE_MS = 50  # delay before a retry; doubles with each such attempt
 # Processing the results of these requests may take long, so it runs on a worker thread.
-HEAVY_REQUESTS = (Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
+HEAVY_REQUESTS = (Concurrent, Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
 RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
 
 
@@ -93,6 +96,8 @@ class RowSource(Protocol):
 
 QueryStarter: TypeAlias = Callable[["QueryStepRunner"], Awaitable[tuple[RowSource, RowBatch]]]
 """A function that plans a query and reads its first rows. It is called again, with a new runner, if data moved."""
+LocalStarter: TypeAlias = Callable[[ReadIndexes], Awaitable[BufferedResult | None]]
+"""A function that returns the whole result of a query from the fast path, or None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +123,7 @@ class QueryExecutor:
     def __init__(self, world: World, services: ReadServices) -> None:
         self._world = world
         self._services = services
-        self._local = LocalQueries(services.node, services.catalog)
+        self.local = LocalQueries(services)
         self._running: dict[int, ActiveQuery] = {}
         self._closing_tasks: set[asyncio.Task[None]] = set()
         self.queue = QueryQueue(services.node)
@@ -166,23 +171,37 @@ class QueryExecutor:
         began_ms = clock.monotonic_ms()
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
+        indexes = ReadIndexes(self._services.node) if only_reads_points(statement) else None
         try:
-            if not self.tracing and fits_inline(len(call.text) / INLINE_STATEMENT_CHARS_MAX):
+            if indexes is not None and self._may_run_locally(call):
                 context = self._context(call, clock.wall_ms())
-                result = await self._local.try_execute(call.text, statement, context, call.fetch_rows)
+                result = await self.local.try_execute(call.text, statement, context, call.fetch_rows, indexes)
                 if result is not None:
                     self.slow_log.record(call.session, call.text, clock.monotonic_ms() - began_ms, result.rows)
                     return result
-            return await self._execute(call, statement, deadline, timeout_ms, partial(self._start, call, statement))
+            return await self._execute(
+                call, statement, deadline, timeout_ms, partial(self._start, call, statement), indexes
+            )
         finally:
             self.latencies.add(clock.monotonic_ms() - began_ms)
 
-    async def execute_with(self, call: StatementCall, start: QueryStarter) -> ResultSet:
-        """Run a query that `start` plans and authorizes, such as a table query, on the distributed path."""
+    def _may_run_locally(self, call: StatementCall) -> bool:
+        return not self.tracing and fits_inline(len(call.text) / INLINE_STATEMENT_CHARS_MAX)
+
+    async def execute_with(
+        self, call: StatementCall, start: QueryStarter, try_locally: LocalStarter | None = None
+    ) -> ResultSet:
+        """Run a query that `start` plans and authorizes, such as a table query, unless `try_locally` completes it."""
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
+        indexes = ReadIndexes(self._services.node)
         try:
-            return await self._execute(call, Statement(), deadline, timeout_ms, start)
+            if try_locally is not None and self._may_run_locally(call):
+                result = await try_locally(indexes)
+                if result is not None:
+                    self.slow_log.record(call.session, call.text, deadline.elapsed_ms, result.rows)
+                    return result
+            return await self._execute(call, Statement(), deadline, timeout_ms, start, indexes)
         finally:
             self.latencies.add(deadline.elapsed_ms)
 
@@ -219,7 +238,7 @@ class QueryExecutor:
         recorder, transport.recorder = transport.recorder, None
         dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
         if dependencies is not None:
-            self._local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
+            self.local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
         return _PlanRows(plan, runner), first
 
     def _context(self, call: StatementCall, now_ms: int) -> QueryContext:
@@ -233,10 +252,17 @@ class QueryExecutor:
         )
 
     async def _execute(
-        self, call: StatementCall, statement: Statement, deadline: Deadline, timeout_ms: int, start: QueryStarter
+        self,
+        call: StatementCall,
+        statement: Statement,
+        deadline: Deadline,
+        timeout_ms: int,
+        start: QueryStarter,
+        indexes: ReadIndexes | None,
     ) -> QueryResult:
         """Run a query on the distributed path, where it can be listed, killed and, until its first rows, restarted."""
         entry = self._register(call, timeout_ms)
+        entry.indexes = indexes
         if self.tracing:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
@@ -303,7 +329,9 @@ class QueryExecutor:
     ) -> tuple[QueryStepRunner, T]:
         session, node = entry.session, self._services.node
         reader = session.user if session.dialect.exact_patterns else ""
-        reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader)
+        reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader, entry.indexes)
+        if entry.indexes is not None:  # another attempt must see the change that ended this one
+            entry.indexes = ReadIndexes(node)
         account = entry.account = MemoryAccount(node.query_budget, node.settings)
         account.is_tentative = entry.is_restartable
         runner = QueryStepRunner(self._world, reads, entry, statement, deadline, account)
@@ -424,15 +452,12 @@ class QueryStepRunner:
             await self._check_privileges(self._privileges.request_paths(request))
             if isinstance(request, Write):
                 self.query.forbid_restart()
-            began_ms = self._world.clock.monotonic_ms()
             try:
-                response = await self._privileges.execute(self.reads, request)
+                response = await self._send(request)
             except CallerError as error:
                 throw = partial(self.account.run, _throw, steps, error)
                 ended, value = throw() if submit is None else await submit(throw)
                 continue
-            if self.query.trace is not None:
-                self.query.trace.record_request(request, response, self._world.clock.monotonic_ms() - began_ms)
             await self._check_privileges(self._privileges.result_paths(request, response))
             if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # omit this query
                 response = [query for query in response if query.id != self.query.info.id]
@@ -441,6 +466,17 @@ class QueryStepRunner:
             ended, value = await self._advance(steps, response, cost, submit)
         result: T = value
         return result
+
+    async def _send(self, request: Request) -> Any:
+        if isinstance(request, Concurrent):
+            distinct = list(dict.fromkeys(request.requests))  # scans of one table often list the same devices
+            responses = dict(zip(distinct, await gather_all(map(self._send, distinct)), strict=True))
+            return [responses[each] for each in request.requests]
+        began_ms = self._world.clock.monotonic_ms()
+        response = await self._privileges.execute(self.reads, request)
+        if self.query.trace is not None:
+            self.query.trace.record_request(request, response, self._world.clock.monotonic_ms() - began_ms)
+        return response
 
     async def _advance(self, steps: Steps[T], result: Any, cost: float, submit: _Submit | None) -> tuple[bool, Any]:
         """Run one step: on a worker if its `cost` is high, or if the query holds enough rows to make any step long."""

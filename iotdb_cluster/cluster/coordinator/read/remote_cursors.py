@@ -54,6 +54,7 @@ class RemoteCursor:
         self._series_count = sum(len(part.devices) * len(part.measurements) for part in request.parts)
         self._unread = deque([target])  # not fully read yet; the open cursor reads the first
         self._last_time: int | None = None  # timestamp of the last row pulled
+        self._first_rows: RowBatch | None = None  # from `start`, until they are pulled
         self.cursor: tuple[int, int] | None = None  # (node, cursor id) of the open cursor
 
     def _remaining_request(self) -> Scan:
@@ -72,8 +73,22 @@ class RemoteCursor:
         self.cursor = node, response.cursor
         return self.cursor
 
+    async def start(self) -> None:
+        """Open the first cursor, and receive its first batch in the same call."""
+        group_reader = self._context.group_reader
+        node, response = await group_reader.read_points(self._unread[0], messages.SCAN_START, self._request)
+        if response.cursor is None:
+            self._unread.popleft()
+        else:
+            self.cursor = node, response.cursor
+        self._first_rows = await self._decode(response.buffers[0])
+
     async def pull(self) -> RowBatch | None:
         """Return the next batch of rows, or None at the end."""
+        rows, self._first_rows = self._first_rows, None
+        if rows is not None:
+            self._last_time = int(rows.times[-1])
+            return rows
         failures = 0
         while self._unread:
             try:
@@ -105,6 +120,10 @@ class RemoteCursor:
         node, cursor_id = self.cursor or await self.open()
         context, request = self._context, messages.CursorId(cursor_id)
         response = await context.node.calls.call(node, messages.SCAN_PULL, request, context.group_reader.deadline)
+        return await self._decode(response)
+
+    async def _decode(self, response: memoryview) -> RowBatch | None:
+        context = self._context
         workers, cost = context.node.world.workers, self._series_count / INLINE_ITEMS_MAX
         rows: RowBatch | None
         (rows,) = await run_by_cost(workers, cost, codec.decode_response, _ONE_PULL, response, context.counters)

@@ -19,8 +19,10 @@ from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema, SchemaResponse, messages
 from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
+from iotdb_cluster.query.operators.basic import TEXT_STREAMS_MAX
 from iotdb_cluster.query.requests import PointRequest, Scan
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, Offloader, run_by_cost
@@ -65,10 +67,10 @@ class RemoteTransport:
 
         async def call(owner: int, items: list[tuple[int, str, int, int]]) -> None:
             async def attempt(node: int, deadline: Deadline, consistency: str) -> list[SchemaResponse]:
-                request = ReadSchema.of(owner, consistency, items, read)
+                request = ReadSchema.of(owner, consistency, items, read, self._group_reader.confirmed(owner))
                 return await self._node.calls.call(node, READ_SCHEMA, request, deadline)
 
-            received = await self._group_reader.read(owner, attempt)
+            received = await self._group_reader.read_nearby(owner, attempt)
             responses.update(zip([item[0] for item in items], received, strict=True))
 
         await asyncio.gather(*map(call, by_owner, by_owner.values()))
@@ -121,7 +123,10 @@ class RemoteTransport:
         context = ScanContext(self._node, self._catalog, self._group_reader, self.counters)
         cursors = {next(self._cursor_ids): RemoteCursor(context, target, request) for target, request in calls}
         self._cursors |= cursors
-        await gather_all(cursor.open() for cursor in cursors.values())  # wait for all, so `close` sees each
+        types = (item.type for _, request in calls for part in request.parts for item in part.measurements)
+        pulls_all = len(calls) <= TEXT_STREAMS_MAX or DataType.TEXT not in types  # as the scan is about to do
+        begin = RemoteCursor.start if pulls_all and self._node.meta.state.features.short_reads else RemoteCursor.open
+        await gather_all(map(begin, cursors.values()))  # wait for all, so `close` sees each
         return list(cursors)
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:

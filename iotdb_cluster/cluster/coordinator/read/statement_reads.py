@@ -8,16 +8,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
 from iotdb_cluster.cluster.coordinator.read.live_devices import list_live_devices
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.remote_transport import RemoteTransport
 from iotdb_cluster.cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
+from iotdb_cluster.cluster.coordinator.read.table_listings import TableListings, list_table_devices
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
@@ -25,8 +27,6 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.query.metadata.schema_reads import SchemaRead
-from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import (
     ClusterInfo,
     DescribeCluster,
@@ -44,11 +44,8 @@ from iotdb_cluster.query.requests import (
     RunningQuery,
     Write,
 )
-from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX
-from iotdb_cluster.tables.schema_reads import NamedTableDevices, TableDevices
 
 TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
-LISTING_PAGE_CHARS = 4 * MIB
 TABLE_LISTINGS_MAX = 4_096
 LIVENESS_TIMEOUT_MS = 1_000  # a node that does not respond within this time is shown as unknown
 
@@ -63,7 +60,7 @@ class ReadServices:
     flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # counts the flushes of all nodes
     merging: Callable[[], list[MergeInfo]]  # lists the compactions of this node
     write: Callable[[Write, Deadline], Awaitable[None]]
-    table_listings: Cache[tuple[int, tuple[str, ...], str], TableListing] = field(
+    table_listings: TableListings = field(
         default_factory=lambda: Cache(
             "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX, grows=True
         )
@@ -74,12 +71,22 @@ class StatementReads:
     """Serves the read requests of one statement on the distributed path. Always call `close`."""
 
     def __init__(
-        self, services: ReadServices, deadline: Deadline, now_ms: int, client: str = "", reader: str = ""
+        self,
+        services: ReadServices,
+        deadline: Deadline,
+        now_ms: int,
+        client: str = "",
+        reader: str = "",
+        indexes: ReadIndexes | None = None,
     ) -> None:
-        """Prepare the reads of a statement. If `reader` names a user, glob matches omit what that user may not read."""
+        """Prepare the reads of a statement. If `reader` names a user, glob matches omit what that user may not read.
+
+        Without `indexes`, each request sees the writes that were acknowledged before that request.
+        """
+        self._indexes = indexes
         self._services = services
         self.node = services.node
-        self._group_reader = GroupReader(services.node, deadline, client)
+        self._group_reader = GroupReader(services.node, deadline, client, indexes)
         self.transport = RemoteTransport(services.node, services.catalog, self._group_reader)
         self.routing = RoutingContext(services.node, services.catalog, self.transport, now_ms, reader)
 
@@ -100,6 +107,10 @@ class StatementReads:
     async def begin(self) -> None:
         """Bring this node's replica of meta up to date, as far as the consistency level demands."""
         consistency = self._group_reader.consistency
+        if self._indexes is not None:
+            self._indexes.request_all()
+            if self._indexes.is_current(META_GROUP):
+                return
         if consistency != "weak":
             try:
                 limit = self.node.settings.read_timeout_ms if consistency == "strong" else MID_TIMEOUT_MS
@@ -127,7 +138,7 @@ class StatementReads:
         services, deadline = self._services, self._group_reader.deadline
         match request:
             case ListTableDevices():
-                return await self._list_table_devices(request)
+                return await list_table_devices(self.routing, services.table_listings, request)
             case ListLiveDevices():
                 directory = self.transport.directory(request.database_id)
                 route = directory.between(request.low, request.high, self.node.partition_interval).all()
@@ -146,29 +157,6 @@ class StatementReads:
             case DescribeCluster():
                 return await _describe_cluster(self.node)
         raise InvariantViolation(f"there is no handler for {type(request).__name__}")
-
-    async def _list_table_devices(self, request: ListTableDevices) -> TableListing:
-        database = self._services.catalog.table_storage(request.storage_path)
-        cache, key = self._services.table_listings, (database.id, request.prefixes, request.after)
-        cached = None if request.named else cache.get(key)
-        version = "" if cached is None else cached.version
-        read: SchemaRead[Any] = (
-            NamedTableDevices(request.prefixes, LISTING_PAGE_CHARS)
-            if request.named
-            else TableDevices(request.prefixes, version, request.after, LISTING_PAGE_CHARS, request.counted_from)
-        )
-        (response,) = await self.transport.read_schemas([database], read)
-        if cached is not None and response is None:
-            return cached
-
-        def decode() -> TableListing:
-            listing = TableListing.of(database.id, request, response)
-            if not (request.named or listing.unlisted_count):
-                cache.put(key, replace(listing, is_shared=True), listing.estimated_bytes())
-            return listing
-
-        size = 0 if isinstance(response, int) else sum(map(len, response[1]))
-        return await self.routing.compute(decode, cost=size / INLINE_MESSAGE_BYTES_MAX)
 
 
 async def _describe_cluster(node: NodeContext) -> ClusterInfo:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -19,6 +20,9 @@ from iotdb_cluster.tables.select.plan.scans import ScanPlan, TimeLimit
 FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
 GROWTH_MIN, GROWTH_MAX = 2, 16
 LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
+LEAP_SECONDS = 7 * 86_400  # least width of a range whose cost is bounded otherwise
+LEAP_GROWTH_MAX = 8
+FEW_DEVICES = 8  # the end rows of so few devices cost about as much as finding their times
 RANGE_WINDOWS_MAX = 100_000
 SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
 
@@ -27,7 +31,8 @@ class LimitedCursor:
     """A `BatchCursor` that scans growing time ranges with `open_range(low, high)` until a LIMIT is satisfied.
 
     Each range is read completely and has whole windows, so all ties of the last row are returned too.
-    `whole_scan` is tried first. It covers all times, and is declined unless there are few rows.
+    A fragment is first tried on all times, on condition that it has a `small_input`. While the cost of a range is
+    bounded by that condition or by a limit for each device, the ranges *leap*: they grow from a week, not from seconds.
     """
 
     def __init__(
@@ -37,12 +42,19 @@ class LimitedCursor:
         extent: RowTimeProbe,
         grid: WindowGrid,
         open_range: Callable[[int, int], BatchCursor],
-        whole_scan: BatchCursor | None,
+        open_fragment: Callable[[FragmentConditions, int, int], BatchCursor | None],
+        small_input: FragmentConditions,
     ) -> None:
         self._plan, self._limit, self._extent, self._grid, self._open_range = plan, limit, extent, grid, open_range
         self.schema = open_range(0, 0).schema
         self._low, self._high = grid.low, grid.high  # the unread times
-        self._whole_scan = whole_scan
+        self._whole_scan = open_fragment(small_input, grid.low, grid.high)
+        self._open_leap = partial(open_fragment, FragmentConditions(small_input.cost_max))
+        end_rows = abs(plan.rows_each) * len(extent.devices)
+        is_bounded = plan.fragment is not None or 0 < end_rows <= (small_input.cost_max or 0)
+        self._may_leap = is_bounded and limit.bins is None
+        self._leaps_first = 0 < end_rows <= FIRST_ROWS and len(extent.devices) <= FEW_DEVICES
+        self._before_range = self._low, self._high, 0  # the unread times and the width before the current range
         self._cursor: BatchCursor | None = None
         self._width, self._missing = 0, limit.rows
         self._count = 0  # rows or groups read in the current range
@@ -56,15 +68,23 @@ class LimitedCursor:
             except FragmentDeclinedError:
                 self._whole_scan = None
         while True:
-            if self._cursor is not None and (batch := (yield from self._cursor.next())) is not None:
+            try:
+                batch = None if self._cursor is None else (yield from self._cursor.next())
+            except FragmentDeclinedError:
+                self._low, self._high, self._width = self._before_range
+                self._may_leap = False
+                batch = None
+            if batch is not None:
                 self._tally(batch)
                 return batch
             self._missing -= self._count
+            is_leap = self._may_leap and self._width > 0
+            self._before_range = self._low, self._high, self._width
             span = (yield from self._next_range()) if self._missing > 0 and self._low <= self._high else None
             self._cursor, self._count, self._seen = None, 0, self._seen[:, :0]
             if span is None:
                 return None
-            self._cursor = self._open_range(*span)
+            self._cursor = (self._open_leap(*span) if is_leap else None) or self._open_range(*span)
 
     def _tally(self, batch: pa.RecordBatch) -> None:
         if self._limit.bins is None:
@@ -80,9 +100,10 @@ class LimitedCursor:
         """Return the next time range to scan, or None if no rows remain. Periods without rows are skipped."""
         newest, bins = self._limit.newest, self._limit.bins
         bound = self._high if newest else self._low
-        if bins is not None and not self._width and INT64_MIN < bound < INT64_MAX:  # usually there are rows nearby
+        starts_at_bound = not self._width and INT64_MIN < bound < INT64_MAX and (bins is not None or self._leaps_first)
+        if self._count or starts_at_bound:  # usually there are rows nearby
             edges = np.array([bound])
-        elif not len(edges := (yield from self._extent.edges(self._low, self._high, newest=newest))):
+        elif not len(edges := (yield from self._extent.edges(self._low, self._high, newest=newest, any_device=True))):
             return None
         self._width = self._next_width() if self._width else self._first_width(edges)
         if bins is not None and bins.width and self._plan.partials is not None:
@@ -101,6 +122,8 @@ class LimitedCursor:
         if bins is not None:
             windows = -(-rows // len(np.unique(self._groups)))
             return max(second, (windows - 1) * bins.longest + 1)
+        if self._leaps_first:
+            return LEAP_SECONDS * second
         width = second * -(-max(rows, FIRST_ROWS) // len(edges))
         if not self._plan.rows_each:
             return width
@@ -109,6 +132,10 @@ class LimitedCursor:
 
     def _next_width(self) -> int:
         growth = LONG_GROWTH_MAX if self._width > 86_400 * self._limit.per_second else GROWTH_MAX
+        if self._may_leap:
+            growth = LEAP_GROWTH_MAX
         if self._count:
             growth = min(growth, GROWTH_MIN + 2 * self._missing // self._count)
+        if self._may_leap:
+            return max(growth * self._width, LEAP_SECONDS * self._limit.per_second)
         return growth * max(self._width, 0 if self._limit.bins is None else self._limit.bins.width)

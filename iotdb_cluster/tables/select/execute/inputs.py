@@ -166,15 +166,15 @@ def open_input(
     def open_range(low: int, high: int) -> BatchCursor:
         return reader.scan(_request(plan, devices, groups, grid, low, high))
 
-    def open_fragment(conditions: FragmentConditions) -> BatchCursor | None:
+    def open_fragment(conditions: FragmentConditions, low: int = grid.low, high: int = grid.high) -> BatchCursor | None:
         if plan.fragment is None:
             return None
-        return reader.scan(FragmentScan(devices, plan.fragment, groups, grid.low, grid.high, conditions))
+        return reader.scan(FragmentScan(devices, plan.fragment, groups, low, high, conditions))
 
     def open_cursor() -> BatchCursor:
         if plan.limit is None:
             return open_range(grid.low, grid.high)
-        return LimitedCursor(plan, plan.limit, extent, grid, open_range, open_fragment(SMALL_INPUT))
+        return LimitedCursor(plan, plan.limit, extent, grid, open_range, open_fragment, SMALL_INPUT)
 
     if (partials := plan.partials) is not None:
         columns = {**partials.columns, partials.time: f"{partials.ends[0]}_time" if partials.ends else TIME}
@@ -270,7 +270,7 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
         return WindowGrid(low, high, bins)
     for newest in (True, False):
         if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
-            edges = yield ClusterRead(extent.edges(low, high, newest=newest))
+            edges = yield ClusterRead(extent.edges(low, high, newest=newest, any_device=True))
             if not len(edges):
                 return WindowGrid(low, low)
             low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)

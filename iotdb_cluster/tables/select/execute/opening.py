@@ -10,6 +10,7 @@ import pyarrow as pa
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.tables.fragments import FragmentDeclinedError
+from iotdb_cluster.tables.select.execute.concurrency import concurrently, interleave
 from iotdb_cluster.tables.select.execute.engine import EngineConnection
 from iotdb_cluster.tables.select.execute.footprint import Footprint
 from iotdb_cluster.tables.select.execute.inputs import ClusterRead, OpenInput, Reads, SparseWindowsError
@@ -99,8 +100,11 @@ class InputOpener:
     def _read(self, names: Sequence[str]) -> Reads[None]:
         """Open scans and read ahead. An earlier input of a scan stays if the new one would read the same rows."""
         unread = []
+        stored = [name for name in names if self._plans[name].is_stored]
+        inputs = yield from interleave([self._open_scan(self._plans[name]) for name in stored], _combine_reads)
+        by_name = dict(zip(stored, inputs, strict=True))
         for name in names:
-            opened = yield from self._open_scan(self._plans[name])
+            opened = by_name.get(name) or (yield from self._open_scan(self._plans[name]))
             if (earlier := self._inputs.get(name)) is not None:
                 if _extent(opened) == _extent(earlier):
                     continue
@@ -108,8 +112,13 @@ class InputOpener:
                 earlier.discard()
             self._inputs[name] = opened
             unread.append(opened)
-        if declined := (yield ClusterRead(_read_ahead(unread, self._bytes_max))):
-            raise DeclinedScansError(declined)
+        accepted = yield ClusterRead(concurrently([_read_ahead(opened, self._bytes_max) for opened in unread]))
+        if declined := [opened.plan.name for opened, is_read in zip(unread, accepted, strict=True) if not is_read]:
+            raise DeclinedScansError(frozenset(declined))
+
+
+def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
+    return ClusterRead(concurrently([read.steps for read in reads]))
 
 
 def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | None]:
@@ -147,12 +156,10 @@ def _stored_time(micros: int, calendar: Calendar) -> int:
     return max(INT64_MIN, min(calendar.units_of(micros), INT64_MAX))
 
 
-def _read_ahead(inputs: Sequence[OpenInput], bytes_max: float) -> Steps[frozenset[str]]:
-    """Read the first batches of inputs, and return the names of the declined ones."""
-    declined = set()
-    for opened in inputs:
-        try:
-            yield from opened.read_ahead(bytes_max)
-        except FragmentDeclinedError:
-            declined.add(opened.plan.name)
-    return frozenset(declined)
+def _read_ahead(opened: OpenInput, bytes_max: float) -> Steps[bool]:
+    """Read the first batches of an input. Return False if it was declined."""
+    try:
+        yield from opened.read_ahead(bytes_max)
+    except FragmentDeclinedError:
+        return False
+    return True

@@ -20,10 +20,13 @@ class RowTimeProbe:
     reader: TableReader
     devices: DeviceList
 
-    def edges(self, low: int, high: int, *, newest: bool) -> Steps[Int64Array]:
-        """Return the time of each device's last row in a range, newest first; or of its first row, oldest first."""
+    def edges(self, low: int, high: int, *, newest: bool, any_device: bool = False) -> Steps[Int64Array]:
+        """Return the time of each device's last row in a range, newest first; or of its first row, oldest first.
+
+        With `any_device`, only the first of these times is certain to be returned.
+        """
         end = "last" if newest else "first"
-        cursor = self.reader.scan(LatestScan(self.devices, (), low, high, (end,)))
+        cursor = self.reader.scan(LatestScan(self.devices, (), low, high, (end,), any_device))
         times = np.sort((yield from _column(cursor, f"{end}_time")))
         return times[::-1] if newest else times
 
