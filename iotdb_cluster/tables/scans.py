@@ -18,7 +18,7 @@ from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.requests import Needs, Steps
-from iotdb_cluster.tables.arrays import to_int64
+from iotdb_cluster.tables.arrays import integer_array, to_int64
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.fragments import UNCONDITIONAL, Fragment, FragmentConditions
 
@@ -49,7 +49,8 @@ class DeviceList:
 
     def take(self, positions: Array) -> DeviceList:
         """Return the devices at these distinct, ascending positions."""
-        labels = {name: values.take(positions) for name, values in self.labels.items()}
+        indexes = integer_array(positions)
+        labels = {name: values.take(indexes) for name, values in self.labels.items()}
         return DeviceList(self.table, labels, self.fleet.take(positions))
 
     def groups(self, labels: Collection[str]) -> Int64Array:

@@ -42,8 +42,7 @@ NEWEST = {
 
 @pytest.fixture(scope="module", params=TRIPS_MAX)
 def distant(request):
-    timing = {"heartbeat_ms": 100, "election_timeout_ms": 1_000}
-    with Trial(1, nodes=request.param, partition_interval_ms=7 * DAY, **timing) as trial:
+    with Trial(1, nodes=request.param, partition_interval_ms=7 * DAY) as trial:
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
         sql.insert("m", COLUMNS, ROWS)

@@ -34,11 +34,11 @@ from iotdb_cluster.sql.ast.statements import Statement
 T = TypeVar("T")
 
 PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
-_NUMBER = re.compile(r"\d+")
+_LITERAL = re.compile(r"\d+|'[^']*'")
 
 
 class _SlowShapes:
-    """Tracks statements that were too slow for the fast path, by their text without numbers.
+    """Tracks statements that were too slow for the fast path, by their text without numbers and strings.
 
     Each skips the fast path a few times: twice as often after each further failure, half as often after a success. The
     oldest entry is evicted first.
@@ -51,7 +51,7 @@ class _SlowShapes:
         """Return whether the statement skips the fast path this time."""
         if not self._skips:
             return False
-        shape = _NUMBER.sub("#", text)
+        shape = _LITERAL.sub("#", text)
         remaining, total = self._skips.get(shape, (0, 0))
         if remaining:
             self._skips[shape] = remaining - 1, total
@@ -60,13 +60,13 @@ class _SlowShapes:
     def record_success(self, text: str) -> None:
         if not self._skips:
             return
-        shape = _NUMBER.sub("#", text)
+        shape = _LITERAL.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
         if before > INLINE_SKIPS_FIRST:
             self._skips[shape] = 0, before // 2
 
     def record_failure(self, text: str) -> None:
-        shape = _NUMBER.sub("#", text)
+        shape = _LITERAL.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
         if len(self._skips) >= INLINE_SLOW_SHAPES_MAX:
             self._skips.pop(next(iter(self._skips)))

@@ -7,7 +7,7 @@ Schemas are read earlier, so that one round confirms all groups; `is_unchanged` 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import MappingProxyType
+from dataclasses import asdict
 from typing import Any, TypeAlias, TypeVar
 
 from msgspec import structs
@@ -28,7 +28,7 @@ from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.offload import NO_WORKERS, Offloader
-from iotdb_cluster.storage import ShardReader
+from iotdb_cluster.storage import ScanCounters, ShardReader
 
 T = TypeVar("T")
 LocalShards: TypeAlias = list[tuple[int, int, SlotLocation]]  # (database id, shard key, location), in time order
@@ -48,8 +48,6 @@ class BarrierNeeded(Exception):
 class LocalTransport:
     """The read transport of one fast-path statement. Only `confirm` suspends. Always call `close`."""
 
-    counters: Mapping[str, int] = MappingProxyType({})  # only EXPLAIN needs them, and it takes the distributed path
-
     def __init__(self, node: NodeContext, catalog: SchemaCatalog, indexes: ReadIndexes) -> None:
         self._node = node
         self._catalog = catalog
@@ -58,6 +56,7 @@ class LocalTransport:
         self._readers: list[ShardReader] = []
         self._cursors: list[Iterator[RowBatch]] = []
         self._indexes = indexes
+        self._counters = ScanCounters()
         self.unconfirmed: set[int] = set()
         self.recorder = DependencyRecorder(node)
         self.last_schemas: Sequence[SchemaVersion] = ()  # the schemas of the latest `read_schemas`
@@ -140,7 +139,9 @@ class LocalTransport:
         self, calls: Sequence[tuple[LocalShards, PointRequest]], merge: Callable[[list[Any]], T]
     ) -> T:
         self._admit(sum([len(shards) * len(part.devices) for shards, request in calls for part in request.parts]))
-        return merge([execute(self._open(shards), _limit_page_size(request)) for shards, request in calls])
+        return merge(
+            [execute(self._open(shards), _limit_page_size(request), self._counters) for shards, request in calls]
+        )
 
     async def open_cursors(self, calls: Sequence[tuple[LocalShards, Scan]]) -> range:
         self._admit(sum([len(part.devices) for _, request in calls for part in request.parts]))
@@ -183,6 +184,10 @@ class LocalTransport:
         self.recorder.shards[database_id, key] = ShardVersion(schema, key, location, version)
         self._open_shards[database_id, key] = shard
         return shard
+
+    @property
+    def counters(self) -> Mapping[str, int]:
+        return asdict(self._counters)
 
     @property
     def workers(self) -> Offloader:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.queries_engine")
 
-MODULES = ("iotdb_cluster.tables.select.execute.execution", "iotdb_cluster.cluster.coordinator.tables.reader")
+MODULES = ("iotdb_cluster.cluster.coordinator.tables.small_queries", "iotdb_cluster.cluster.coordinator.tables.reader")
 SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
 SPILL_STEP_BYTES_MAX = 4 * GIB  # how much one query may spill between two samples
@@ -71,7 +71,9 @@ class EnginePool:
                 await self._node.world.workers.run(self._load, pool=Pool.ENGINE)
                 self._is_loaded = True
 
-    async def lease(self, query: ActiveQuery, account: MemoryAccount, memory_bytes: int) -> EngineLease:
+    async def lease(
+        self, query: ActiveQuery, account: MemoryAccount, memory_bytes: int, connection: EngineConnection | None = None
+    ) -> EngineLease:
         """Lease a DuckDB instance with this memory limit. The caller must pass the lease to `release`."""
         await self._measure_disk()
         if self._spare:  # prefer one with the same limit, since changing it takes time
@@ -80,7 +82,7 @@ class EnginePool:
         else:
             self._starts += 1
             engine = await self._node.world.workers.run(self._start, self._starts, memory_bytes, pool=Pool.ENGINE)
-        lease = EngineLease(engine, engine.connect(), query, account)
+        lease = EngineLease(engine, engine.connect(connection), query, account)
         self._leases.append(lease)
         self.set_limits(lease, memory_bytes)
         if not self._is_sampling and self._node.world.workers.has_threads:

@@ -6,7 +6,7 @@ DuckDB, sqlglot and Arrow are imported at first use, on a worker thread.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -18,9 +18,9 @@ from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.engine_pool import EngineLease, EnginePool
 from iotdb_cluster.common.columns import Int64Array, RowBatch
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import MIB, SMALL_QUERY_DIVISOR
-from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn, PostgresSession, QueryDescription
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
@@ -33,6 +33,11 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
+    from iotdb_cluster.cluster.coordinator.tables.small_queries import (
+        ExecutionFactory,
+        SmallTableQueries,
+        TableStatementRun,
+    )
     from iotdb_cluster.tables.scans import DeviceList, TableReader
     from iotdb_cluster.tables.select.execute.engine import EngineConnection
     from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
@@ -51,6 +56,7 @@ class TableQueries:
         self._engines = EnginePool(services.node, queries.queue)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
         self._has_postgres = False
+        self._small: SmallTableQueries | None = None
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
         """Run a query or EXPLAIN to its first rows; see `TableQueryOptions` for `target_id`. Raises CallerError."""
@@ -62,9 +68,29 @@ class TableQueries:
             options = self._options(call, start_ms, target_id=target_id)
             return Execution(connection, ClusterTableReader(self._node, call.session, start_ms), options, read)
 
-        return await self._queries.execute_with(
-            call, lambda runner: runner.with_timeout(partial(self._start, call, create, runner))
-        )
+        result, _ = await self._execute(call, create)
+        return result
+
+    async def _execute(
+        self, call: StatementCall, create: ExecutionFactory, *, needs_latest: bool = False
+    ) -> tuple[ResultSet, Execution]:
+        """Run a query to its first rows. If it `needs_latest`, it reads at strong consistency."""
+        await self._engines.load()
+        from iotdb_cluster.cluster.coordinator.tables.small_queries import SmallTableQueries, TableStatementRun
+
+        self._small = self._small or SmallTableQueries(self._node, self._queries.local)
+        run = TableStatementRun(call, create)
+
+        async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
+            if needs_latest:
+                runner.reads.require_latest()
+            return await runner.with_timeout(partial(self._start, run, runner))
+
+        try_locally = None if needs_latest else partial(self._small.try_execute, run)
+        result = await self._queries.execute_with(call, start, try_locally)
+        if run.execution is None:
+            raise InvariantViolation("a table query has a result without an execution")
+        return result, run.execution
 
     async def execute_in_range(
         self, call: StatementCall, reader_at: Callable[[int], TableReader], time_range: tuple[int, int]
@@ -78,11 +104,8 @@ class TableQueries:
                 connection, reader_at(start_ms), self._options(call, start_ms, time_range=time_range), read
             )
 
-        async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
-            runner.reads.require_latest()
-            return await runner.with_timeout(partial(self._start, call, create, runner))
-
-        return await self._queries.execute_with(call, start)
+        result, _ = await self._execute(call, create, needs_latest=True)
+        return result
 
     async def load(self) -> None:
         """Import the query engine's libraries on a worker, unless that is done."""
@@ -96,17 +119,11 @@ class TableQueries:
         from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
         from iotdb_cluster.tables.select.execute.postgres import PostgresExecution, result_columns
 
-        columns: list[PostgresColumn] = []
-
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
             return PostgresExecution(connection, *self._postgres_context(call, session, parameters, start_ms), read)
 
-        async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
-            source, first = await runner.with_timeout(partial(self._start, call, create, runner))
-            columns[:] = result_columns(source.execution.columns, source.execution.types)
-            return source, first
-
-        return ArrowResult(await self._queries.execute_with(call, start), columns, call.fetch_rows)
+        result, execution = await self._execute(call, create)
+        return ArrowResult(result, result_columns(execution.columns, execution.types), call.fetch_rows)
 
     async def describe(
         self, call: StatementCall, session: PostgresSession, oids: Sequence[int] = ()
@@ -167,7 +184,8 @@ class TableQueries:
         )
 
         async def compute(runner: QueryStepRunner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
-            lease = await self._lease(call, runner)
+            await self._engines.load()
+            lease = await self._lease(runner, await self._admit(call, runner))
             from iotdb_cluster.tables.select.execute.execution import evaluate_devices
 
             calls: NativeCalls[None] = NativeCalls(self._submit, _no_reads, lease.connection.interrupt)
@@ -177,15 +195,18 @@ class TableQueries:
 
         return await self._queries.compute(call, compute)
 
-    async def _lease(self, call: StatementCall, runner: QueryStepRunner) -> EngineLease:
-        """Wait for admission, and lease a DuckDB instance until the runner is closed."""
-        engines, query = self._engines, runner.query
-        await engines.load()
-        maximum = engines.memory_bytes_max
-        minimum = max(query.needed_bytes, min(maximum, STATEMENT_BYTES_PER_CHAR * len(call.text)))
-        grant = await self._queries.queue.acquire(query, minimum, maximum)
-        lease = await engines.lease(query, runner.account, min(grant.size, maximum))
-        runner.release = partial(engines.release, lease)
+    async def _admit(self, call: StatementCall, runner: QueryStepRunner) -> int:
+        """Wait for admission, and return the memory that an engine may use."""
+        maximum = self._engines.memory_bytes_max
+        minimum = max(runner.query.needed_bytes, min(maximum, STATEMENT_BYTES_PER_CHAR * len(call.text)))
+        return min((await self._queries.queue.acquire(runner.query, minimum, maximum)).size, maximum)
+
+    async def _lease(
+        self, runner: QueryStepRunner, memory_bytes: int, connection: EngineConnection | None = None
+    ) -> EngineLease:
+        """Lease a DuckDB instance until the runner is closed."""
+        lease = await self._engines.lease(runner.query, runner.account, memory_bytes, connection)
+        runner.release = partial(self._engines.release, lease)
         return lease
 
     @contextmanager
@@ -199,33 +220,48 @@ class TableQueries:
                 raise Requeue(min(2 * granted, maximum)) from None
             raise
 
-    async def _start(
-        self,
-        call: StatementCall,
-        create: Callable[[EngineConnection, int, Read | None], Execution],
-        runner: QueryStepRunner,
-    ) -> tuple[_TableRows, RowBatch]:
-        node = self._node
-        lease = await self._lease(call, runner)
-        connection = lease.connection
+    async def _start(self, run: TableStatementRun, runner: QueryStepRunner) -> tuple[_TableRows, RowBatch]:
+        from iotdb_cluster.cluster.coordinator.tables.small_queries import result_header
+        from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineNeededError
+
+        node, call = self._node, run.call
+        inputs, run.inputs = run.inputs, None
+        if inputs:
+            runner.account.change(sum(opened.ahead_bytes for opened in inputs.values()), "the first rows of a table")
+        memory_bytes = await self._admit(call, runner)
+        connection = EngineConnection()
 
         async def run_read(read: ClusterRead) -> Any:
             return await runner.run_unbounded(read.steps, inline=read.inline)
 
-        calls = NativeCalls(self._submit, run_read, connection.interrupt)
-        execution = create(connection, runner.start_ms, calls.request_input if node.world.workers.has_threads else None)
-        reads = execution.start(call.text, call.fetch_rows)
-        with self._requeue_if_exhausted(lease):
+        async def first_rows() -> RowBatch:
+            reads = execution.start(call.text, call.fetch_rows)
             step = await runner.run_unbounded(_advance(reads, None), submit=calls.run)
             while not isinstance(step, RowBatch):
                 step = await runner.run_unbounded(_advance(reads, await run_read(step)), submit=calls.run)
-        if connection.is_closed:
-            await self._engines.release(lease)
-        else:
-            await self._engines.measure(lease)
+            return step
+
+        calls = NativeCalls(self._submit, run_read, connection.interrupt)
+        execution = run.create(
+            connection, runner.start_ms, calls.request_input if node.world.workers.has_threads else None
+        )
+        if run.meta_index == node.meta.index:
+            execution.query, execution.inputs = run.query, inputs
+        first = lease = None
+        if execution.may_skip_engine:
+            with suppress(EngineNeededError):
+                first = await first_rows()
+        if first is None:
+            lease = await self._lease(runner, memory_bytes, connection)
+            with self._requeue_if_exhausted(lease):
+                first = await first_rows()
+            await (self._engines.release(lease) if connection.is_closed else self._engines.measure(lease))
         if not execution.ended:
             self._keep_open(runner)
-        return _TableRows(execution, partial(self._fetch, execution, calls, lease)), step
+        run.execution = execution
+        return _TableRows(
+            execution, result_header(execution), partial(self._fetch, execution, calls, runner, lease)
+        ), first
 
     def _keep_open(self, runner: QueryStepRunner) -> None:
         """Charge the buffer of an open result to its query.
@@ -243,13 +279,20 @@ class TableQueries:
             )
 
     async def _fetch(
-        self, execution: Execution, calls: NativeCalls[ClusterRead], lease: EngineLease, rows: int
+        self,
+        execution: Execution,
+        calls: NativeCalls[ClusterRead],
+        runner: QueryStepRunner,
+        lease: EngineLease | None,
+        rows: int,
     ) -> RowBatch:
-        fetch = partial(lease.account.run, execution.fetch, rows)
+        fetch = partial(runner.account.run, execution.fetch, rows)
         if execution.has_buffered(rows):
             return await self._node.world.workers.run(fetch, pool=Pool.SHORT)
         # What the query holds is in the budget already, so the grant is mainly for a worker.
-        await self._queries.queue.acquire(lease.query, 0, RESERVE_GRANT_BYTES)
+        await self._queries.queue.acquire(runner.query, 0, RESERVE_GRANT_BYTES)
+        if lease is None:
+            return await calls.run(fetch)
         if not lease.connection.is_closed:  # it cannot restart any more, so it may grow into memory that is free
             unused = self._queries.queue.pool_bytes - self._node.query_budget.reserved_bytes
             limit = min(self._engines.memory_bytes_max, lease.query.used_bytes + unused)
@@ -289,21 +332,14 @@ def _advance(reads: Reads[RowBatch], result: Any) -> Steps[ClusterRead | RowBatc
 class _TableRows:
     """The `RowSource` of a table query."""
 
-    def __init__(self, execution: Execution, fetch: Callable[[int], Awaitable[RowBatch]]) -> None:
-        self.execution, self._fetch = execution, fetch
-        names, kinds = zip(*execution.columns, strict=True)
-        self.header = ResultHeader(
-            names,
-            [kind.stored_type for kind in kinds],
-            True,
-            "QUERY",
-            type_names=[kind.name for kind in kinds],
-            physical=range(len(names)),
-        )
+    def __init__(self, execution: Execution, header: ResultHeader, fetch: Callable[[int], Awaitable[RowBatch]]) -> None:
+        self.header = header
+        self._execution = execution
+        self._fetch = fetch
 
     @property
     def ended(self) -> bool:
-        return self.execution.ended
+        return self._execution.ended
 
     async def fetch(self, rows: int) -> RowBatch:
         return await self._fetch(rows)

@@ -146,9 +146,12 @@ class Engine:
         )
         self._control = self._database.cursor()
 
-    def connect(self) -> EngineConnection:
+    def connect(self, connection: EngineConnection | None = None) -> EngineConnection:
+        """Attach a connection, by default a new one, and return it."""
         self.profile = None
-        return EngineConnection(self, self._database.cursor())
+        connection = connection or EngineConnection()
+        connection.attach(self, self._database.cursor())
+        return connection
 
     def _settings(self) -> dict[str, str]:
         limits, profile = self.limits, self.profile
@@ -298,12 +301,19 @@ class _Stream:
             raise
 
 
-class EngineConnection:
-    """A DuckDB connection that runs one query at a time. Other connections do not see its inputs."""
+class EngineNeededError(Exception):
+    """Raised if a query needs DuckDB, but no engine is attached to its connection."""
 
-    def __init__(self, engine: Engine, cursor: duckdb.DuckDBPyConnection) -> None:
-        self._engine = engine
-        self._cursor: duckdb.DuckDBPyConnection | None = cursor
+
+class EngineConnection:
+    """A DuckDB connection that runs one query at a time. Other connections do not see its inputs.
+
+    Until an engine is attached, it counts as closed, and queries raise EngineNeededError.
+    """
+
+    def __init__(self, engine: Engine | None = None, cursor: duckdb.DuckDBPyConnection | None = None) -> None:
+        self._attached = engine
+        self._cursor = cursor
         self._reader: pa.RecordBatchReader | None = None
         self._failures: list[BaseException] = []
         self._closing = counter_lock()
@@ -315,6 +325,16 @@ class EngineConnection:
         self.python_functions: Mapping[str, PythonFunction] = {}
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
+
+    def attach(self, engine: Engine, cursor: duckdb.DuckDBPyConnection) -> None:
+        self._attached = engine
+        self._cursor = cursor
+
+    @property
+    def _engine(self) -> Engine:
+        if self._attached is None:
+            raise EngineNeededError
+        return self._attached
 
     @property
     def is_closed(self) -> bool:

@@ -16,6 +16,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
@@ -27,7 +28,7 @@ from iotdb_cluster.tables.select.bind.scopes import ColumnScope, RelationField, 
 from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.execute.device_selection import device_input
-from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineNeededError
 from iotdb_cluster.tables.select.execute.explain import explanation
 from iotdb_cluster.tables.select.execute.footprint import BATCH_BYTES, Footprint, fitting_rows
 from iotdb_cluster.tables.select.execute.inputs import (
@@ -103,6 +104,7 @@ class Execution:
     """A running table query. Its methods block, and must be called one at a time.
 
     If `read` is None, the thread cannot wait for the cluster, so all input is read before DuckDB starts.
+    `query` and complete `inputs` may be set beforehand, from an earlier attempt at the same statement.
     """
 
     def __init__(
@@ -114,20 +116,37 @@ class Execution:
         self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
         self._pending: pa.Table | None = None
         self._is_drained = False
+        self.query: Translation | None = None
+        self.inputs: dict[str, OpenInput] | None = None
 
     @property
     def ended(self) -> bool:
         return self._is_drained and (self._pending is None or not self._pending.num_rows)
 
+    @property
+    def may_skip_engine(self) -> bool:
+        """Whether the query is planned, and will need no engine if its input is small."""
+        query = self.query
+        return query is not None and query.direct is not None and not any(scan.device_tests for scan in query.scans)
+
+    def open(self, text: str) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
+        """Translate the query and read the first rows of its scans, unless that is done. Raises as `start`."""
+        if self.query is None or self.inputs is None:
+            self.query, self.inputs = yield from self._open(text, NO_FALLBACKS)
+        return self.query, self.inputs
+
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
-        """Start the query and return its first rows. Raises CallerError."""
-        query, inputs = yield from self._open(text, NO_FALLBACKS)
+        """Start the query and return its first rows. Raises CallerError.
+
+        After EngineNeededError, attach an engine to the connection and call this again.
+        """
+        query, inputs = yield from self.open(text)
         self.columns, self.types, statement = query.columns, query.types, query.statement
         if statement.analyze or not statement.explain:
             sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
-                self._run(_materialize(query.sql), sources, Footprint(query, inputs))
+                self._run(_materialize(query.sql), query, inputs)
             elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
                 self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
                 self._connection.close()
@@ -135,12 +154,18 @@ class Execution:
                 self._batches = windows
                 self._connection.close()
             else:
-                self._run(query.sql, sources, Footprint(query, inputs))
+                self._run(query.sql, query, inputs)
         if statement.explain:
             yield from self._explain(query, inputs)
+        self.inputs = None  # only the source of the batches keeps them from here on
         return self.fetch(rows)
 
-    def _run(self, sql: str, sources: Mapping[str, EngineInput], footprint: Footprint) -> None:
+    def _run(self, sql: str, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
+        if self._connection.is_closed:
+            raise EngineNeededError
+        footprint = Footprint(query, inputs)
+        sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
+        self._connection.python_functions = query.python_functions
         self._connection.start(sql, footprint.track_inputs(sources), footprint.profile())
 
     def has_buffered(self, rows: int) -> bool:
@@ -170,7 +195,8 @@ class Execution:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
-    def _translation(self, text: str, fallbacks: Fallbacks) -> Translation:
+    def translation(self, text: str, fallbacks: Fallbacks = NO_FALLBACKS) -> Translation:
+        """Return the plan of a query. Raises CallerError, and on the event loop Abandoned unless it is cached."""
         options, lookup = self._options, self._reader.table
         context = options.dialect, options.database, options.calendar, options.pushdown
         key = text, options.parameters, context, options.rules, fallbacks
@@ -178,6 +204,8 @@ class Execution:
         # The lookup also checks this user's privileges.
         if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
             return query
+        if is_inline():
+            raise Abandoned
         workspace = options.workspace(options.dialect.split(text))
         query = translate(workspace, lookup, options.rules, fallbacks)
         length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
@@ -192,7 +220,8 @@ class Execution:
 
         Each of the two fallbacks removes its own cause, so there are at most three attempts.
         """
-        query, time_range = self._translation(text, fallbacks), self._options.time_range
+        query = self.query if self.query and fallbacks == NO_FALLBACKS else self.translation(text, fallbacks)
+        time_range = self._options.time_range
         self._connection.python_functions = query.python_functions
         scans = [scan.within(*time_range) for scan in query.scans] if time_range else query.scans
 

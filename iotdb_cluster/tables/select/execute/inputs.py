@@ -14,6 +14,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import LABEL_TYPE, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.fragments import DEVICE, TIME, FragmentConditions
@@ -57,6 +58,8 @@ READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never 
 WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
 UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
 UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
+INLINE_WINDOWS_MAX = 10_000  # groups times windows of a query on the event loop
+INLINE_DAYS_MAX = 400  # likewise the length of its calendar windows
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
 
@@ -91,6 +94,10 @@ class OpenInput:
                 self.ahead.append(batch)
                 self._held.add(batch.get_total_buffer_size())
         self._cursor = cursor
+
+    @property
+    def ahead_bytes(self) -> int:
+        return self._held.size
 
     def discard(self) -> None:
         """Free the batches that were read ahead. The input must not be read afterwards."""
@@ -261,12 +268,14 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
     def has_many_cells() -> bool:
         return bins.count(low, high) * group_count > UNCHECKED_CELLS_MAX
 
-    def is_long() -> bool:
-        return not bins.width and bins.calendar.micros_of(high - low) > UNCHECKED_DAYS_MAX * DAY_US
+    def is_long(days: int = UNCHECKED_DAYS_MAX) -> bool:
+        return not bins.width and bins.calendar.micros_of(high - low) > days * DAY_US
 
     if plan.limit is not None and bins.width:
         if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
             raise SparseWindowsError
+        if is_inline() and plan.limit.rows > INLINE_WINDOWS_MAX:
+            raise Abandoned
         return WindowGrid(low, high, bins)
     for newest in (True, False):
         if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
@@ -276,6 +285,8 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
             low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)
     if (count := bins.count(low, high)) > WINDOWS_MAX:
         raise SparseWindowsError
+    if is_inline() and (count * group_count > INLINE_WINDOWS_MAX or is_long(INLINE_DAYS_MAX)):
+        raise Abandoned
     if has_many_cells():
         rows = yield ClusterRead(extent.rows(low, high))
         if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
