@@ -47,6 +47,8 @@ def distant(request):
         sql("CREATE DATABASE plant")
         sql.insert("m", COLUMNS, ROWS)
         SqlSession(trial, tables=False)(f"INSERT INTO root.tree.d(time, v) VALUES {str(ONE)[1:-1]}")
+        trial.until(lambda: len({trial.leader(group.id) for group in trial.state().groups}) == request.param)
+        trial.simulation.run_until(12_000)  # leadership stays where it is from here on
         for number, node in trial.nodes.items():
             SqlSession(trial, number)("SELECT count(*) FROM m")  # opens the connections
             node.context.world.workers.work_ms = (0.01, 0.02)
@@ -55,6 +57,7 @@ def distant(request):
         yield trial
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("is_inline", [False, True])
 def test_round_trips_do_not_grow_with_devices_partitions_or_scans(distant, monkeypatch, is_inline):
     set_fast_path(monkeypatch, works=is_inline)
@@ -68,12 +71,12 @@ def test_round_trips_do_not_grow_with_devices_partitions_or_scans(distant, monke
             # The space bypasses the result cache, and the record of slow statements.
             assert SqlSession(distant, number, tables="root." not in text)(text + " " * is_inline) == expected, text
             trips.append(round((clock.monotonic_ms() - began_ms) / ROUND_TRIP_MS))
-        print(trips, text[:70])
         if not 1 <= min(trips) <= max(trips) <= (NEWEST_TRIPS_MAX if text in NEWEST else TRIPS_MAX[len(trips)]):
             excessive[text] = trips
     assert not excessive
 
 
+@pytest.mark.slow(seconds=2)
 @pytest.mark.parametrize("is_inline", [False, True])
 def test_a_read_through_any_node_sees_the_write_that_was_just_acknowledged(distant, monkeypatch, is_inline):
     set_fast_path(monkeypatch, works=is_inline)

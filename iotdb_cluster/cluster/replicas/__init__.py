@@ -6,7 +6,7 @@ from iotdb_cluster.cluster.replicas.admission import DISK_FULL_ADVICE, Admission
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.barriers import (
     barrier_at_leader,
-    is_current,
+    has_applied,
     leader_replica,
     local_replica,
     read_pinned,
@@ -58,7 +58,7 @@ __all__ = [
     "Symptom",
     "Vitals",
     "barrier_at_leader",
-    "is_current",
+    "has_applied",
     "leader_replica",
     "local_replica",
     "median_time",

@@ -51,11 +51,6 @@ async def read_pinned(workers: Workers, pinned: PinnedGroup, read: Callable[[], 
         pinned.close()
 
 
-def is_current(driver: RaftDriver, group_id: int) -> bool:
-    """Return whether this node has a group's only replica, and can serve strong reads without a barrier."""
-    return driver.try_local_read(local_replica(driver, group_id))
-
-
 def has_applied(group: RaftGroup | None, confirmed: ConfirmedIndex | None) -> bool:
     """Return whether a replica has applied a statement's read index, so that it can serve the statement."""
     if group is None or confirmed is None:

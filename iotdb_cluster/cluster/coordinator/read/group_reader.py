@@ -47,17 +47,19 @@ class GroupReader:
         self.consistency = node.settings.consistency
         self.deadline = deadline
 
+    async def wait_for_index(self, owner: int) -> None:
+        if self._indexes is not None:
+            await self._indexes.wait_for(owner)
+
     def confirmed(self, owner: int) -> messages.ConfirmedIndex | None:
         """Return the read index to send with a request to a group, if the statement has one."""
         return None if self._indexes is None else self._indexes.required_of(owner)
 
     async def read_nearby(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read like `read`, but on this node's replica if that is up to date."""
-        if self._indexes is not None:
-            await self._indexes.wait_for(owner)
-            if self._indexes.is_current(owner):
-                with suppress(CallerError):  # the leader has the final word, for example on a slot that is moving
-                    return await attempt(self._node.id, self.deadline, "strong")
+        if self._indexes is not None and self._indexes.is_current(owner):
+            with suppress(CallerError):  # the leader has the final word, for example on a slot that is moving
+                return await attempt(self._node.id, self.deadline, "strong")
         return await self.read(owner, attempt)
 
     async def read(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
@@ -69,8 +71,7 @@ class GroupReader:
         async def read(node: int, deadline: Deadline) -> T:
             return await attempt(node, deadline, "strong" if self.consistency == "mid" else self.consistency)
 
-        if self._indexes is not None:
-            await self._indexes.wait_for(owner)
+        await self.wait_for_index(owner)
         if self.consistency == "weak":
             return await self._node.leaders.nearest(owner, read, self.deadline)
         if self.consistency == "strong":

@@ -10,15 +10,15 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
-from iotdb_cluster.cluster.replicas import NodeContext, local_replica, wait_until_current
-from iotdb_cluster.cluster.replicas.barriers import has_applied
+from iotdb_cluster.cluster.replicas import NodeContext, has_applied, local_replica, wait_until_current
 from iotdb_cluster.cluster.transport.messages import READ_INDEX, ConfirmedIndex, GroupRequest
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.runtime.tasks import shielded
+from iotdb_cluster.runtime.tasks import completes_within, shielded
 
 logger = logging.getLogger(__name__)
 
 CONFIRM_MS_MAX = 500  # timeout for the leaders' responses; afterwards each request looks for its leader
+CATCH_UP_MS_MAX = 10  # a local replica that applies its index this soon serves the schema, and lets results be cached
 REMOTE_GROUPS_MAX = 4  # with more groups that have no replica here, most of their indexes would not be used
 
 
@@ -69,6 +69,8 @@ class ReadIndexes:
                 group = local_replica(node.driver, group_id)
                 async with deadline.timeout():
                     confirmed = ConfirmedIndex(group.generation, await node.driver.request_read_index(group))
+                if group.applied < confirmed.index:
+                    await completes_within(node.driver.wait_applied(group, confirmed.index), CATCH_UP_MS_MAX)
             else:
                 confirmed = await node.send_to_leader(group_id, READ_INDEX, GroupRequest(group_id), deadline)
         except (CallerError, TimeoutError) as error:

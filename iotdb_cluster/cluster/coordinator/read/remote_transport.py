@@ -60,6 +60,7 @@ class RemoteTransport:
         by_owner: dict[int, list[tuple[int, str, int, int]]] = {}
         for database in databases:
             location = self._catalog.schema_location(database)
+            await self._group_reader.wait_for_index(location.group)
             by_owner.setdefault(location.group, []).append((database.id, database.path, location.slot, location.epoch))
             if self.recorder is not None:
                 self.recorder.record_schema(database, location)
@@ -97,14 +98,21 @@ class RemoteTransport:
         for key, slot in route.shards:
             location = self._catalog.location_of(slot)
             by_owner.setdefault(location.group, []).append((key, slot, location.epoch))
-            if self.recorder is not None:
-                self.recorder.record_shard(database_id, key, location)
         reference, epoch, _ = self._databases[database_id]
         return [OwnedShards(reference, epoch, owner, tuple(shards)) for owner, shards in by_owner.items()]
+
+    async def _record_versions(self, calls: Sequence[tuple[OwnedShards, PointRequest]]) -> None:
+        """Record the local versions of the shards that are about to be read, if the result may be cached."""
+        if (recorder := self.recorder) is not None:
+            for target, _ in calls:
+                await self._group_reader.wait_for_index(target.owner)
+                for key, slot, _ in target.shards:
+                    recorder.record_shard(target.database.id, key, self._catalog.location_of(slot))
 
     async def read_points(
         self, calls: Sequence[tuple[OwnedShards, PointRequest]], merge: Callable[[list[Any]], T]
     ) -> T:
+        await self._record_versions(calls)
         sent = await asyncio.gather(
             *(self._group_reader.read_points(target, messages.POINTS, request) for target, request in calls)
         )
@@ -120,6 +128,7 @@ class RemoteTransport:
         return await run_by_cost(self.workers, cost, decode_and_merge, pool=Pool.LONG)
 
     async def open_cursors(self, calls: Sequence[tuple[OwnedShards, Scan]]) -> list[int]:
+        await self._record_versions(calls)
         context = ScanContext(self._node, self._catalog, self._group_reader, self.counters)
         cursors = {next(self._cursor_ids): RemoteCursor(context, target, request) for target, request in calls}
         self._cursors |= cursors

@@ -158,7 +158,7 @@ def test_exhausted_cursor_closes_its_reader_once() -> None:
     async def main() -> None:
         serving = Serving(0.001)
         cursor = await serving.open_cursor()
-        for _ in range(4):
+        for _ in range(2):  # the small batches come together, and then the end
             assert serving.points.open_cursors == 1
             await serving.send(messages.SCAN_PULL, cursor)
         assert serving.points.open_cursors == 0
