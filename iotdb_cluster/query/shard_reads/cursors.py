@@ -137,17 +137,18 @@ def _refill(source: JoinSource, batches: Iterator[RowBatch], batch_rows: int) ->
 
 def coalesce(batches: Iterator[RowBatch], batch_rows: int) -> Iterator[tuple[RowBatch, bool]]:
     """Concatenate small batches, such as those of sparse shards. Yield each result, and True if none can follow."""
+    bytes_max = scale_to_budget(COALESCED_BYTES_MAX)
     held: list[RowBatch] = []
     count = size = 0
     for rows in interruptible(batches):
-        if held and (count + len(rows) > batch_rows or size + batch_bytes(rows) > COALESCED_BYTES_MAX):
+        if held and (count + len(rows) > batch_rows or size + batch_bytes(rows) > bytes_max):
             yield concat_rows(held), False
             held.clear()
             count = size = 0
         held.append(rows)
         count += len(rows)
         size += batch_bytes(rows)
-        if count >= batch_rows or size >= COALESCED_BYTES_MAX:
+        if count >= batch_rows or size >= bytes_max:
             yield concat_rows(held), False
             held.clear()
             count = size = 0
