@@ -16,7 +16,7 @@ from iotdb_cluster.tables.rollups.counters import CounterQueries
 from iotdb_cluster.tables.rollups.windows import RollupWindows
 from iotdb_cluster.tables.select.bind.scopes import GroupedSelect, Workspace
 from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
-from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.planner import translate
 
@@ -57,7 +57,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     (scan,) = translation.scans
     if scan.table.is_system:
         raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
-    times_sql = [name for name, column in scan.columns.items() if column.category is Category.TIME]
+    times_sql = [ColumnRef(name) for name, column in scan.columns.items() if column.category is Category.TIME]
     windows = [
         (select, key.sql)
         for select in workspace.grouped_selects
@@ -73,7 +73,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     select, window = windows[0]
     source_columns = tuple((column.name, column.id) for column in scan.columns.values())
     columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
-    selected = {scan.columns.get(field.value.sql): index for index, field in enumerate(select.fields)}
+    selected = {scan.columns.get(field.value.name): index for index, field in enumerate(select.fields)}
     tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
     counters = None
     if "counter_diff" in translation.operations:
@@ -101,9 +101,9 @@ def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
             raise _refusal(_OPERATION_NAMES.get(operation, operation.upper()))
 
 
-def _columns(select: GroupedSelect, window: str, types: Sequence[ClientType]) -> Iterator[TableColumn]:
+def _columns(select: GroupedSelect, window: Sql, types: Sequence[ClientType]) -> Iterator[TableColumn]:
     """Yield the view's columns: the window is its time, the other keys are tags, and the rest are fields."""
-    unselected = {key.sql for key in select.keys if names_in(key.sql)}
+    unselected = {key.sql for key in select.keys if not key.sql.is_fixed}
     for position, (field, kind) in enumerate(zip(select.fields, types, strict=True), 1):
         sql = field.value.sql
         category = Category.FIELD if sql not in unselected else Category.TIME if sql == window else Category.TAG

@@ -14,6 +14,7 @@ from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import Type, client_type
+from iotdb_cluster.tables.select.generate.expressions import expression_sql
 from iotdb_cluster.tables.select.generate.fragments import fragment_of
 from iotdb_cluster.tables.select.generate.outline import outline
 from iotdb_cluster.tables.select.generate.queries import probe_sql, query_sql
@@ -21,7 +22,7 @@ from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.plan.probes import Probe
-from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
+from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
 
 
@@ -37,6 +38,8 @@ class Translation:
     statement: QueryText
     calendar: Calendar
     sql: str
+    code_chars: int  # this and `vector_count` are those of `QuerySql`
+    vector_count: int
     columns: Sequence[tuple[str, ClientType]]
     types: Sequence[Type]
     scans: Sequence[ScanPlan]
@@ -62,21 +65,31 @@ def translate(
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():
             rule(plan)
-        sql = query_sql(plan)
+        return _generate(workspace, plan, labels, tables)
     except RecursionError:
         raise too_complex() from None
     except CallerError as error:
         error.message = workspace.dialect.message(error.message)
         raise
+
+
+def _generate(
+    workspace: Workspace, plan: QueryPlan, labels: Sequence[str], tables: Mapping[TableName, Table]
+) -> Translation:
+    sql = query_sql(plan)
     used, scans = plan.used_columns(), []
     for scan in plan.scans():
         columns = {name: column for name, column in scan.columns.items() if name in used}
-        scans.append(replace(scan, columns=columns, fragment=fragment_of(scan, columns, workspace.statement)))
+        tests = [replace(test, sql=expression_sql(test.condition.sql)) for test in scan.device_tests]
+        fragment = fragment_of(scan, columns, workspace.statement)
+        scans.append(replace(scan, columns=columns, device_tests=tests, fragment=fragment))
     types = [value.type for value in plan.results]
     return Translation(
         statement=workspace.statement,
         calendar=workspace.calendar,
-        sql=sql,
+        sql=sql.text,
+        code_chars=sql.code_chars,
+        vector_count=sql.vector_count,
         columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
         types=types,
         scans=scans,

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from iotdb_cluster.tables.select.bind.expressions import AddedColumn
-from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.plan.nodes import Compute, PlanNode, Window, WindowColumn
 
 
-def with_added_columns(node: PlanNode, columns: Mapping[str, AddedColumn]) -> PlanNode:
+def with_added_columns(node: PlanNode, columns: Mapping[Sql, AddedColumn]) -> PlanNode:
     """Add columns, given by their SQL, to the rows of a node. Each may read those before it."""
     layer: Compute | Window | None = None
     for sql, (column, operation, partition) in columns.items():
-        if layer is None or layer.operation != operation or not layer.columns.keys().isdisjoint(names_in(sql)):
+        if layer is None or layer.operation != operation or not layer.columns.keys().isdisjoint(sql.columns):
             node = layer = Window(node, {}, operation) if operation else Compute(node, {})
         if isinstance(layer, Window):
-            layer.columns[column.sql] = WindowColumn(sql, partition)
+            layer.columns[column.name] = WindowColumn(sql, partition)
         else:
-            layer.columns[column.sql] = sql
+            layer.columns[column.name] = sql
     return node

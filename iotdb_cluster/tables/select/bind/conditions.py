@@ -10,7 +10,7 @@ from iotdb_cluster.tables.select.bind.constants import literal_of
 from iotdb_cluster.tables.select.bind.dialects import InfallibleCall
 from iotdb_cluster.tables.select.bind.expressions import COMPARISONS
 from iotdb_cluster.tables.select.bind.scopes import RelationField, Workspace
-from iotdb_cluster.tables.select.expressions.values import SqlValue, names_in
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.parse.parser import Conversion, Operator
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import TABLE_FUNCTION, PlanNode, SetOperation, Window
@@ -29,12 +29,12 @@ def bound_conditions(
 ) -> list[Condition]:
     """Return the conditions for translated syntax nodes, whose names refer to `fields`."""
     # A field that is an expression may fail although the syntax tree shows only a column.
-    computed = [field.value.sql for field in fields if not field.value.is_column]
+    computed = {field.value.sql for field in fields if not field.value.is_column}
 
     def can_fail(node: exp.Expr, test: SqlValue) -> bool:
-        return any(sql in test.sql for sql in computed) or not all(
-            _is_infallible(part, workspace) for part in node.walk()
-        )
+        if computed and not computed.isdisjoint(test.sql.walk()):
+            return True
+        return not all(_is_infallible(part, workspace) for part in node.walk())
 
     return [Condition(test.sql, test.facts, node, can_fail(node, test)) for node, test in tests]
 
@@ -45,9 +45,9 @@ def selects_devices(rows: PlanNode, condition: Condition) -> bool:
     def is_opaque(node: PlanNode) -> bool:
         return isinstance(node, SetOperation) or (isinstance(node, Window) and node.operation != TABLE_FUNCTION)
 
-    return all(
+    return condition.sql.is_portable and all(
         any(scan.is_label(column) for scan, column in scanned_columns(rows, name, is_opaque))
-        for name in names_in(condition.sql)
+        for name in condition.sql.columns
     )
 
 

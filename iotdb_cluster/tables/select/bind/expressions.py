@@ -24,6 +24,7 @@ from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DOUBLE,
@@ -47,8 +48,6 @@ from iotdb_cluster.tables.select.expressions.values import (
     condition,
     constant,
     evaluate_once,
-    is_volatile,
-    names_in,
 )
 from iotdb_cluster.tables.select.functions.aggregates.strings import (
     STRING_AGGREGATE_NAMES,
@@ -78,10 +77,10 @@ class AddedColumn(NamedTuple):
 
 
 class BoundSubquery(NamedTuple):
-    """A subquery of an expression: its result columns, and the reference that stands for it in parentheses."""
+    """A subquery of an expression: its result columns, and its node."""
 
     columns: Sequence[SqlValue]
-    sql: str
+    sql: Sql
 
 
 @dataclass(slots=True)
@@ -93,16 +92,16 @@ class SelectState:
     `grouping`, by their arguments.
     """
 
-    aggregates: dict[str, SqlAggregate] = field(default_factory=dict)
+    aggregates: dict[Sql, SqlAggregate] = field(default_factory=dict)
     group_windows: dict[GroupWindow, str] = field(default_factory=dict)
-    grouping_masks: dict[tuple[str, ...], SqlValue] = field(default_factory=dict)
-    gap_filled: set[str] = field(default_factory=set)
-    row_columns: dict[str, AddedColumn] = field(default_factory=dict)
-    group_columns: dict[str, AddedColumn] = field(default_factory=dict)
-    window_calls: dict[str | RowPick, tuple[SqlValue, WindowColumn]] = field(default_factory=dict)
+    grouping_masks: dict[tuple[Sql, ...], SqlValue] = field(default_factory=dict)
+    gap_filled: set[Sql] = field(default_factory=set)
+    row_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
+    group_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
+    window_calls: dict[Sql | RowPick, tuple[SqlValue, WindowColumn]] = field(default_factory=dict)
     subqueries: dict[Hashable, BoundSubquery] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     row_sets: dict[Hashable, RowSet] = field(default_factory=dict)  # the set-returning calls of the select list
-    numeric_keys: set[str] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
+    numeric_keys: set[Sql] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
     has_window: bool = False
 
 
@@ -161,9 +160,9 @@ class SqlCompiler:
             columns[value.sql] = AddedColumn(self.workspace.new_column(value.type), operation, partition)
         return columns[value.sql].column
 
-    def group_window(self, window: GroupWindow) -> str:
+    def group_window(self, window: GroupWindow) -> Sql:
         """Return a column that holds a window function over the input rows of each group."""
-        return self.select_state.group_windows.setdefault(window, self.workspace.new_column(None).sql)
+        return ColumnRef(self.select_state.group_windows.setdefault(window, self.workspace.names.new()))
 
     def row_operand(self, node: exp.Expr) -> SqlValue:
         """Translate an operand whose SQL an aggregate or window function may repeat.
@@ -176,7 +175,7 @@ class SqlCompiler:
     def window_key(self, node: exp.Expr) -> SqlValue:
         """Translate a part of OVER. DuckDB allows no volatile function there, so such a key becomes a column."""
         value = self.row_operand(node)
-        return self.as_column(value) if is_volatile(value.sql) else value
+        return self.as_column(value) if value.sql.is_volatile else value
 
     def relation(self, node: exp.Expr) -> BoundSubquery:
         if self.subquery is None:
@@ -185,12 +184,12 @@ class SqlCompiler:
         if key not in self.select_state.subqueries:
             relation = self.subquery(node, self.scope)
             columns = [field.value for field in relation.fields]
-            visible = {name for field in visible_fields(self.scope) for name in names_in(field.value.sql)}
-            subquery = self.workspace.subqueries.add(relation.node, [column.sql for column in columns], visible)
-            self.select_state.subqueries[key] = BoundSubquery(columns, subquery.reference)
+            visible = {name for field in visible_fields(self.scope) for name in field.value.sql.columns}
+            subquery = self.workspace.subqueries.add(relation.node, [column.name for column in columns], visible)
+            self.select_state.subqueries[key] = BoundSubquery(columns, subquery)
         return self.select_state.subqueries[key]
 
-    def single_column(self, node: exp.Expr) -> tuple[SqlValue, str]:
+    def single_column(self, node: exp.Expr) -> tuple[SqlValue, Sql]:
         """Translate a one-column subquery, and return its column and its SQL."""
         relation = self.relation(node)
         if len(relation.columns) != 1:
@@ -272,7 +271,7 @@ def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     sides = compiler.value(node.this), compiler.value(node.expression)
     left, right = compiler.rules.comparable(*sides, "IS DISTINCT FROM")
     return computed_value(
-        f"{left.sql} IS {'NOT ' * isinstance(node, exp.NullSafeEQ)}DISTINCT FROM {right.sql}", BOOLEAN
+        Sql("{} IS {}DISTINCT FROM {}", left, "NOT " * isinstance(node, exp.NullSafeEQ), right), BOOLEAN
     )
 
 
@@ -301,18 +300,18 @@ def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
         return value
     test = value.facts.null_test
     facts = NO_FACTS if test is None else ConditionFacts(null_test=(test[0], not test[1]))
-    return computed_value(f"NOT {condition(value, 'NOT').sql}", BOOLEAN, facts)
+    return computed_value(Sql("NOT {}", condition(value, "NOT")), BOOLEAN, facts)
 
 
 def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
     value, other = compiler.value(node.this), node.expression
     facts = NO_FACTS
     if isinstance(other, exp.Null):
-        sql = f"{value.sql} IS NULL"
-        facts = ConditionFacts(null_test=(value.sql, True)) if value.is_column else NO_FACTS
+        sql = Sql("{} IS NULL", value)
+        facts = ConditionFacts(null_test=(value.name, True)) if value.is_column else NO_FACTS
     elif isinstance(other, exp.Boolean):
         test = compiler.rules.condition(value, "IS TRUE or IS FALSE")
-        sql = f"{test.sql} IS NOT DISTINCT FROM {compiler.value(other).sql}"
+        sql = Sql("{} IS NOT DISTINCT FROM {}", test, compiler.value(other))
     else:
         raise syntax_error("IS must be followed by [NOT] NULL, TRUE, FALSE or DISTINCT FROM")
     return _negate_if(computed_value(sql, BOOLEAN, facts), node.args.get("negate"))
@@ -335,18 +334,18 @@ def _case(compiler: SqlCompiler, node: exp.Case) -> SqlValue:
     values = [compiler.value(branch.this) for branch in branches]
     values += rules.unify([compiler.value(outcome) for outcome in outcomes], "CASE")
 
-    def template(subject: SqlValue | None, *parts: SqlValue) -> str:
+    def template(subject: SqlValue | None, *parts: SqlValue) -> Sql:
         whens = []
         for when, then in zip(parts, parts[len(branches) : -1], strict=False):
             test = rules.condition(when, "WHEN") if subject is None else rules.compare("=", subject, when)
-            whens.append(f"WHEN {test.sql} THEN {then.sql}")
-        return f"CASE {' '.join(whens)} ELSE {parts[-1].sql} END"
+            whens.append(Sql("WHEN {} THEN {}", test, then))
+        return Sql("CASE {} ELSE {} END", joined(whens, " "), parts[-1])
 
     subject = None if node.this is None else compiler.value(node.this)
     if subject is None or subject.is_column or len(branches) == 1:
         sql = template(subject, *values)
     elif not any(_has_simple_case(part) or part.find(exp.Query, exp.Values) for part in (*branches, outcomes[-1])):
-        sql = bind(template(SqlValue("subject", subject.type, is_repeatable=True), *values), subject=subject.sql)
+        sql = bind(template(SqlValue(Sql("subject"), subject.type, is_repeatable=True), *values), subject=subject.sql)
     elif not _has_simple_case(node.this):  # the branches do not fit into `bind`, but this repetition cannot nest
         sql = template(subject, *values)
     else:  # the last resort, because it also evaluates the branches that are not taken
@@ -485,14 +484,16 @@ def _aggregate_or_window(
         _check_aggregate_level(inner.scope, values)
     values = _with_time(inner, function, values)
     clause = modifiers.get(exp.Filter)
-    where = "" if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
+    where = (
+        EMPTY if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
+    )
     call = SqlCall(
         (),
         compiler.workspace.calendar,
         distinct,
         where,
         exp.IgnoreNulls in modifiers,
-        "" if over is None else over.sql,
+        EMPTY if over is None else over.sql,
         window=compiler.group_window,
     )
     if exp.Order in modifiers:
@@ -503,7 +504,7 @@ def _aggregate_or_window(
     if exp.WithinGroup in modifiers:
         call = replace(call, descending=bool(modifiers[exp.WithinGroup].expression.expressions[0].args.get("desc")))
     if function.is_per_device:
-        call = replace(call, device=compiler.workspace.device_of(" ".join(value.sql for value in values)))
+        call = replace(call, device=tuple(map(ColumnRef, compiler.workspace.device_of(joined(values)))))
     return _apply_aggregate(compiler, call, over, function, *compiler.rules.arguments(function, values))
 
 
@@ -513,22 +514,22 @@ def visible_fields(scope: ColumnScope | None) -> list[RelationField]:
 
 def _check_aggregate_level(scope: ColumnScope, values: Sequence[SqlValue]) -> None:
     """Refuse an aggregate that reads only outer columns, which PostgreSQL computes in the enclosing query."""
-    outer = {field.value.sql for field in visible_fields(scope.outer)}
-    if outer and (names := {name for value in values for name in names_in(value.sql)}) and names <= outer:
+    outer = {field.value.name for field in visible_fields(scope.outer)}
+    if outer and (arguments := joined(values)).columns and arguments.reads_only(outer):
         raise unsupported("an aggregate of only the columns of an enclosing query")
 
 
 def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
     """Return whether an aggregate would sort its group by an expression that `window_key` turns into a column."""
-    keys: list[str] = []
+    keys: list[Sql] = []
 
-    def record(window: GroupWindow) -> str:
+    def record(window: GroupWindow) -> Sql:
         keys.extend((window.order, *window.partition))
-        return "NULL"
+        return NULL.sql
 
-    if any(map(is_volatile, (*call.sql, call.filter))):
+    if any(sql.is_volatile for sql in (*call.sql, call.filter)):
         function.translate(replace(call, window=record))
-    return any(map(is_volatile, keys))
+    return any(key.is_volatile for key in keys)
 
 
 def _apply_aggregate(
@@ -569,7 +570,7 @@ def _window_column(compiler: SqlCompiler, value: SqlValue, call: WindowColumn) -
     workspace, calls = compiler.workspace, compiler.select_state.window_calls
     if call.sql not in calls:
         column = workspace.new_column(value.type)
-        workspace.device_keys[column.sql] = workspace.device_of(value.sql)
+        workspace.device_keys[column.name] = workspace.device_of(value.sql)
         calls[call.sql] = column, call
     return calls[call.sql][0]
 
@@ -583,10 +584,10 @@ def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: 
     values = _with_time(inner, function, [inner.row_operand(argument) for argument in arguments])
     values = function.check_arguments(compiler.rules.arguments(function, values))
     compiler.select_state.has_window = True
-    device = workspace.device_of(" ".join(value.sql for value in values))
-    step = function.translate(SqlCall(values, workspace.calendar, device=device))
+    device = workspace.device_of(joined(values))
+    step = function.translate(SqlCall(values, workspace.calendar, device=tuple(map(ColumnRef, device))))
     column = compiler.as_column(step, "counter_diff", [column_value(key, STRING) for key in device])
-    workspace.device_keys[column.sql] = device
+    workspace.device_keys[column.name] = device
     return column
 
 
@@ -600,8 +601,8 @@ def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence
         raise semantic_error("the second argument of diff must be true or false")
     nulls = " IGNORE NULLS" if not skip_nulls or skip_nulls[0].constant else ""
     compiler.select_state.has_window = True
-    previous = f"lag({value.sql}{nulls}) OVER ({order_by(compiler.order)})"
-    return compiler.as_column(computed_value(f"{value.sql} - {previous}", DOUBLE), "diff")
+    previous = Sql("lag({}{}) OVER ({})", value, nulls, order_by(compiler.order))
+    return compiler.as_column(computed_value(Sql("{} - {}", value, previous), DOUBLE), "diff")
 
 
 def _operand_values(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:
@@ -657,5 +658,5 @@ COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     Conversion: _conversion,
     exp.StrPosition: _position,
     exp.Subquery: _scalar_subquery,
-    exp.Exists: lambda compiler, node: computed_value(f"EXISTS {compiler.relation(node.this).sql}", BOOLEAN),
+    exp.Exists: lambda compiler, node: computed_value(Sql("EXISTS {}", compiler.relation(node.this)), BOOLEAN),
 }

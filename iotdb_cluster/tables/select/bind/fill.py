@@ -18,6 +18,7 @@ from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.expressions.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, ascending, order_by
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
@@ -43,7 +44,7 @@ from iotdb_cluster.tables.select.parse.parser import Fill
 
 def translate_fill(
     node: Fill, columns: Sequence[SqlValue], order: Sequence[OrderTerm], compiler: SqlCompiler
-) -> tuple[list[str], list[OrderTerm]]:
+) -> tuple[list[Sql], list[OrderTerm]]:
     """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
     workspace, method = compiler.workspace, node.this
     if method == "CONSTANT":
@@ -58,26 +59,34 @@ def translate_fill(
     if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
         raise semantic_error("TIME_BOUND needs a duration, such as 90m")
     if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
-        return [_previous(column.sql, f"{order_by(order)} ROWS UNBOUNDED PRECEDING") for column in columns], list(order)
+        before = order_by(order) + " ROWS UNBOUNDED PRECEDING"
+        return [_previous(column.sql, before) for column in columns], list(order)
     time = _time_column(node, columns, workspace)
     keys = [ascending(time), *order] if groups or not order else list(order)
-    window = f"PARTITION BY {', '.join(group.sql for group in groups)}" if groups else ""
+    window = Sql("PARTITION BY {}", joined(groups)) if groups else EMPTY
     window += order_by(_in_time_order(keys, time) if method == "LINEAR" else keys)
     is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
-    before = f"{window} ROWS UNBOUNDED PRECEDING"
+    before = Sql("{} ROWS UNBOUNDED PRECEDING", window)
 
-    def fill(column: SqlValue) -> str:
+    def fill(column: SqlValue) -> Sql:
         if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
             return column.sql
         if method == "LINEAR":
             return _linear(column, time.sql, window)
         if bound is None:
             return _previous(column.sql, before)
-        previous_time = SqlValue(f"({_previous(_time_of(column.sql, time.sql), before)})", TIMESTAMP)
+        previous_time = SqlValue(Sql("({})", _previous(_time_of(column.sql, time.sql), before)), TIMESTAMP)
         limit = workspace.rules.arithmetic("-" if is_backwards else "+", previous_time, bound).sql
         low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
-        previous = _previous(f"CASE WHEN {time.sql} IS NOT NULL THEN {column.sql} END", before)
-        return f"coalesce({column.sql}, CASE WHEN {time.sql} BETWEEN {low} AND {high} THEN {previous} END)"
+        previous = _previous(Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, column), before)
+        return Sql(
+            "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {previous} END)",
+            column,
+            time,
+            low,
+            high,
+            previous,
+        )
 
     return [fill(column) for column in columns], [*map(ascending, groups), *keys]
 
@@ -108,38 +117,52 @@ def _time_column(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) 
     return time
 
 
-def _previous(sql: str, window: str) -> str:
-    return f"last_value({sql} IGNORE NULLS) OVER ({window})"
+def _previous(sql: Sql, window: Sql) -> Sql:
+    return Sql("last_value({} IGNORE NULLS) OVER ({})", sql, window)
 
 
-def _time_of(column: str, time: str) -> str:
-    return f"CASE WHEN {column} IS NOT NULL THEN {time} END"
+def _time_of(column: Sql, time: Sql) -> Sql:
+    return Sql("CASE WHEN {} IS NOT NULL THEN {} END", column, time)
 
 
-def _linear(column: SqlValue, time: str, window: str) -> str:
+def _linear(column: SqlValue, time: Sql, window: Sql) -> Sql:
     kind, sql = client_type(column.type), column.sql
     if column.type not in (*AS_NUMBER, TIMESTAMP, LOCAL_TIMESTAMP, DATE):
         return sql
-    number = f"CAST({sql} - DATE '1970-01-01' AS DOUBLE)" if kind is DATE else f"CAST({sql} AS DOUBLE)"
-    value_and_time = f"CASE WHEN {time} IS NOT NULL THEN {number} END", _time_of(sql, time)
-    start, start_time = (_previous(part, f"{window} ROWS UNBOUNDED PRECEDING") for part in value_and_time)
-    after = f"{window} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING"
-    end, end_time = (f"first_value({part} IGNORE NULLS) OVER ({after})" for part in value_and_time)
-    value = f"{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))"
+    number = Sql("CAST({} - DATE '1970-01-01' AS DOUBLE)", sql) if kind is DATE else Sql("CAST({} AS DOUBLE)", sql)
+    value_and_time = Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, number), _time_of(sql, time)
+    start, start_time = (_previous(part, Sql("{} ROWS UNBOUNDED PRECEDING", window)) for part in value_and_time)
+    after = Sql("{} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", window)
+    end, end_time = (Sql("first_value({} IGNORE NULLS) OVER ({})", part, after) for part in value_and_time)
+    value = Sql(
+        "{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))",
+        start,
+        end,
+        time,
+        start_time,
+        end_time,
+    )
     if kind is DATE:
-        value = f"DATE '1970-01-01' + CAST(floor({value}) AS INTEGER)"
+        value = Sql("DATE '1970-01-01' + CAST(floor({}) AS INTEGER)", value)
     else:
-        value = f"CAST({value if kind in FLOATS else f'trunc({value})'} AS {SQL_TYPES[kind]})"
-    return f"coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)"
+        value = Sql("CAST({} AS {})", value if kind in FLOATS else Sql("trunc({})", value), SQL_TYPES[kind])
+    return Sql(
+        "coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)",
+        sql,
+        time,
+        start_time,
+        end_time,
+        value,
+    )
 
 
-def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> str:
+def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> Sql:
     converted = (
         None
         if not {column.type, value.type} <= {*ClientType, DURATION}
         else _convert_constant(value, client_type(column.type), calendar)
     )
-    return column.sql if converted is None else f"coalesce({column.sql}, {converted.sql})"
+    return column.sql if converted is None else Sql("coalesce({}, {})", column, converted)
 
 
 def _convert_constant(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue | None:

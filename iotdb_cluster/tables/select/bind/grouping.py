@@ -14,8 +14,9 @@ from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.operators import all_of
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import POINTS
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
-from iotdb_cluster.tables.select.expressions.values import SqlValue, column_value, names_in
+from iotdb_cluster.tables.select.expressions.values import SqlValue, column_value
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, Filter, GapFill, PlanNode, WindowColumn
 
@@ -42,16 +43,16 @@ class GroupByBinder:
         self._sets = [{key.sql for key in keys} for keys in sets]
         self._keys = list({key.sql: key for keys in sets for key in keys}.values())
         self._has_subtotals = len(sets) > 1
-        if any(not names_in(key.sql) and not all(key.sql in keys for keys in self._sets) for key in self._keys):
+        if any(key.sql.is_fixed and not all(key.sql in keys for keys in self._sets) for key in self._keys):
             raise unsupported("a constant in ROLLUP, CUBE or GROUPING SETS")
-        self._names = {key.sql: key.sql if key.is_column else workspace.new_column(key.type).sql for key in self._keys}
-        self.order = times_last([SqlValue(self._names[key.sql], key.type) for key in self._keys])
-        self._variable_keys = {key: name for key, name in self._names.items() if names_in(key)}
-        grouped = set(self._names.values())
+        self._columns = {key.sql: key.sql if key.is_column else ColumnRef(workspace.names.new()) for key in self._keys}
+        self.order = times_last([SqlValue(self._columns[key.sql], key.type) for key in self._keys])
+        self._variable_keys = {key: column for key, column in self._columns.items() if not key.is_fixed}
+        grouped = {column.name for column in self._columns.values()}
         self._ungrouped = {
             name: field.label
             for field in reversed(source.fields)
-            for name in names_in(field.value.sql)
+            for name in field.value.sql.columns
             if name not in grouped
         }
 
@@ -59,10 +60,10 @@ class GroupByBinder:
         """Record the grouping and its select list in the workspace, for the analysis of materialized views."""
         self._workspace.grouped_selects.append(GroupedSelect(self._keys, fields, self._workspace.time_keys.bins))
 
-    def resolve(self, sql: str) -> str:
+    def resolve(self, sql: Sql) -> Sql:
         """Rewrite an expression over input rows to use the group keys. Raises CallerError for an ungrouped column."""
         sql = self._workspace.subqueries.substitute(sql, self._variable_keys)
-        for name in names_in(sql):
+        for name in sql.columns:
             if name in self._ungrouped:
                 label = self._ungrouped[name]
                 raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function", "42803")
@@ -71,14 +72,14 @@ class GroupByBinder:
     def resolve_value(self, value: SqlValue) -> SqlValue:
         sql = self.resolve(value.sql)
         return (
-            column_value(sql, value.type)
+            column_value(sql.name, value.type)
             if value.is_column or value.sql in self._variable_keys
             else SqlValue(sql, value.type)
         )
 
     def resolve_window(self, call: WindowColumn) -> WindowColumn:
         return WindowColumn(
-            self.resolve(call.sql) if isinstance(call.sql, str) else call.sql.rewritten(self.resolve),
+            self.resolve(call.sql) if isinstance(call.sql, Sql) else call.sql.rewritten(self.resolve),
             [self.resolve_value(key) for key in call.partition],
             call.function,
             [key._replace(sql=self.resolve(key.sql)) for key in call.order],
@@ -86,17 +87,21 @@ class GroupByBinder:
 
     def device_keys(self) -> tuple[str, ...]:
         """Return the keys that identify a series of groups: all tags, or else those that do not depend on time."""
-        tags = self._workspace.device_of(" ".join(call.sql for call in self._select_state.aggregates.values()))
-        if tags and all(tag in self._names for tag in tags):  # a further key, such as a state, is not another device
+        tags = self._workspace.device_of(joined(self._select_state.aggregates))
+        # A further key, such as a state, is not another device.
+        if tags and all(ColumnRef(tag) in self._columns for tag in tags):
             return tags
-        times = {field.value.sql for field in self._source.fields if field.is_time}
+        times = {field.value.name for field in self._source.fields if field.is_time}
         return tuple(
-            self._names[key.sql] for key in self._keys if key.type not in POINTS and times.isdisjoint(names_in(key.sql))
+            self._columns[key.sql].name
+            for key in self._keys
+            if key.type not in POINTS and times.isdisjoint(key.sql.columns)
         )
 
     def groups(self, rows: PlanNode, where: Sequence[SqlValue], having: Sequence[Condition]) -> PlanNode:
         """Return the plan of the groups, given that of the input rows and the conditions that it applies."""
-        state, names = self._select_state, self._names
+        state = self._select_state
+        names = {key: column.name for key, column in self._columns.items()}
         if not all(key in names for arguments in state.grouping_masks for key in arguments):
             raise semantic_error("the arguments of grouping must be keys of GROUP BY", "42803")
         node: PlanNode = Aggregate(
@@ -105,7 +110,7 @@ class GroupByBinder:
             sets=[{names[key] for key in keys} for keys in self._sets],
             calls=list(state.aggregates.values()),
             windows=state.group_windows,
-            masks={column.sql: [names[key] for key in keys] for keys, column in state.grouping_masks.items()},
+            masks={column.name: [names[key] for key in keys] for keys, column in state.grouping_masks.items()},
         )
         if having:
             node = Filter(node, [replace(condition, sql=self.resolve(condition.sql)) for condition in having])
@@ -117,10 +122,10 @@ class GroupByBinder:
         if self._has_subtotals or self._select_state.grouping_masks:
             raise unsupported("gap filling with grouping sets")
         key, *more = self._select_state.gap_filled
-        if more or key not in self._names:
+        if more or key not in self._columns:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY, and a query can have only one")
-        bins, window = self._workspace.time_keys.bins[key], self._names[key]
-        low, high = all_of(conditions).facts.ranges.get(bins.source, (INT64_MIN, INT64_MAX))
+        bins, window = self._workspace.time_keys.bins[key], self._columns[key].name
+        low, high = all_of(conditions).facts.ranges.get(bins.source.name, (INT64_MIN, INT64_MAX))
         if low == INT64_MIN or high == INT64_MAX:
             raise semantic_error("date_bin_gapfill needs constant lower and upper bounds of its time column in WHERE")
         if bins.count(low, high) > GAP_FILL_WINDOWS_MAX:
@@ -128,6 +133,6 @@ class GroupByBinder:
                 f"date_bin_gapfill would add more than {GAP_FILL_WINDOWS_MAX:,} windows: use wider windows or a "
                 "shorter time range"
             )
-        others = [column_value(self._names[each.sql], each.type) for each in self._keys if each.sql != key]
-        aggregates = [aggregate.column.sql for aggregate in self._select_state.aggregates.values()]
+        others = [column_value(self._columns[each.sql].name, each.type) for each in self._keys if each.sql != key]
+        aggregates = [aggregate.column.name for aggregate in self._select_state.aggregates.values()]
         return GapFill(groups, window, others, aggregates, bins, low, high)

@@ -12,8 +12,9 @@ from iotdb_cluster.tables.select.bind.expressions import COMPARISONS, SqlCompile
 from iotdb_cluster.tables.select.bind.scopes import ColumnScope, Relation, RelationField, only_field
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED, comparable
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import AS_DURATION, AS_TIME, DURATION, INTERVAL
-from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, names_in
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value
 from iotdb_cluster.tables.select.parse.parser import allow_only, operands
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import AsofJoin, Comparison, Filter, Join, JoinKind, PlanNode
@@ -67,7 +68,7 @@ def _using(
             raise unknown_column(shorten(name))
         equalities.append(compiler.rules.compare("=", left_field.value, right_field.value))
         first, second = compiler.rules.unify((left_field.value, right_field.value), "USING")
-        either = computed_value(f"coalesce({first.sql}, {second.sql})", first.type)
+        either = computed_value(Sql("coalesce({}, {})", first, second), first.type)
         merged.append(
             RelationField(
                 left_field.label, {"RIGHT": second, "FULL": either}.get(side, first), is_time=left_field.is_time
@@ -95,13 +96,13 @@ def _asof(left: Relation, right: Relation, node: exp.Join, kind: JoinKind, compi
         tolerance = compiler.rules.cast(tolerance, DURATION)
     if kind.keeps_left or tolerance.type not in AS_DURATION:
         raise semantic_error("TOLERANCE needs an inner join and a duration")
-    return Filter(joined, [Condition(f"(abs({nearest[0].left.sql} - {nearest[0].right.sql}) <= {tolerance.sql})")])
+    return Filter(joined, [Condition(Sql("(abs({} - {}) <= {})", nearest[0].left, nearest[0].right, tolerance))])
 
 
 def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: SqlCompiler) -> Comparison:
     def is_of(value: SqlValue, relation: Relation) -> bool:
-        names = set(names_in(value.sql))
-        return bool(names) and names <= {name for field in relation.fields for name in names_in(field.value.sql)}
+        columns = {name for field in relation.fields for name in field.value.sql.columns}
+        return bool(value.sql.columns) and value.sql.reads_only(columns)
 
     symbol = COMPARISONS.get(type(test))
     if symbol is not None and symbol != "<>":

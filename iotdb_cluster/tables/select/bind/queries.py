@@ -21,6 +21,7 @@ from iotdb_cluster.tables.select.bind.shared_ctes import SharedCte, may_vary, re
 from iotdb_cluster.tables.select.bind.window_tables import window_table
 from iotdb_cluster.tables.select.errors import shorten, too_complex, unsupported
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, ascending
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import STRING
 from iotdb_cluster.tables.select.expressions.values import SqlValue, check_comparable
 from iotdb_cluster.tables.select.parse.parser import Fill, WindowTable, allow_only, unsupported_node
@@ -268,17 +269,17 @@ class _Binder:
             )
             for column in table.columns
         ]
-        columns = {field.value.sql: column for field, column in zip(fields, table.columns, strict=True)}
+        columns = {field.value.name: column for field, column in zip(fields, table.columns, strict=True)}
         scan = workspace.add_scan(table, columns)
         if table.is_system:
             return Relation(TableRead(scan), fields)
         order = [
-            OrderTerm(name, column.type)
+            OrderTerm(ColumnRef(name), column.type)
             for category in (Category.TAG, Category.TIME)
             for name, column in columns.items()
             if column.category is category
         ]
-        workspace.device_keys.update(dict.fromkeys(columns, tuple(key.sql for key in order[:-1])))
+        workspace.device_keys.update(dict.fromkeys(columns, tuple(key.name for key in order[:-1])))
         return Relation(TableRead(scan), fields, order)
 
     def _values(self, node: exp.Values, context: _Context) -> Relation:
@@ -298,7 +299,7 @@ class _Binder:
             for number, column in enumerate(columns, 1)
         ]
         cells = [[cell.sql for cell in row] for row in zip(*columns, strict=True)]
-        return Relation(Values([field.value.sql for field in fields], cells), fields)
+        return Relation(Values([field.value.name for field in fields], cells), fields)
 
     def _set_operation(self, node: exp.SetOperation, context: _Context, *, keeps_devices: bool) -> Relation:
         operation = _SET_OPERATIONS[type(node)] + ("" if node.args.get("distinct") else " ALL")
@@ -315,11 +316,11 @@ class _Binder:
             fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
             if operation != "UNION ALL":
                 check_comparable(values[0].type)
-            columns[fields[-1].value.sql] = values[0], values[1]
+            columns[fields[-1].value.name] = values[0], values[1]
         if keeps_devices:
             added = _merge_device_keys(self._workspace, fields, (left, right), may_add=operation == "UNION ALL")
             for keys, name in added.items():
-                first_key, second_key = (SqlValue(f"(CAST({key} AS VARCHAR))", STRING) for key in keys)
+                first_key, second_key = (SqlValue(Sql("(CAST({} AS VARCHAR))", key), STRING) for key in keys)
                 columns[name] = first_key, second_key
         order = [ascending(field.value) for field in fields if field.is_time]
         return Relation(SetOperation(left.node, right.node, operation, columns), fields, order)
@@ -327,24 +328,21 @@ class _Binder:
 
 def _merge_device_keys(
     workspace: Workspace, fields: Sequence[RelationField], sides: Sequence[Relation], *, may_add: bool
-) -> dict[tuple[str, ...], str]:
+) -> dict[tuple[Sql, ...], str]:
     """Record the columns that identify devices after a set operation.
 
     If `may_add`, the keys that the sides do not select are paired in order. Return the new column of each pair.
     """
     selected = {
-        source.value.sql: field.value.sql for side in sides for source, field in zip(side.fields, fields, strict=True)
+        source.value.name: field.value.name for side in sides for source, field in zip(side.fields, fields, strict=True)
     }
-    added: dict[tuple[str, ...], str] = {}
+    added: dict[tuple[Sql, ...], str] = {}
     for index, field in enumerate(fields):
         side_keys = [workspace.device_of(side.fields[index].value.sql) for side in sides]
-        hidden = ([key for key in keys if may_add and key not in selected] for keys in side_keys)
-        workspace.device_keys[field.value.sql] = (
+        hidden = ([ColumnRef(key) for key in keys if may_add and key not in selected] for keys in side_keys)
+        workspace.device_keys[field.value.name] = (
             *(selected[key] for keys in side_keys for key in keys if key in selected),
-            *(
-                added.setdefault(pair, workspace.new_column(None).sql)
-                for pair in zip_longest(*hidden, fillvalue="NULL")
-            ),
+            *(added.setdefault(pair, workspace.names.new()) for pair in zip_longest(*hidden, fillvalue=Sql("NULL"))),
         )
     return added
 

@@ -7,22 +7,23 @@ from collections.abc import Sequence
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
-from iotdb_cluster.tables.select.expressions.values import ConditionFacts, SqlValue, comparison_key, is_volatile
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.tables.select.expressions.values import ConditionFacts, SqlValue, comparison_key
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, Window, WindowColumn
 
 
 def with_volatile_columns(
     workspace: Workspace, node: PlanNode, values: Sequence[SqlValue]
-) -> tuple[PlanNode, dict[str, SqlValue]]:
+) -> tuple[PlanNode, dict[Sql, SqlValue]]:
     """Compute the volatile ones among some values as columns, because DuckDB does not allow them in OVER.
 
     Return the new node, and the column of each such value by its SQL.
     """
-    columns = {value.sql: workspace.new_column(value.type) for value in values if is_volatile(value.sql)}
+    columns = {value.sql: workspace.new_column(value.type) for value in values if value.sql.is_volatile}
     for sql, column in columns.items():
-        workspace.device_keys[column.sql] = workspace.device_of(sql)
-    return Compute(node, {column.sql: sql for sql, column in columns.items()}) if columns else node, columns
+        workspace.device_keys[column.name] = workspace.device_of(sql)
+    return Compute(node, {column.name: sql for sql, column in columns.items()}) if columns else node, columns
 
 
 def first_of_each(workspace: Workspace, node: PlanNode, keys: Sequence[SqlValue], order: Sequence[OrderTerm]) -> Filter:
@@ -45,8 +46,10 @@ def _lowest_ranks(
     highest: int,
 ) -> Filter:
     rank = workspace.names.new()
-    sql = GroupWindow(f"{function}()", order_by(order)).sql([comparison_key(key.sql, key.type) for key in partition])
+    sql = GroupWindow(Sql("{}()", function), order_by(order)).sql(
+        [comparison_key(key.sql, key.type) for key in partition]
+    )
     ranked = Window(node, {rank: WindowColumn(sql, partition, function, order)})
     # DuckDB finds the rows with `row_number() = 1` without sorting.
-    test = f"({rank} {'=' if highest == 1 else '<='} {highest})"
+    test = Sql("({} {} {})", ColumnRef(rank), "=" if highest == 1 else "<=", highest)
     return Filter(ranked, [Condition(test, ConditionFacts({rank: (1, highest)}))])

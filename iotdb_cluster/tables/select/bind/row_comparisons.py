@@ -15,6 +15,7 @@ from iotdb_cluster.tables.select.bind.expressions import COMPARISONS, SqlCompile
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.operators import all_of, any_of
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, evaluate_once
 
@@ -38,13 +39,13 @@ def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Seq
     if symbol in ("=", "<>"):
         return (all_of if symbol == "=" else any_of)([rules.compare(symbol, *pair) for pair in pairs])
 
-    def first_difference(*values: SqlValue) -> str:
+    def first_difference(*values: SqlValue) -> Sql:
         *leading, last = zip(values[: len(left)], values[len(left) :], strict=True)
         cases = (
-            f"WHEN {rules.compare('=', *pair).sql} IS NOT TRUE THEN {rules.compare(symbol, *pair).sql}"
+            Sql("WHEN {} IS NOT TRUE THEN {}", rules.compare("=", *pair), rules.compare(symbol, *pair))
             for pair in leading
         )
-        return f"CASE {' '.join(cases)} ELSE {rules.compare(symbol, *last).sql} END"
+        return Sql("CASE {} ELSE {} END", joined(cases, " "), rules.compare(symbol, *last))
 
     facts = replace(all_of([rules.compare(f"{symbol[0]}=", *pairs[0])]).facts, exact=False)
     return computed_value(evaluate_once([*left, *right], first_difference), BOOLEAN, facts)
@@ -57,9 +58,9 @@ def _in_subquery(compiler: SqlCompiler, row: Sequence[SqlValue], node: exp.In) -
     while isinstance(parent, exp.And | exp.Or | exp.Paren):
         parent = parent.parent
     if isinstance(parent, exp.Where):  # null counts as false, which allows a hash join
-        return computed_value(f"EXISTS (SELECT 1 FROM {relation.sql} WHERE {test})", BOOLEAN)
-    best = f"(SELECT max(coalesce(2 * CAST({test} AS INTEGER), 1)) FROM {relation.sql})"  # false < null < true
-    return computed_value(f"[false, NULL, true][coalesce({best}, 0) + 1]", BOOLEAN)
+        return computed_value(Sql("EXISTS (SELECT 1 FROM {} WHERE {})", relation, test), BOOLEAN)
+    best = Sql("(SELECT max(coalesce(2 * CAST({} AS INTEGER), 1)) FROM {})", test, relation)  # false < null < true
+    return computed_value(Sql("[false, NULL, true][coalesce({}, 0) + 1]", best), BOOLEAN)
 
 
 def _translate(of_values: _Translation, compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -68,8 +69,8 @@ def _translate(of_values: _Translation, compiler: SqlCompiler, node: exp.Expr) -
     rules, row = compiler.rules, _row(compiler, node.this)
     if isinstance(node, exp.NullSafeEQ | exp.NullSafeNEQ):
         pairs = (rules.comparable(*pair, "=") for pair in _pairs(row, _row(compiler, node.expression)))
-        same = " AND ".join(f"{left.sql} IS NOT DISTINCT FROM {right.sql}" for left, right in pairs)
-        return computed_value(same if isinstance(node, exp.NullSafeEQ) else f"NOT ({same})", BOOLEAN)
+        same = joined((Sql("{} IS NOT DISTINCT FROM {}", left, right) for left, right in pairs), " AND ")
+        return computed_value(same if isinstance(node, exp.NullSafeEQ) else Sql("NOT ({})", same), BOOLEAN)
     if not isinstance(node, exp.In):
         return _compare(rules, COMPARISONS[type(node)], row, _row(compiler, node.expression))
     if node.args.get("query") or [type(item) for item in node.expressions] == [exp.Values]:

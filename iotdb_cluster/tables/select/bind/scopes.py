@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import count
 from typing import NamedTuple
 
 from sqlglot import exp
@@ -20,8 +21,9 @@ from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import Type
-from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value, names_in
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.parse.parser import allow_only
 from iotdb_cluster.tables.select.plan.nodes import PlanNode
@@ -123,7 +125,7 @@ class GroupedSelect(NamedTuple):
 
     keys: Sequence[SqlValue]
     fields: Sequence[RelationField]
-    bins: Mapping[str, Bins]
+    bins: Mapping[Sql, Bins]
 
 
 @dataclass(slots=True)
@@ -148,19 +150,19 @@ class Workspace:
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
     rules: TypeRules = field(init=False)
+    call_numbers: Iterator[int] = field(default_factory=count)  # tell the calls of random() apart
     names: ColumnNames = field(default_factory=ColumnNames)
-    subqueries: Subqueries = field(init=False)
+    subqueries: Subqueries = field(default_factory=Subqueries)
 
     def __post_init__(self) -> None:
-        self.subqueries = Subqueries(self.names)
         self.rules = self.dialect.rules(self.calendar)
         self.rules.system.catalog = self.catalog
         self.time_keys.needs_exact_ranges = "_gapfill" in self.statement.shape.lower()
         self.has_column_patterns = "columns" in self.dialect.calls and "columns" in self.statement.shape.lower()
 
-    def device_of(self, sql: str) -> tuple[str, ...]:
+    def device_of(self, sql: Sql) -> tuple[str, ...]:
         """Return the columns that identify the device, or the devices, whose values an expression reads."""
-        return tuple(dict.fromkeys(key for name in names_in(sql) for key in self.device_keys.get(name, ())))
+        return tuple(dict.fromkeys(key for name in sql.columns for key in self.device_keys.get(name, ())))
 
     def read_session(self) -> PostgresSession:
         """Return the session's state. The translation is then not cached."""

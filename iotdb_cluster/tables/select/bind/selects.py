@@ -24,15 +24,13 @@ from iotdb_cluster.tables.select.bind.windows import named_windows, ordering
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, as_sql, joined
 from iotdb_cluster.tables.select.expressions.types import INT64, NUMERIC, STRING_TYPES
 from iotdb_cluster.tables.select.expressions.values import (
     NULL,
     SqlValue,
     check_comparable,
     column_value,
-    is_volatile,
-    names_in,
-    substitute,
     widen,
 )
 from iotdb_cluster.tables.select.parse.parser import Fill, allow_only, operands
@@ -68,7 +66,7 @@ def _without_sort_key(field: RelationField, order: Sequence[OrderTerm]) -> Relat
     derivation = field.value.derivation
     if derivation is None or any(key.sql == field.value.sql for key in order):
         return field
-    return replace(field, value=SqlValue(f"(' ' || {derivation.text})", NUMERIC))
+    return replace(field, value=SqlValue(Sql("(' ' || {})", derivation.text), NUMERIC))
 
 
 class SelectBinder:
@@ -92,11 +90,11 @@ class SelectBinder:
         self._distinct_on = distinct and distinct.args.get("on")
         self._distinct = bool(distinct and not self._distinct_on)
         self._conditions: list[SqlValue] = []
-        self._added: set[str] = set()  # the computed columns that the rows already have
+        self._added: set[Sql] = set()  # the computed columns that the rows already have
         options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
         self._has_ties = bool(options and options.args.get("with_ties") and self._workspace.dialect.is_postgres)
         self._result_scope: ColumnScope | None = None
-        self._window_sql: dict[str, str] = {}  # by column, the window calls that ORDER BY may apply to the results
+        self._window_sql: dict[str, Sql] = {}  # by column, the window calls that ORDER BY may apply to the results
 
     def bind(self) -> Relation:
         node, state = self._node, self._select_state
@@ -118,7 +116,7 @@ class SelectBinder:
             raise unsupported("a set-returning function together with a window function or DISTINCT ON")
         is_barrier = self._is_barrier(fields)
         rows = self._with_row_columns(rows)
-        resolve: Callable[[str], str] = str
+        resolve: Callable[[Sql], Sql] = as_sql
         if grouping is not None:
             grouping.record(fields)
             rows = grouping.groups(rows, self._conditions, having)
@@ -148,7 +146,7 @@ class SelectBinder:
     ) -> tuple[PlanNode, list[RelationField], list[OrderTerm]]:
         """Apply DISTINCT ON and WITH TIES, except for its OFFSET. Return the rows, select list and sort keys."""
         # The key of a NUMERIC is an expression over it, in which DuckDB cannot refer to a volatile result column.
-        if not (keys or self._has_ties or any(key.type is NUMERIC and is_volatile(key.sql) for key in order)):
+        if not (keys or self._has_ties or any(key.type is NUMERIC and key.sql.is_volatile for key in order)):
             return rows, fields, order
         workspace = self._workspace
         values = [*(field.value for field in fields), *(SqlValue(key.sql, key.type) for key in order), *keys]
@@ -267,11 +265,11 @@ class SelectBinder:
         return with_added_columns(rows, missing)
 
     def _with_window_calls(self, rows: PlanNode, grouping: GroupByBinder | None) -> PlanNode:
-        calls = {column.sql: call for column, call in self._select_state.window_calls.values()}
+        calls = {column.name: call for column, call in self._select_state.window_calls.values()}
         if grouping is not None:
             calls = {name: grouping.resolve_window(call) for name, call in calls.items()}
         if not (self._node.args.get("qualify") or self._distinct_on):  # these remove rows that the calls must see
-            self._window_sql = {name: call.sql for name, call in calls.items() if isinstance(call.sql, str)}
+            self._window_sql = {name: call.sql for name, call in calls.items() if isinstance(call.sql, Sql)}
         return Window(rows, calls) if calls else rows
 
     def _grouping(self, items: Sequence[_Item]) -> GroupByBinder | None:
@@ -401,11 +399,11 @@ class SelectBinder:
             order = row_order  # not required, but what a reader of filled rows expects
         new_name = workspace.names.new_result if self._node.parent is None else workspace.names.new
         columns = [column_value(new_name(), value.type) for value in values]
-        outputs = {column.sql: value for column, value in zip(columns, values, strict=True)}
+        outputs = {column.name: value for column, value in zip(columns, values, strict=True)}
         names = {value.sql: name for name, value in reversed(outputs.items())}
         if self._distinct:
             self._check_distinct(values, order, names)
-            row_order = [key._replace(sql=outputs[key.sql].sql) for key in times_last(columns)]
+            row_order = [key._replace(sql=outputs[key.name].sql) for key in times_last(columns)]
         kept_order = (
             self._export_keys(outputs, names, order or row_order, fields, grouping) if self._keeps_order else []
         )
@@ -423,7 +421,7 @@ class SelectBinder:
     def _export_keys(
         self,
         outputs: dict[str, SqlValue],
-        names: dict[str, str],
+        names: dict[Sql, str],
         order: Sequence[OrderTerm],
         fields: Sequence[RelationField],
         grouping: GroupByBinder | None,
@@ -431,19 +429,20 @@ class SelectBinder:
         """Add the sort keys and device keys that enclosing queries need to `outputs` and to its inverse, `names`."""
         workspace = self._workspace
 
-        def export(sql: str) -> str:
+        def export(sql: Sql) -> str:
             if sql not in names:
                 names[sql] = workspace.names.new()
-                outputs[names[sql]] = column_value(sql, None) if [sql] == names_in(sql) else SqlValue(sql, None)
+                outputs[names[sql]] = column_value(sql.name, None) if sql.name else SqlValue(sql, None)
             return names[sql]
 
         # A constant string, as in SELECT 'export' AS direction, tells the sides of a union apart.
         strings = [field.value.sql for field in fields if field.value.type in STRING_TYPES]
-        labels = [sql for sql in strings if not names_in(sql) and not is_volatile(sql)]
+        labels = [sql for sql in strings if sql.is_fixed and not sql.is_volatile]
         for name, field in zip(list(outputs), fields, strict=True):
-            keys = *(workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()), *labels
+            device = workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()
+            keys = *map(ColumnRef, device), *labels
             workspace.device_keys[name] = tuple(export(key) for key in keys if key in names or not self._distinct)
-        return [key._replace(sql=export(key.sql)) for key in order]
+        return [key._replace(sql=ColumnRef(export(key.sql))) for key in order]
 
     def _inlined_relation(self, select: Select, results: Sequence[RelationField]) -> Relation | None:
         """Return the filtered table with the select list as its fields, if the SELECT does nothing else."""
@@ -453,9 +452,7 @@ class SelectBinder:
         if rows is None or not all(rows.scan.is_local(sql) for sql in select.expressions()):
             return None
         values = select.outputs.values()
-        if not all(
-            value.is_column or (names_in(value.sql) and len(value.sql) <= INLINED_CHARS_MAX) for value in values
-        ):
+        if not all(value.is_column or (value.sql.columns and value.sql.size <= INLINED_CHARS_MAX) for value in values):
             return None
         if not all(rows.scan.is_local(condition.sql) for condition in rows.remaining):
             return None
@@ -465,12 +462,12 @@ class SelectBinder:
         ]
         return Relation(select.input, fields, self._source.order)
 
-    def _check_distinct(self, values: Sequence[SqlValue], order: Sequence[OrderTerm], names: dict[str, str]) -> None:
+    def _check_distinct(self, values: Sequence[SqlValue], order: Sequence[OrderTerm], names: dict[Sql, str]) -> None:
         allow_only(self._node.args["distinct"])
         check_comparable(*(value.type for value in values))
-        columns = [name for key in order for name in names_in(substitute(key.sql, names))]
-        read = {name for each in columns for name in names_in(substitute(self._window_sql.get(each, each), names))}
-        if not read <= set(names.values()):
+        results = {sql: ColumnRef(name) for sql, name in names.items()}
+        keys = (key.sql.replaced(results).with_columns(self._window_sql).replaced(results) for key in order)
+        if not joined(keys).reads_only(set(names.values())):
             raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list", "42P10")
 
     def _apply_fill(
@@ -482,22 +479,24 @@ class SelectBinder:
         """
         new_column = self._workspace.new_column
         unfilled = [new_column(value.type) for value in values]
-        rows = Compute(rows, {column.sql: value.sql for column, value in zip(unfilled, values, strict=True)})
+        rows = Compute(rows, {column.name: value.sql for column, value in zip(unfilled, values, strict=True)})
         expressions, row_order = translate_fill(node, unfilled, row_order, replace(self._rows, clause="FILL"))
         results = [new_column(value.type) for value in values]
-        filled = {column.sql: WindowColumn(sql) for column, sql in zip(results, expressions, strict=True)}
-        names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if names_in(value.sql)}
+        filled = {column.name: WindowColumn(sql) for column, sql in zip(results, expressions, strict=True)}
+        names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if not value.sql.is_fixed}
         rows, order = self._order_of_filled(Window(rows, filled, f"fill {node.this.lower()}"), order, names)
         return rows, results, order, row_order
 
     def _order_of_filled(
-        self, rows: PlanNode, order: Sequence[OrderTerm], filled: Mapping[str, str]
+        self, rows: PlanNode, order: Sequence[OrderTerm], filled: Mapping[Sql, Sql]
     ) -> tuple[PlanNode, list[OrderTerm]]:
         """Make ORDER BY and its own window calls read the `filled` column of each entry of the select list."""
         rewrite, new_name = self._workspace.subqueries.substitute, self._workspace.names.new
         keys = [rewrite(key.sql, filled) for key in order]
-        repeated = {name: new_name() for sql in keys for name in names_in(sql) if name in self._window_sql}
-        self._window_sql = {new: rewrite(self._window_sql[name], filled) for name, new in repeated.items()}
+        repeated: dict[Sql, Sql] = {
+            ColumnRef(name): ColumnRef(new_name()) for name in joined(keys).columns if name in self._window_sql
+        }
+        self._window_sql = {new.name: rewrite(self._window_sql[old.name], filled) for old, new in repeated.items()}
         if repeated:
             rows = Window(rows, {name: WindowColumn(sql) for name, sql in self._window_sql.items()})
         return rows, [key._replace(sql=rewrite(sql, repeated)) for key, sql in zip(order, keys, strict=True)]

@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import (
     MICRO_TIMESTAMP,
     NUMERIC,
@@ -45,16 +46,19 @@ class SharedCte(NamedTuple):
 
     def read(self, workspace: Workspace) -> Relation:
         """Return one reference to the query, with column names of its own."""
-        columns: dict[str, SqlValue] = {}
+        columns: dict[Sql, SqlValue] = {}
 
-        def rename(sql: str, kind: Type = None) -> SqlValue:
+        def rename(sql: Sql, kind: Type = None) -> SqlValue:
             return columns.setdefault(sql, workspace.new_column(kind))
 
         fields = [replace(field, value=rename(field.value.sql, field.value.type)) for field in self.relation.fields]
-        for name, column in list(columns.items()):
-            workspace.device_keys[column.sql] = tuple(rename(key).sql for key in workspace.device_of(name))
+        for source, column in list(columns.items()):
+            keys = workspace.device_of(source)
+            workspace.device_keys[column.name] = tuple(rename(ColumnRef(key)).name for key in keys)
         order = [key._replace(sql=rename(key.sql).sql) for key in self.relation.order]
-        return Relation(SharedRead(self.name, {column.sql: name for name, column in columns.items()}), fields, order)
+        return Relation(
+            SharedRead(self.name, {column.name: source for source, column in columns.items()}), fields, order
+        )
 
 
 def share(workspace: Workspace, relation: Relation) -> SharedCte:
@@ -106,6 +110,6 @@ def recursive_union(
             raise semantic_error(
                 f"column {number} of the recursive query changes its type: cast it in the first part of UNION", "42804"
             )
-        sides[column.sql] = rules.cast(initial.value, column.type), value
+        sides[column.name] = rules.cast(initial.value, column.type), value
     union = SetOperation(start.node, step.node, "UNION" if distinct else "UNION ALL", sides)
     return Relation(Recursion(union, previous.name), fields)

@@ -17,9 +17,10 @@ from iotdb_cluster.tables.select.bind.temporal.translations import TIME_CALLS, T
 from iotdb_cluster.tables.select.expressions.operators import regex_search
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.table_rules import TableRules
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, DATE, INT64, STRING
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
-from iotdb_cluster.tables.select.functions.binary import codec_sql
+from iotdb_cluster.tables.select.functions.binary import codec_template
 from iotdb_cluster.tables.select.functions.registry import FUNCTION_ALIASES, FUNCTIONS
 from iotdb_cluster.tables.select.parse.literals import split_statement
 from iotdb_cluster.tables.select.parse.parser import operands
@@ -44,12 +45,12 @@ def _of_string_or_blob(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     function, values = FUNCTIONS[node.name.lower()], compiler.arguments(node)
     kinds = [value.type for value in values]
     if function.name == "reverse" and kinds == [BLOB]:
-        return computed_value(codec_sql("reverse", values[0].sql), BLOB)
+        return computed_value(Sql(codec_template("reverse", "{}"), values[0]), BLOB)
     if len(kinds) != 3 or kinds[::2] != [BLOB, BLOB]:
         return call_function(compiler, function, values)
-    data, fill = (computed_value(f"hex({value.sql})", STRING) for value in values[::2])
+    data, fill = (computed_value(Sql("hex({})", value), STRING) for value in values[::2])
     digits = compiler.rules.arithmetic("*", values[1], constant(2, INT64))
-    return computed_value(f"unhex({call_function(compiler, function, [data, digits, fill]).sql})", BLOB)
+    return computed_value(Sql("unhex({})", call_function(compiler, function, [data, digits, fill])), BLOB)
 
 
 def _search(symbol: str, _rules: TypeRules, value: SqlValue, pattern: SqlValue) -> SqlValue:

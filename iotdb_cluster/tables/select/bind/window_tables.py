@@ -19,6 +19,7 @@ from iotdb_cluster.tables.select.expressions.ordering import ascending, order_by
 from iotdb_cluster.tables.select.expressions.temporal.arguments import time_argument
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.temporal.conversions import combine, duration_from, micros_of
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, SqlText, as_sql
 from iotdb_cluster.tables.select.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
@@ -94,18 +95,18 @@ class _WindowCall:
             fields = self._fields(window_start=start, window_end=combine(start, "+", size, TIMESTAMP))
             return replace(source, fields=fields, inlined=None)
         number = workspace.new_column(INT64).sql
-        first = f"{start.sql} - {number} * {step}" if self._name == "HOP" else start.sql
-        last = f"{first} + {size}" if self._name == "HOP" else f"{first} + ({number} + 1) * {step}"
-        rows = Filter(Join(source.node, Numbers(number, count)), [Condition(f"({last} > {time.sql})")])
+        first = Sql("{} - {} * {}", start, number, step) if self._name == "HOP" else start.sql
+        last = Sql("{} + {}", first, size) if self._name == "HOP" else Sql("{} + ({} + 1) * {}", first, number, step)
+        rows = Filter(Join(source.node, Numbers(number.name, count)), [Condition(Sql("({} > {})", last, time))])
         columns = {label: workspace.new_column(TIMESTAMP) for label in ("window_start", "window_end")}
-        bounds = {column.sql: sql for column, sql in zip(columns.values(), (first, last), strict=True)}
+        bounds = {column.name: sql for column, sql in zip(columns.values(), (first, last), strict=True)}
         return Relation(Compute(rows, bounds), self._fields(**columns), source.order)
 
     def session(self) -> Relation:
         time = self._time()
-        elapsed = f"abs({time.sql} - {self._over(f'lag({time.sql} IGNORE NULLS)', time)})"
-        rows, index = self._count_breaks(f"{elapsed} > {self._length('gap', least=0)}", time)
-        start, end = (GroupWindow(f"{side}({time.sql})").sql((*self._partition, index)) for side in ("min", "max"))
+        elapsed = Sql("abs({} - {})", time, self._over(Sql("lag({} IGNORE NULLS)", time), time))
+        rows, index = self._count_breaks(Sql("{} > {}", elapsed, self._length("gap", least=0)), time)
+        start, end = (GroupWindow(Sql("{}({})", side, time)).sql((*self._partition, index)) for side in ("min", "max"))
         return self._result(rows, TIMESTAMP, window_start=start, window_end=end)
 
     def variation(self) -> Relation:
@@ -113,16 +114,18 @@ class _WindowCall:
         if not isinstance(delta, int | float | Decimal) or not float(delta) >= 0:
             raise semantic_error("the DELTA of VARIATION must be a number that is not negative")
         if not delta:
-            rows, index = self._count_breaks(f"{value.sql} <> {self._over(f'lag({value.sql} IGNORE NULLS)')}")
+            rows, index = self._count_breaks(Sql("{} <> {}", value, self._over(Sql("lag({} IGNORE NULLS)", value))))
             return self._result(rows, INT64, window_index=index)
         if value.type not in (*AS_NUMBER, TIMESTAMP):
             raise semantic_error(f"VARIATION of a {type_name(value.type)} column needs DELTA => 0")
-        row = self._workspace.names.new()
+        row = ColumnRef(self._workspace.names.new())
         column = self._workspace.new_column(INT64)
-        numbered = self._window(self._source.node, {row: self._over("row_number()")})
-        number = f"coalesce(CAST({value.sql} AS DOUBLE), CAST('nan' AS DOUBLE))"
-        call = f"variation_index({column.sql[1:]}, {row}, {number}, {constant(float(delta), DOUBLE).sql})"
-        node = self._window(numbered, {column.sql: call})
+        numbered = self._window(self._source.node, {row.name: self._over("row_number()")})
+        number = Sql("coalesce(CAST({} AS DOUBLE), CAST('nan' AS DOUBLE))", value)
+        call = Sql(
+            "variation_index({}, {row}, {number}, {})", column.name[1:], row, number, constant(float(delta), DOUBLE)
+        )
+        node = self._window(numbered, {column.name: call})
         node.sorted_by = (*self._partition, row)
         return Relation(node, self._fields(window_index=column), self._source.order)
 
@@ -130,29 +133,31 @@ class _WindowCall:
         size = self._constant("size")
         if size.type not in (*INTEGERS, INT16) or size.constant <= 0:
             raise semantic_error("the SIZE of CAPACITY must be a positive number of rows")
-        index = f"({self._over('row_number()')} - 1) // {size.sql}"
+        index = Sql("({} - 1) // {}", self._over("row_number()"), size)
         return self._result(self._source.node, INT64, window_index=index)
 
-    def _over(self, call: str, time: SqlValue | None = None) -> str:
+    def _over(self, call: SqlText, time: SqlValue | None = None) -> Sql:
         """Return a window function over a partition. The input's own order breaks ties."""
         keys = self._keys or [ascending(time or self._compiler.scope.time(self._name))]
-        return GroupWindow(call, order_by([*keys, *self._source.order])).sql(self._partition)
+        return GroupWindow(as_sql(call), order_by([*keys, *self._source.order])).sql(self._partition)
 
-    def _count_breaks(self, is_break: str, time: SqlValue | None = None) -> tuple[PlanNode, str]:
+    def _count_breaks(self, is_break: Sql, time: SqlValue | None = None) -> tuple[PlanNode, Sql]:
         """Return the rows with a column that counts how often a condition has been true, and that column."""
-        row, flag, index = (self._workspace.names.new() for _ in range(3))
-        rows = self._window(self._source.node, {row: self._over("row_number()", time), flag: is_break})
-        count = GroupWindow(f"count(CASE WHEN {flag} THEN 1 END)", f" ORDER BY {row} ROWS UNBOUNDED PRECEDING")
-        return self._window(rows, {index: count.sql(self._partition)}), index
+        row, flag, index = (ColumnRef(self._workspace.names.new()) for _ in range(3))
+        rows = self._window(self._source.node, {row.name: self._over("row_number()", time), flag.name: is_break})
+        count = GroupWindow(
+            Sql("count(CASE WHEN {} THEN 1 END)", flag), Sql(" ORDER BY {} ROWS UNBOUNDED PRECEDING", row)
+        )
+        return self._window(rows, {index.name: count.sql(self._partition)}), index
 
-    def _window(self, source: PlanNode, columns: Mapping[str, str]) -> Window:
+    def _window(self, source: PlanNode, columns: Mapping[str, Sql]) -> Window:
         """Return a node that adds expressions over the rows of each partition."""
         added = {name: WindowColumn(sql, self._partition_keys) for name, sql in columns.items()}
         return Window(source, added, TABLE_FUNCTION)
 
-    def _result(self, source: PlanNode, kind: Type, **added: str) -> Relation:
+    def _result(self, source: PlanNode, kind: Type, **added: Sql) -> Relation:
         columns = {label: self._workspace.new_column(kind) for label in added}
-        node = self._window(source, {columns[label].sql: sql for label, sql in added.items()})
+        node = self._window(source, {columns[label].name: sql for label, sql in added.items()})
         return Relation(node, self._fields(**columns), self._source.order)
 
     def _fields(self, **added: SqlValue) -> list[RelationField]:

@@ -15,6 +15,7 @@ from iotdb_cluster.tables.select.expressions.temporal.arithmetic import POINTS, 
 from iotdb_cluster.tables.select.expressions.temporal.conversions import duration_from, micros_of
 from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     AS_NUMBER,
     DATE,
@@ -42,7 +43,7 @@ _SIDES = ("PRECEDING", "FOLLOWING")
 class Over(NamedTuple):
     """An OVER clause, with its partition and sort keys."""
 
-    sql: str
+    sql: Sql
     partition: Sequence[SqlValue]
     order: Sequence[OrderTerm]
 
@@ -80,20 +81,20 @@ def over_clause(
 ) -> Over:
     parts = _parts(window, named)
     partition = [value(key) for key in parts.get("partition_by", ())]
-    compared = ", ".join(comparison_key(key.sql, key.type) for key in partition)
+    compared = joined(comparison_key(key.sql, key.type) for key in partition)
     keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
-    sql = f"PARTITION BY {compared}" if partition else ""
+    sql = Sql("PARTITION BY {}", compared) if partition else EMPTY
     if "spec" not in parts:
-        return Over(f" OVER ({sql}{order_by(keys)})", partition, keys)
+        return Over(Sql(" OVER ({}{})", sql, order_by(keys)), partition, keys)
     if rules.calendar.is_postgres and parts["spec"].text("kind").upper() == "RANGE":  # offsets are in microseconds
         keys = [
             key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
             for key in keys
         ]
-    return Over(f" OVER ({sql}{order_by(keys)}{_frame(parts['spec'], keys, value, rules)})", partition, keys)
+    return Over(Sql(" OVER ({}{}{})", sql, order_by(keys), _frame(parts["spec"], keys, value, rules)), partition, keys)
 
 
-def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> str:
+def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> Sql:
     """Return the distance from a time to a bound of its frame. With days or months, it depends on the time."""
     if offset.constant is None or min(offset.constant) < 0:
         raise semantic_error("the offset of a window frame must be constant and not negative", "22013")
@@ -104,42 +105,44 @@ def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Cale
         micros = micros_of(offset, calendar)
         return (duration_from(micros, calendar) if key.type is TIMESTAMP else micros).sql
     shift = negate_interval(offset) if (side == "PRECEDING") != key.descending else offset
-    return f"coalesce(abs({add_interval(SqlValue(key.sql, key.type), shift, calendar).sql} - {key.sql}), 0)"
+    return Sql("coalesce(abs({} - {}), 0)", add_interval(SqlValue(key.sql, key.type), shift, calendar), key)
 
 
-def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> str:
+def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> Sql:
     allow_only(
         frame, "kind", "start", "start_side", "end", "end_side", *(("exclude",) if rules.calendar.is_postgres else ())
     )
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 
-    def bound(name: str) -> str:
+    def bound(name: str) -> Sql:
         node, side = frame.args.get(name), frame.text(f"{name}_side").upper()
         if not side and (node == "CURRENT ROW" or (node is None and name == "end")):
-            return "CURRENT ROW"
+            return Sql("CURRENT ROW")
         if not side or node is None or node == "CURRENT ROW":
             raise syntax_error("a bound of a window frame is CURRENT ROW, or ends with PRECEDING or FOLLOWING")
         side = _SIDES[_SIDES.index(side)]
         if node == "UNBOUNDED":
-            return f"UNBOUNDED {side}"
+            return Sql("UNBOUNDED {}", side)
         offset = value(node)
         is_over_time = unit == "RANGE" and len(keys) == 1 and keys[0].type in (*POINTS, INTERVAL)
         if is_over_time and (offset.type is INTERVAL or offset.is_untyped):
-            return f"{_interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar)} {side}"
+            return Sql("{} {}", _interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar), side)
         if rules.calendar.is_postgres:
-            return f"{_postgres_offset(offset, keys if unit == 'RANGE' else None, rules)} {side}"
+            return Sql("{} {}", _postgres_offset(offset, keys if unit == "RANGE" else None, rules), side)
         if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
             raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")
         if offset.constant < 0:
             raise semantic_error("the offset of a window frame must not be negative")
         if unit == "RANGE" and (len(keys) != 1 or keys[0].type not in (*AS_NUMBER, TIMESTAMP)):
             raise semantic_error("RANGE with an offset needs exactly one ORDER BY key, a number or a TIMESTAMP")
-        return f"{offset.sql} {side}"
+        return Sql("{} {}", offset, side)
 
-    return f" {unit} BETWEEN {bound('start')} AND {bound('end')}{_EXCLUSIONS[frame.text('exclude').upper()]}"
+    return Sql(
+        " {unit} BETWEEN {} AND {}{}", unit, bound("start"), bound("end"), _EXCLUSIONS[frame.text("exclude").upper()]
+    )
 
 
-def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: TypeRules) -> str:
+def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: TypeRules) -> Sql:
     """Return SQL for the numeric offset of a frame. `keys` are given for RANGE."""
     if keys is not None and len(keys) != 1:
         raise semantic_error("RANGE with an offset needs exactly one ORDER BY key", "42P20")

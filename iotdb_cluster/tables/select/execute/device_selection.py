@@ -48,7 +48,7 @@ def select_devices(
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
     if not plan.device_tests or not len(devices):
         return devices
-    tests = [test.condition.sql for test in plan.device_tests]
+    tests = [test.sql for test in plan.device_tests]
     key = *tests, *(test.is_optional for test in plan.device_tests), *plan.choices.values(), *map(id, arrays)
     if (cached := _selections.get(key)) is None:
         cached = arrays, _positions(devices, plan.device_tests, connection, statement)
@@ -78,4 +78,4 @@ def _positions(
 
 
 def _selection_sql(tests: Sequence[DevicePredicate]) -> str:
-    return f"SELECT device FROM devices WHERE {' AND '.join(test.condition.sql for test in tests) or 'true'}"
+    return f"SELECT device FROM devices WHERE {' AND '.join(test.sql for test in tests) or 'true'}"

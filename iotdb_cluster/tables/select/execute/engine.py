@@ -30,7 +30,6 @@ from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_er
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.expressions.decimals import calculate_text
 from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
-from iotdb_cluster.tables.select.expressions.values import COORDINATOR_MARK
 from iotdb_cluster.tables.select.functions.byte_codecs import BYTE_CODECS
 from iotdb_cluster.tables.select.functions.variation import VariationState
 
@@ -129,7 +128,7 @@ class Engine:
             side_effects=True,
         )
         self._database.create_function(
-            "reserve_arrays", _reserve_arrays, [VARCHAR, BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
+            "reserve_arrays", _reserve_arrays, [BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
         )
         self._database.create_function(
             "call_python",
@@ -245,7 +244,7 @@ def _variation_index(
     return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py()))
 
 
-def _reserve_arrays(_mark: pa.ChunkedArray, sizes: pa.ChunkedArray) -> pa.ChunkedArray:
+def _reserve_arrays(sizes: pa.ChunkedArray) -> pa.ChunkedArray:
     """Reserve memory for the arrays of one vector. DuckDB calls this as a SQL function."""
     _current_connection.get().reserve_vector(pc.sum(sizes).as_py() or 0)
     return pc.is_valid(sizes)
@@ -321,7 +320,7 @@ class EngineConnection:
         self._unread_bytes = 0  # reserved string bytes that have not been fetched yet
         self.variations: dict[int, VariationState] = {}  # by the number of the call
         self._vectors = Reservation("its arrays and system functions")
-        self._vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
+        self.vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
         self.python_functions: Mapping[str, PythonFunction] = {}
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
@@ -342,7 +341,6 @@ class EngineConnection:
 
     def start(self, sql: str, inputs: Mapping[str, EngineInput], profile: QueryProfile) -> None:
         self._engine.profile = profile
-        self._vector_count = sql.count(f"'{COORDINATOR_MARK}")
         with self._call():
             if not profile.is_small and self._cursor is not None:
                 self._cursor.execute(f"SET max_streaming_buffer_size = '{MIB}B'")
@@ -355,9 +353,9 @@ class EngineConnection:
             self._strings.resize(max(self._strings.size, self._unread_bytes))
 
     def reserve_vector(self, size: int) -> None:
-        if size * self._vector_count > self._vectors.size:
+        if size * self.vector_count > self._vectors.size:
             with self.keeping_errors():
-                self._vectors.resize(size * self._vector_count)
+                self._vectors.resize(size * self.vector_count)
 
     @contextmanager
     def keeping_errors(self) -> Iterator[None]:
@@ -386,7 +384,6 @@ class EngineConnection:
 
         The main query reports that failure if it reaches the same value.
         """
-        self._vector_count = sql.count(f"'{COORDINATOR_MARK}")
         with self._call():
             try:
                 return self._relation(sql, inputs).to_arrow_table()
@@ -416,14 +413,16 @@ class EngineConnection:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "the query was closed")
         has_small = not all(source.is_large for source in inputs.values())
         for name, source in inputs.items():
-            self._cursor.register(name, _Stream(source, self._failures))
             if source.is_large and has_small:
                 # A join should keep its small side in memory. An empty cross product raises the other's estimate.
+                self._cursor.register(f"all_{name}", _Stream(source, self._failures))
                 self._cursor.register(
                     f"no_{name}", _Stream(EngineInput(source.schema, lambda: iter(())), self._failures)
                 )
                 padding = f"SELECT no_{name}.* FROM range({LARGE_INPUT_ROWS}), no_{name}"
-                sql = re.sub(rf"\b{name}\b", f"(SELECT * FROM {name} UNION ALL {padding})", sql)
+                self._cursor.execute(f"CREATE OR REPLACE TEMP VIEW {name} AS FROM all_{name} UNION ALL {padding}")
+            else:
+                self._cursor.register(name, _Stream(source, self._failures))
         return self._cursor.sql(sql)
 
     @contextmanager

@@ -43,8 +43,10 @@ from iotdb_cluster.tables.select.execute.inputs import (
 from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener
 from iotdb_cluster.tables.select.execute.window_rows import window_rows
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef
 from iotdb_cluster.tables.select.expressions.types import TEXT, Type, client_type
-from iotdb_cluster.tables.select.expressions.values import SqlValue, condition, names_in
+from iotdb_cluster.tables.select.expressions.values import SqlValue, condition
+from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parse.literals import QueryText, split_statement
 from iotdb_cluster.tables.select.parse.parser import parse
@@ -223,6 +225,7 @@ class Execution:
         query = self.query if self.query and fallbacks == NO_FALLBACKS else self.translation(text, fallbacks)
         time_range = self._options.time_range
         self._connection.python_functions = query.python_functions
+        self._connection.vector_count = query.vector_count
         scans = [scan.within(*time_range) for scan in query.scans] if time_range else query.scans
 
         def open_scan(scan: ScanPlan) -> Reads[OpenInput]:
@@ -276,7 +279,9 @@ def evaluate_devices(
     """
     table, labels, fields = devices.table, {}, []
     for index, column in enumerate(table.columns):
-        fields.append(RelationField(column.name, SqlValue(f"c{index}", column.type), (table.database, table.name)))
+        fields.append(
+            RelationField(column.name, SqlValue(ColumnRef(f"c{index}"), column.type), (table.database, table.name))
+        )
         if column.name in devices.labels:
             labels[f"c{index}"] = column.name
 
@@ -292,18 +297,20 @@ def evaluate_devices(
             value = SqlCompiler(workspace, ColumnScope(fields), "an expression over devices").value(node.expressions[0])
         except RecursionError:
             raise too_complex() from None
-        if unreadable is not None and names_in(value.sql):
+        if unreadable is not None and value.sql.columns:
             raise unreadable
-        for name in set(names_in(value.sql)) - labels.keys():
+        for name in set(value.sql.columns) - labels.keys():
             raise semantic_error(
                 f"only tags and attributes are allowed here, not '{table.columns[int(name[1:])].name}'"
             )
         return value
 
     values = [compile_expression(text) for text in expressions]
-    test = "true" if where is None else condition(compile_expression(where), "WHERE").sql
-    columns = "".join(f", {value.sql} AS v{index}" for index, value in enumerate(values))
+    writer = ExpressionWriter()
+    test = "true" if where is None else writer.expression(condition(compile_expression(where), "WHERE").sql)
+    columns = "".join(f", {writer.expression(value.sql)} AS v{index}" for index, value in enumerate(values))
     sql = f"SELECT device{columns} FROM devices WHERE {test} ORDER BY device"
+    connection.vector_count = writer.vector_count
     positions, *results = connection.table(sql, {"devices": device_input(devices, labels)}).columns
     return to_int64(positions), [
         (

@@ -75,7 +75,7 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
         yield _aggregates(scan.partials, labels, precision)
     if scan.reduction is not None and scan.fragment is not None:
         inputs = scan.fragment.inputs
-        keys = [inputs[key].name if key in inputs else "an expression" for key in scan.reduction.keys]
+        keys = [inputs[key.name].name if key.name else "an expression" for key in scan.reduction.keys]
         columns = ", ".join(column.name for column in inputs.values()) or "rows"
         yield f"Pushed aggregates{_by([*labels, *keys])}: expressions over {columns}"
 

@@ -20,7 +20,7 @@ from iotdb_cluster.tables.arrays import string_lengths
 from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.execute.engine import VECTOR_ROWS, EngineInput, QueryProfile
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
-from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
 from iotdb_cluster.tables.select.plan.nodes import EXPANSION
 from iotdb_cluster.tables.select.planner import Translation
@@ -29,7 +29,7 @@ BATCH_BYTES = 4 * MIB  # target size of a result batch; a fetch returns fewer ro
 FETCH_BYTES_MAX = 3 * BATCH_BYTES
 BATCH_ROWS_MAX = 16_384
 COLUMN_PLAN_BYTES = 8 * KIB
-EXPRESSION_PLAN_BYTES = 2_500  # for each pair of parentheses in the generated SQL
+EXPRESSION_PLAN_BYTES = 200  # for each character of generated SQL
 SMALL_DATA_BYTES = 8 * MIB
 BUFFERED_BYTES_MAX = 128 * MIB  # per vector that leaves a sort or hash table, which DuckDB's limit bounds
 
@@ -64,7 +64,7 @@ class Footprint:
         self._width = max(len(query.columns), sum(len(opened.schema) for opened in inputs.values()))
         self._strings: dict[str, _StringStats] = {}
         self._built = Reservation("the strings that it computes")
-        self._plan = Reservation("its expressions and literals", EXPRESSION_PLAN_BYTES * query.sql.count("("))
+        self._plan = Reservation("its expressions and literals", EXPRESSION_PLAN_BYTES * query.code_chars)
         self._vectors = Reservation("its columns", self._width * (COLUMN_PLAN_BYTES + 8 * self._vector_rows))
         for opened in inputs.values():
             for batch in opened.ahead:
@@ -124,7 +124,7 @@ class Footprint:
 
 def plan_bytes(sql: str, width: int, vector_rows: int) -> int:
     """Estimate the memory of a query's plan, and of its vectors without their strings."""
-    return EXPRESSION_PLAN_BYTES * sql.count("(") + width * (COLUMN_PLAN_BYTES + 8 * vector_rows)
+    return EXPRESSION_PLAN_BYTES * len(sql) + width * (COLUMN_PLAN_BYTES + 8 * vector_rows)
 
 
 def built_string_bytes(fragment: Fragment, batch: pa.RecordBatch) -> int:
@@ -154,7 +154,7 @@ def _column_name(opened: OpenInput, sql_name: str) -> str:
     if plan.reduction is not None and plan.fragment is not None and sql_name in plan.reduction.types:
         definitions = {name: sql for sql, name in (plan.reduction.aggregates | plan.reduction.keys).items()}
         definition = definitions[sql_name]
-        names = names_in(definition if isinstance(definition, str) else definition.value)
+        names = (definition if isinstance(definition, Sql) else definition.value).columns
         columns = [plan.fragment.inputs[name] for name in reversed(names)]  # a FILTER comes before the value
         return next((column.name for column in columns if not column.type.stored_type.width), sql_name)
     return plan.columns[sql_name].name if sql_name in plan.columns else sql_name

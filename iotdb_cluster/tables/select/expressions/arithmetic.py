@@ -9,6 +9,7 @@ from datetime import date
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
@@ -52,7 +53,9 @@ def arithmetic(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar)
         return constant(number, kind)
     symbol = "//" if symbol == "/" and kind not in FLOATS else symbol
     first, second = (widen(replace(value, ambiguous_text=""), kind).sql for value in (left, right))
-    return SqlValue(f"({first} {symbol} {second})", kind, is_repeatable=left.is_repeatable and right.is_repeatable)
+    return SqlValue(
+        Sql("({} {} {})", first, symbol, second), kind, is_repeatable=left.is_repeatable and right.is_repeatable
+    )
 
 
 def _result_type(symbol: str, left: Type, right: Type) -> Type:
@@ -82,12 +85,12 @@ def _shift_date(symbol: str, day: SqlValue, shift: SqlValue, calendar: Calendar)
         ordinal = _FOLDED[symbol](day.constant.toordinal(), shift.constant // per_day)
         if 1 <= ordinal <= date.max.toordinal():
             return constant(date.fromordinal(ordinal), DATE)
-    start = f"CAST({day.sql} {symbol} to_months({shift.months}) AS DATE)" if shift.months else day.sql
+    start = Sql("CAST({} {} to_months({}) AS DATE)", day, symbol, shift.months) if shift.months else day.sql
     fraction = failure("a DATE can only move by whole days: use CAST(... AS TIMESTAMP)")
-    days = f"CASE WHEN n % {per_day} <> 0 THEN {fraction} ELSE CAST(n // {per_day} AS INTEGER) END"
-    moved = bind(f"CASE WHEN d IS NOT NULL THEN d {symbol} {days} END", d=start, n=widen(shift, INT64).sql)
+    days = Sql("CASE WHEN n % {per_day} <> 0 THEN {} ELSE CAST(n // {per_day} AS INTEGER) END", per_day, fraction)
+    moved = bind(Sql("CASE WHEN d IS NOT NULL THEN d {} {} END", symbol, days), d=start, n=widen(shift, INT64).sql)
     outside = failure("the resulting DATE is outside the years 1 to 9999")
-    checked = f"CASE WHEN d NOT BETWEEN DATE '{date.min}' AND DATE '{date.max}' THEN {outside} ELSE d END"
+    checked = Sql("CASE WHEN d NOT BETWEEN DATE '0001-01-01' AND DATE '9999-12-31' THEN {} ELSE d END", outside)
     return computed_value(bind(checked, d=moved), DATE)
 
 
@@ -112,4 +115,4 @@ def negative(value: SqlValue) -> SqlValue:
     if value.constant is not None and (kind in FLOATS or fits(-value.constant, kind)):
         return constant(-value.constant, kind)
     minus = "-" if kind in FLOATS else "0 - "  # DuckDB's negation widens the least integer if it is a constant
-    return SqlValue(f"({minus}{widen(value, kind).sql})", kind, is_repeatable=value.is_repeatable)
+    return SqlValue(Sql("({}{})", minus, widen(value, kind)), kind, is_repeatable=value.is_repeatable)

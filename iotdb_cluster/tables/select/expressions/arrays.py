@@ -9,6 +9,16 @@ from dataclasses import replace
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions.tree import (
+    COORDINATOR,
+    RESERVES_VECTOR,
+    VOLATILE,
+    EngineFunction,
+    Literal,
+    Sql,
+    SqlText,
+    joined,
+)
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     SQL_TYPES,
@@ -20,19 +30,18 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import (
-    COORDINATOR_MARK,
     NULL,
     SqlValue,
     bind,
     computed_value,
     constant,
-    text_sql,
     widen,
 )
 
 ELEMENT_BYTES = 32  # estimated size of an element in DuckDB or as text, without the content of a string
 
 _ITEM = re.compile(r'\s*+(?:"((?>[^"\\]|\\.)*+)"|((?>\s*+(?:[^\s"\\,{}]|\\.))++))\s*+[,}]', re.DOTALL | re.ASCII)
+_RESERVE = EngineFunction("reserve_arrays", VOLATILE | COORDINATOR | RESERVES_VECTOR)
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _NEEDS_QUOTES = r'(?i)^(null)?$|[{},"\\\s\v]'
 
@@ -56,7 +65,7 @@ def build_array(elements: Sequence[SqlValue], kind: Type) -> SqlValue:
     null = widen(NULL, kind).sql
     if all(element.constant is not None or element.sql == null for element in elements):
         return constant(tuple(element.constant for element in elements), array_type(kind))
-    return computed_value(f"list_value({', '.join(element.sql for element in elements)})", array_type(kind))
+    return computed_value(Sql("list_value({})", joined(elements)), array_type(kind))
 
 
 def constant_elements(array: SqlValue) -> list[SqlValue]:
@@ -64,27 +73,29 @@ def constant_elements(array: SqlValue) -> list[SqlValue]:
     return [widen(NULL, kind) if element is None else constant(element, kind) for element in array.constant]
 
 
-def with_reservation(size: str, sql: str) -> str:
+def with_reservation(size: str, sql: SqlText) -> Sql:
     """Return SQL that reserves `size` bytes for each row before it evaluates `sql`, or is null if the size is."""
-    return f"CASE WHEN reserve_arrays('{COORDINATOR_MARK}', CAST({size} AS BIGINT)) THEN {sql} END"
+    return Sql("CASE WHEN {}(CAST({} AS BIGINT)) THEN {} END", _RESERVE, size, sql)
 
 
-def reserve_copy(array: SqlValue) -> str:
+def reserve_copy(array: SqlValue) -> Sql:
     """Return the SQL of an array that is about to be copied.
 
     Many rows can share one large array, and DuckDB's memory limit does not cover their copies.
     """
-    sql = "a"
+    sql = Sql("a")
     if length := {"VARCHAR": "strlen", "BLOB": "octet_length"}.get(SQL_TYPES[element_type(array)]):
         sql = with_reservation(f"coalesce(list_sum(list_transform(a, lambda e: {length}(e))), 0)", sql)
     return bind(with_reservation(f"{ELEMENT_BYTES} * len(a)", sql), a=array.sql)
 
 
 def map_elements(array: SqlValue, convert: Callable[[SqlValue], SqlValue]) -> SqlValue:
-    element = convert(SqlValue("e", element_type(array), is_repeatable=True))
-    if element.sql == "e":
+    element = convert(SqlValue(Sql("e"), element_type(array), is_repeatable=True))
+    if element.sql == Sql("e"):
         return replace(array, type=ArrayType(element.type))
-    return computed_value(f"list_transform({reserve_copy(array)}, lambda e: {element.sql})", ArrayType(element.type))
+    return computed_value(
+        Sql("list_transform({}, lambda e: {})", reserve_copy(array), element), ArrayType(element.type)
+    )
 
 
 def cast_array(value: SqlValue, target: Type, cast: Cast, *, is_postgres: bool) -> SqlValue:
@@ -108,7 +119,7 @@ def cast_array(value: SqlValue, target: Type, cast: Cast, *, is_postgres: bool) 
 def output_text(value: SqlValue, cast: Cast) -> SqlValue:
     """Return a value as PostgreSQL prints it, which differs from a cast only for booleans."""
     text = cast(value, STRING)
-    return computed_value(f"left({text.sql}, 1)", STRING) if value.type is BOOLEAN else text
+    return computed_value(Sql("left({}, 1)", text), STRING) if value.type is BOOLEAN else text
 
 
 def element_strings(array: SqlValue, cast: Cast, *, is_postgres: bool) -> SqlValue:
@@ -117,7 +128,7 @@ def element_strings(array: SqlValue, cast: Cast, *, is_postgres: bool) -> SqlVal
 
 def _array_text(strings: SqlValue) -> SqlValue:
     quoted = r"""'"' || replace(replace(e, '\', '\\'), '"', '\"') || '"'"""
-    item = f"CASE WHEN regexp_matches(e, {text_sql(_NEEDS_QUOTES)}) THEN {quoted} ELSE coalesce(e, 'NULL') END"
+    item = Sql("CASE WHEN regexp_matches(e, {}) THEN {} ELSE coalesce(e, 'NULL') END", Literal(_NEEDS_QUOTES), quoted)
     items = map_elements(strings, lambda _: computed_value(item, STRING))
     body = "CASE WHEN len(a) = 0 THEN '{}' ELSE '{' || list_aggregate(a, 'string_agg', ',') || '}' END"
     return computed_value(bind(body, a=items.sql), STRING)

@@ -13,6 +13,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     AS_NUMBER,
     BOOLEAN,
@@ -64,51 +65,58 @@ class SqlCall:
     values: Sequence[SqlValue]
     calendar: Calendar
     distinct: bool = False
-    filter: str = ""
+    filter: Sql = EMPTY
     ignore_nulls: bool = False
-    over: str = ""
-    order: str = ""
+    over: Sql = EMPTY
+    order: Sql = EMPTY
     descending: bool = False
-    window: Callable[[GroupWindow], str] = GroupWindow.sql
-    device: tuple[str, ...] = ()
+    window: Callable[[GroupWindow], Sql] = GroupWindow.sql
+    device: tuple[Sql, ...] = ()
 
     @property
-    def sql(self) -> list[str]:
+    def sql(self) -> list[Sql]:
         return [value.sql for value in self.values]
 
-    def apply_filter(self, argument: str) -> str:
+    def apply_filter(self, argument: Sql) -> Sql:
         """Return an argument that is null, and so skipped, in the rows that FILTER excludes.
 
         DuckDB's own FILTER needs memory quadratic in the number of aggregates.
         """
-        return f"CASE WHEN {self.filter} THEN {argument} END" if self.filter else argument
+        return Sql("CASE WHEN {} THEN {} END", self.filter, argument) if self.filter else argument
 
-    def apply(self, function: str, *arguments: str) -> str:
+    def apply(self, function: str, *arguments: Sql) -> Sql:
         """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
-        inside = ", ".join(map(self.apply_filter, arguments))
-        return f"{function}({'DISTINCT ' * self.distinct}{inside}{' IGNORE NULLS' * self.ignore_nulls}){self.over}"
+        inside = joined(map(self.apply_filter, arguments))
+        return Sql(
+            "{function}({}{inside}{}){over}",
+            function,
+            "DISTINCT " * self.distinct,
+            inside,
+            " IGNORE NULLS" * self.ignore_nulls,
+            self.over,
+        )
 
-    def collect(self, function: str, *options: str) -> str:
+    def collect(self, function: str, *options: Sql) -> Sql:
         """Return a call of an aggregate that depends on the row order. It evaluates only the rows that FILTER keeps."""
         value = self.apply_filter(self.sql[0])
         order = self.order
         if self.distinct:  # the argument is the only possible sort key
-            order = order.replace(self.sql[0], value, 1) or f" ORDER BY {value}"
-        sql = f"{function}({'DISTINCT ' * self.distinct}{', '.join((value, *options))}{order})"
-        return f"{sql} FILTER (WHERE {self.filter})" if self.filter else sql
+            order = order.replaced({self.sql[0]: value}) or Sql(" ORDER BY {}", value)
+        sql = Sql("{function}({}{}{order})", function, "DISTINCT " * self.distinct, joined((value, *options)), order)
+        return Sql("{} FILTER (WHERE {})", sql, self.filter) if self.filter else sql
 
-    def pick(self, side: str, value: str, *keys: str) -> RowPick:
+    def pick(self, side: str, value: Sql, *keys: Sql) -> RowPick:
         return RowPick(Ranking(side, tuple(dict.fromkeys(keys)), self.filter, self.over), value)
 
 
 class Partials(Protocol):
-    """The columns that the data groups compute for each part of a group. Each method returns a column's name."""
+    """The columns that the data groups compute for each part of a group. Each method returns a column."""
 
-    def aggregate(self, sql: str | RowPick, kind: Type) -> str:
+    def aggregate(self, sql: Sql | RowPick, kind: Type) -> Sql:
         """Request an aggregate over the rows of each part."""
         ...
 
-    def window(self, window: GroupWindow) -> str:
+    def window(self, window: GroupWindow) -> Sql:
         """Request a window function over the parts of each group, which the coordinator computes."""
         ...
 
@@ -128,21 +136,21 @@ class States(Protocol):
         """Return whether a value is a field that is stored as a number, and so has a sum and extremes."""
         ...
 
-    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> str:
+    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> Sql:
         """Request a column of `scans.AggregateScan`, such as the "sum" of a field."""
         ...
 
-    def merge(self, function: str, sql: str) -> str:
+    def merge(self, function: str, sql: Sql) -> Sql:
         """Combine a value of each of a group's states with one of DuckDB's aggregates."""
         ...
 
-    def count(self, value: SqlValue) -> str | None:
+    def count(self, value: SqlValue) -> Sql | None:
         """Count the rows in which a value is not null."""
         ...
 
-    def quotient(self, total: str, count: str) -> str: ...
+    def quotient(self, total: Sql, count: Sql) -> Sql: ...
 
-    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> str | RowPick | None:
+    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> Sql | RowPick | None:
         """Take `value` from the "first" or "last" row in which `by` is not null."""
         ...
 
@@ -168,7 +176,7 @@ class TableSqlFunction:
     name: str
     parameters: tuple[Parameter, ...]
     returns: Type
-    build: str | Callable[[SqlCall], str] | None
+    build: str | Callable[[SqlCall], Sql] | None
     description: str
     example: str
     kind: SqlFunctionKind = SqlFunctionKind.SCALAR
@@ -179,8 +187,8 @@ class TableSqlFunction:
     compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
     refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
     accepts: tuple[str, ...] = ()  # of the modifiers "IGNORE NULLS" and "WITHIN GROUP"
-    split: Callable[[SqlCall, Partials], str] | None = None
-    from_states: Callable[[SqlCall, States], str | RowPick | None] | None = None
+    split: Callable[[SqlCall, Partials], Sql] | None = None
+    from_states: Callable[[SqlCall, States], Sql | RowPick | None] | None = None
     ignores_repeats: bool = False  # an aggregate whose result depends only on the distinct values
     keeps_nulls: bool = False  # an aggregate that does not skip them
     compares_values: bool = False  # its arguments must have an order
@@ -220,14 +228,14 @@ class TableSqlFunction:
             return computed_value(sql, self.returns)
         return computed_value(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
 
-    def _sql(self, call: SqlCall) -> str:
+    def _sql(self, call: SqlCall) -> Sql:
         if self.pick is not None:
             ranking, value = self.pick(call)
             return ranking.sql([value])
         build = self.build or self.name
         if not isinstance(build, str):
             return build(call)
-        return build.format(*call.sql) if "{" in build else call.apply(build, *call.sql)
+        return Sql(build, *call.values) if "{" in build else call.apply(build, *call.sql)
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +243,7 @@ class SqlAggregate:
     """A call of an aggregate function. Expressions refer to it by `column`."""
 
     call: SqlCall
-    sql: str
+    sql: Sql
     column: SqlValue
     pick: RowPick | None
     function: TableSqlFunction
@@ -244,7 +252,7 @@ class SqlAggregate:
 aggregate_function = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
 
 
-def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], str] | None = None) -> TableSqlFunction:
+def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], Sql] | None = None) -> TableSqlFunction:
     """Define an aggregate for use by `compose`, with unchecked arguments."""
     return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)
 

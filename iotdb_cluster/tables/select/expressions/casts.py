@@ -12,6 +12,7 @@ from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, COMPACT_PERIOD, a
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
@@ -107,11 +108,11 @@ def coerce_to_time(value: SqlValue, target: ClientType, calendar: Calendar) -> S
     return cast(value, target, calendar)
 
 
-def _try_convert(attempt: str, value: SqlValue, target: ClientType, *, safe: bool) -> SqlValue:
+def _try_convert(attempt: SqlText, value: SqlValue, target: ClientType, *, safe: bool) -> SqlValue:
     """Wrap `attempt`, SQL that converts the variable `v` or gives null, so that a failure is an error unless `safe`."""
     if not safe:
         refusal = failure(f"cannot cast this value to {target.name} (TRY_CAST gives null): ", "CAST(v AS VARCHAR)")
-        attempt = f"coalesce({attempt}, CASE WHEN v IS NOT NULL THEN {refusal} END)"
+        attempt = Sql("coalesce({}, CASE WHEN v IS NOT NULL THEN {} END)", attempt, refusal)
     return computed_value(bind(attempt, v=value.sql), target)
 
 
@@ -137,66 +138,68 @@ def _time_constant(text: str, target: ClientType, calendar: Calendar, ambiguous:
     return constant(calendar.parse(text), TIMESTAMP)
 
 
-def _between_numbers(value: SqlValue, target: ClientType, calendar: Calendar, operator: str) -> str:
+def _between_numbers(value: SqlValue, target: ClientType, calendar: Calendar, operator: str) -> Sql:
     source, sql = value.type, value.sql
     if source is TIMESTAMP and target is DATE:
-        return f"CAST({calendar.local(sql)} AS DATE)"
+        return Sql("CAST({} AS DATE)", calendar.local(sql))
     if source is DATE and target is TIMESTAMP:
-        return calendar.instant(f"CAST({sql} AS TIMESTAMP)")
+        return calendar.instant(Sql("CAST({} AS TIMESTAMP)", sql))
     if BLOB in (source, target) or target is DATE:
         raise semantic_error(f"cannot cast {type_name(source)} to {target.name}")
     if source is DATE:
         sql = bind("year(d) * 10000 + month(d) * 100 + day(d)", d=sql)
     if target is BOOLEAN:
-        return f"{sql} <> 0"
+        return Sql("{} <> 0", sql)
     if source in FLOATS and target not in FLOATS:
-        sql = f"floor(CAST({sql} AS DOUBLE) + 0.5)"
-    return f"{operator}({sql} AS {SQL_TYPES[target]})"
+        sql = Sql("floor(CAST({} AS DOUBLE) + 0.5)", sql)
+    return Sql("{}({} AS {})", operator, sql, SQL_TYPES[target])
 
 
-def _from_text(target: ClientType, calendar: Calendar, ambiguous: str) -> str:
+def _from_text(target: ClientType, calendar: Calendar, ambiguous: str) -> Sql:
     """Return SQL that converts the string `v` or gives null. The patterns exclude what only DuckDB accepts."""
 
-    def when(pattern: str, converted: str) -> str:
-        return f"WHEN regexp_full_match(v, '{pattern}') THEN {converted}"
+    def when(pattern: str, converted: SqlText) -> Sql:
+        return Sql("WHEN regexp_full_match(v, '{}') THEN {}", pattern, converted)
 
     if target is BLOB:
-        return "encode(v)"
+        return Sql("encode(v)")
     if target is BOOLEAN:
-        return "CASE lower(v) WHEN 'true' THEN true WHEN 'false' THEN false END"
+        return Sql("CASE lower(v) WHEN 'true' THEN true WHEN 'false' THEN false END")
     pattern = {DATE: _DATE_TEXT, FLOAT: DECIMAL_TEXT, DOUBLE: DECIMAL_TEXT}.get(target, INTEGER_TEXT)
     cases = [when(pattern, f"TRY_CAST(v AS {SQL_TYPES[target]})")]
     if target is TIMESTAMP:
         cases = [when(ambiguous, "NULL"), *cases, when(_TIME_TEXT, _time_from_text(calendar))]
     if target in (DATE, TIMESTAMP):
         cases.insert(0, when("0000[-/.].*", "NULL"))
-    return f"CASE {' '.join(cases)} END"
+    return Sql("CASE {} END", joined(cases, " "))
 
 
-def _time_from_text(calendar: Calendar) -> str:
+def _time_from_text(calendar: Calendar) -> Sql:
     """Return SQL for the timestamp of the string `v`, which matches `_TIME_TEXT`."""
     local = "TRY_CAST(rtrim(translate(g['day'], '/.', '--') || ' ' || left(g['clock'], 8)) AS TIMESTAMP)"
     digits = "rtrim(left(g['offset'], 2), ':')", "ltrim(substr(g['offset'], 3), ':')"
     hours, minutes = (f"CAST(g['sign'] || '0' || {part} AS BIGINT)" for part in digits)
     offset = f"({hours} * 60 + {minutes})"
     zoned = calendar.from_micros(f"(epoch_us({local}) - {offset} * 60000000)")
-    seconds = f"CASE WHEN g['zone'] = '' THEN {calendar.instant(local)} WHEN abs({offset}) <= 18 * 60 THEN {zoned} END"
+    seconds = Sql(
+        "CASE WHEN g['zone'] = '' THEN {} WHEN abs({}) <= 18 * 60 THEN {} END", calendar.instant(local), offset, zoned
+    )
     fraction = f"CAST(rpad(g['fraction'], 9, '0') AS BIGINT) // {10**9 // calendar.per_second}"
     # Nanoseconds overflow after the year 2262.
-    return bind(f"TRY({seconds} + {fraction})", g=f"regexp_extract(v, '^{_TIME_TEXT}$', {_TIME_PARTS})")
+    return bind(Sql("TRY({} + {})", seconds, fraction), g=f"regexp_extract(v, '^{_TIME_TEXT}$', {_TIME_PARTS})")
 
 
-def _as_text(value: SqlValue, calendar: Calendar) -> str:
+def _as_text(value: SqlValue, calendar: Calendar) -> Sql:
     sql = value.sql
     if value.type is BLOB:
-        return f"'0x' || lower(hex({sql}))"
+        return Sql("'0x' || lower(hex({}))", sql)
     if value.type in FLOATS:
         return bind(_float_text("v"), v=sql)
     if value.type is TIMESTAMP:
-        fraction = f"regexp_replace(lpad(CAST({calendar.nanos('v')} AS VARCHAR), 9, '0'), '(000)+$', '')"
-        full = f"strftime({calendar.local('v')}, '%Y-%m-%dT%H:%M:%S.') || {fraction}"
-        return bind(f"regexp_replace({full}, '(:00)?[.]$', '')", v=sql)
-    return f"CAST({sql} AS VARCHAR)"
+        fraction = Sql("regexp_replace(lpad(CAST({} AS VARCHAR), 9, '0'), '(000)+$', '')", calendar.nanos("v"))
+        full = Sql("strftime({}, '%Y-%m-%dT%H:%M:%S.') || {}", calendar.local("v"), fraction)
+        return bind(Sql("regexp_replace({}, '(:00)?[.]$', '')", full), v=sql)
+    return Sql("CAST({} AS VARCHAR)", sql)
 
 
 def _float_text(sql: str) -> str:

@@ -8,16 +8,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql, joined
+
 WHOLE_PARTITION = " ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
 
 
 class GroupWindow(NamedTuple):
     """A call of a window function over a group, or over its parts with equal `partition`. `order` may have a frame."""
 
-    call: str
-    order: str = ""
-    partition: tuple[str, ...] = ()
+    call: Sql
+    order: Sql = EMPTY
+    partition: tuple[Sql, ...] = ()
 
-    def sql(self, keys: Sequence[str] = ()) -> str:
-        partition = ", ".join(dict.fromkeys((*keys, *self.partition)))
-        return f"{self.call} OVER ({'PARTITION BY ' * bool(partition)}{partition}{self.order})"
+    def sql(self, keys: Sequence[Sql] = ()) -> Sql:
+        partition = joined(dict.fromkeys((*keys, *self.partition)))
+        return Sql("{} OVER ({}{}{})", self.call, "PARTITION BY " if partition else "", partition, self.order)

@@ -6,6 +6,7 @@ import re
 
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE, FLOAT, FLOATS, SQL_TYPES, STRING, DecimalType, Type
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, failure
 
@@ -24,9 +25,9 @@ def format_number(value: SqlValue, pattern: str, rules: TypeRules) -> SqlValue:
     whole, fraction = match["whole"].replace("G", ","), match["fraction"] or ""
     digits, scale = whole.replace(",", ""), len(fraction)
     if value.type in FLOATS:
-        rounded = f"printf('%.{scale}f', {value.sql})"
+        rounded = Sql("printf('%.{}f', {})", scale, value)
     else:
-        rounded = f"CAST(CAST({rules.cast(value, STRING).sql} AS {SQL_TYPES[DecimalType(scale)]}) AS VARCHAR)"
+        rounded = Sql("CAST(CAST({} AS {}) AS VARCHAR)", rules.cast(value, STRING), SQL_TYPES[DecimalType(scale)])
     required = max(len(digits.lstrip("9")), 0 if scale else 1)
     padded = f"lpad(lpad(w, CAST(greatest(length(w), {required}) AS INTEGER), '0'), {len(digits)}, ' ')"
     groups = "".join(f"(.{{{len(group)}}})" for group in whole.split(","))
@@ -34,17 +35,26 @@ def format_number(value: SqlValue, pattern: str, rules: TypeRules) -> SqlValue:
     integer = bind(
         " || ',' || ".join(f"g['{n}']" for n in numbers), g=f"regexp_extract({padded}, '{groups}', {numbers})"
     )
-    integer, decimals = f"ltrim({integer}, ' ,')", "f"
+    integer, decimals = Sql("ltrim({}, ' ,')", integer), Sql("f")
     if match["compact"]:
-        decimals = f"left(f, greatest(length(rtrim(f, '0')), {fraction.count('0')}))"
-        integer = f"if(w || {decimals} = '' AND {required} = 0, '0', {integer})"
+        decimals = Sql("left(f, greatest(length(rtrim(f, '0')), {}))", fraction.count("0"))
+        integer = Sql("if(w || {} = '' AND {} = 0, '0', {})", decimals, required, integer)
     overflow = re.sub("[09]", "#", whole + "." * bool(scale) + fraction)
-    text = f"if(length(w) > {len(digits)}, '{overflow}', {integer} || '{'.' * bool(scale)}' || {decimals})"
-    text = f"if(s[1] = '-', '-', '{'+' * bool(match['sign'])}') || {text}"
-    text = text if match["compact"] else f"lpad({text}, {len(overflow) + 1}, ' ')"
+    text = Sql(
+        "if(length(w) > {}, '{overflow}', {integer} || '{}' || {decimals})",
+        len(digits),
+        overflow,
+        integer,
+        "." * bool(scale),
+        decimals,
+    )
+    text = Sql("if(s[1] = '-', '-', '{}') || {}", "+" * bool(match["sign"]), text)
+    text = text if match["compact"] else Sql("lpad({}, {}, ' ')", text, len(overflow) + 1)
     if value.type in FLOATS:  # PostgreSQL would shorten the pattern
         is_imprecise = f"{scale} > 0 AND greatest(length(w), 1) + {scale} > {_SIGNIFICANT_DIGITS[value.type]}"
         refusal = failure("to_char cannot show this number with so many digits: ", "s")
-        text = f"CASE WHEN w IN ('nan', 'inf') OR {is_imprecise} THEN {refusal} ELSE {text} END"
-    text = bind(f"{text} || '{match['unit'] or ''}'", w="ltrim(split_part(s, '.', 1), '-0')", f="split_part(s, '.', 2)")
-    return computed_value(bind(f"CASE WHEN s IS NOT NULL THEN {text} END", s=rounded), STRING)
+        text = Sql("CASE WHEN w IN ('nan', 'inf') OR {} THEN {} ELSE {} END", is_imprecise, refusal, text)
+    text = bind(
+        Sql("{} || '{}'", text, match["unit"] or ""), w="ltrim(split_part(s, '.', 1), '-0')", f="split_part(s, '.', 2)"
+    )
+    return computed_value(bind(Sql("CASE WHEN s IS NOT NULL THEN {} END", text), s=rounded), STRING)

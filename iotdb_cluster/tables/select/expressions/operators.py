@@ -14,6 +14,7 @@ from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.casts import coerce_to_time
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DATE,
@@ -41,7 +42,6 @@ from iotdb_cluster.tables.select.expressions.values import (
     constant,
     evaluate_once,
     failure,
-    text_sql,
     unify,
     widen,
 )
@@ -82,7 +82,7 @@ def _coerce_operand(value: SqlValue, other: Type, calendar: Calendar) -> SqlValu
     if value.constant is not None and abs(value.constant) < FLOAT_OVERFLOW:
         return constant(struct.unpack("f", struct.pack("f", value.constant))[0], FLOAT)
     rounded = bind("coalesce(CAST(TRY_CAST(v AS FLOAT) AS DOUBLE), v)", v=value.sql)
-    return SqlValue(f"({rounded})", DOUBLE, is_repeatable=value.is_repeatable)
+    return SqlValue(Sql("({})", rounded), DOUBLE, is_repeatable=value.is_repeatable)
 
 
 def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue:
@@ -94,12 +94,12 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
     sides = left, right
     left, right = comparable(left, right, calendar, f"the comparison {symbol}")
 
-    def without_nan(first: SqlValue, second: SqlValue) -> str:  # DuckDB orders NaN above all numbers
+    def without_nan(first: SqlValue, second: SqlValue) -> Sql:  # DuckDB orders NaN above all numbers
         high, low = (first, second) if symbol[0] == ">" else (second, first)
-        unknown = f" OR {low.sql} IS NULL" if low.constant is None else ""
-        return f"{first.sql} {symbol} {second.sql} AND (NOT isnan({high.sql}){unknown})"
+        unknown = Sql(" OR {} IS NULL", low) if low.constant is None else EMPTY
+        return Sql("{first} {symbol} {second} AND (NOT isnan({high}){unknown})", first, symbol, second, high, unknown)
 
-    sql = evaluate_once((left, right), without_nan) if may_be_nan else f"{left.sql} {symbol} {right.sql}"
+    sql = evaluate_once((left, right), without_nan) if may_be_nan else Sql("{} {} {}", left, symbol, right)
     facts = comparison_facts(symbol, sides, (left, right))
     return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
 
@@ -111,12 +111,12 @@ def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRul
     if value.is_repeatable:
         return both(value, low, high)
     if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
-        return computed_value(f"{value.sql} BETWEEN {low.sql} AND {high.sql}", BOOLEAN)
+        return computed_value(Sql("{} BETWEEN {} AND {}", value, low, high), BOOLEAN)
     return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)
 
 
 def quantified(
-    symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str, calendar: Calendar
+    symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: Sql, calendar: Calendar
 ) -> SqlValue:
     """Compare a value with ALL or ANY of the rows of a subquery."""
     converted = comparable(value, column, calendar, "a comparison with a subquery")
@@ -125,11 +125,11 @@ def quantified(
     value, column = converted
     # One row decides. NaN fails every comparison and sorts last, so max() finds it for ALL and min() avoids it for ANY.
     sign = "-" * (symbol[0] == "<")
-    deciding = f"{sign}{'max' if is_all else 'min'}({sign}{column.sql})"
-    summary = f"(SELECT row(count(*), count({column.sql}), {deciding}) FROM {relation})"
-    left, right = (SqlValue(sql, value.type, is_repeatable=True) for sql in ("v", "s[3]"))
-    test = f"{compare(symbol, left, right, calendar).sql} {'AND' if is_all else 'OR'}"
-    body = f"CASE WHEN s[1] = 0 THEN {is_all} ELSE {test} CASE WHEN s[1] = s[2] THEN {is_all} END END"
+    deciding = Sql("{sign}{}({sign}{column})", sign, "max" if is_all else "min", column)
+    summary = Sql("(SELECT row(count(*), count({}), {}) FROM {})", column, deciding, relation)
+    left, right = (SqlValue(Sql(name), value.type, is_repeatable=True) for name in ("v", "s[3]"))
+    test = Sql("{} {}", compare(symbol, left, right, calendar), "AND" if is_all else "OR")
+    body = Sql("CASE WHEN s[1] = 0 THEN {is_all} ELSE {} CASE WHEN s[1] = s[2] THEN {is_all} END END", is_all, test)
     return computed_value(bind(body, v=value.sql, s=summary), BOOLEAN)
 
 
@@ -144,7 +144,7 @@ def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tu
         return {}
     margin = abs(other.constant) / 2**22 + 1 / BOUND_MAX  # exceeds the error of rounding to FLOAT
     low = -math.inf if symbol[0] == "<" else other.constant - margin
-    return {column.sql: (low, math.inf if symbol[0] == ">" else other.constant + margin)}
+    return {column.name: (low, math.inf if symbol[0] == ">" else other.constant + margin)}
 
 
 def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound, high: Bound) -> None:
@@ -162,30 +162,32 @@ def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence
         return NO_FACTS
     bound = other.constant
     if column.type in STRING_TYPES and symbol == "=":
-        return ConditionFacts(choices={column.sql: frozenset((bound,))}, exact=True)
+        return ConditionFacts(choices={column.name: frozenset((bound,))}, exact=True)
     if column.type not in (TIMESTAMP, INT64):
         return NO_FACTS
     low = {"=": bound, ">=": bound, ">": bound + 1}.get(symbol, INT64_MIN)
     high = {"=": bound, "<=": bound, "<": bound - 1}.get(symbol, INT64_MAX)
-    return ConditionFacts({column.sql: (low, high)}, exact=True)
+    return ConditionFacts({column.name: (low, high)}, exact=True)
 
 
 def _column_comparisons(
-    column: SqlValue, converted: SqlValue, symbol: str, other: SqlValue, rows: str = ""
+    column: SqlValue, converted: SqlValue, symbol: str, other: SqlValue, rows: Sql = EMPTY
 ) -> tuple[ColumnComparison, ...]:
     """Return the comparison if it can bound the times or the devices of a scan."""
     is_time = column.type is TIMESTAMP and other.type in INSTANTS and symbol != "<>"
     is_label = column.type in STRING_TYPES and converted.sql == column.sql and symbol == "="
     if not column.is_column or not (is_time or is_label):
         return ()
-    return (ColumnComparison(column.sql, converted, symbol, other, rows, is_whole=not rows),)
+    return (ColumnComparison(column.name, converted, symbol, other, rows, is_whole=not rows),)
 
 
-def with_each_row(symbol: str, is_all: bool, value: SqlValue, converted: Sequence[SqlValue], relation: str) -> SqlValue:
+def with_each_row(symbol: str, is_all: bool, value: SqlValue, converted: Sequence[SqlValue], relation: Sql) -> SqlValue:
     """Return DuckDB's own ALL or ANY. `converted` are the value and the subquery's column in one type."""
     left, right = converted
     comparisons = () if is_all else _column_comparisons(value, left, symbol, right, relation)
-    sql = f"{left.sql} {symbol} {'ALL' if is_all else 'ANY'} (SELECT {right.sql} FROM {relation})"
+    sql = Sql(
+        "{left} {symbol} {} (SELECT {right} FROM {relation})", left, symbol, "ALL" if is_all else "ANY", right, relation
+    )
     return computed_value(sql, BOOLEAN, ConditionFacts(comparisons=comparisons))
 
 
@@ -193,7 +195,7 @@ def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRule
     """Translate IN with a list, converting the value and each candidate as `=` does."""
 
     def lists(subject: SqlValue, *others: SqlValue) -> list[SqlValue]:
-        by_conversion: dict[str, tuple[SqlValue, list[SqlValue]]] = {}
+        by_conversion: dict[Sql, tuple[SqlValue, list[SqlValue]]] = {}
         for other in others:
             converted, candidate = rules.comparable(subject, other, "IN")
             by_conversion.setdefault(converted.sql, (converted, []))[1].append(candidate)
@@ -212,10 +214,10 @@ def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
     constants, facts = [candidate.constant for candidate in candidates], NO_FACTS
     if value.is_column and None not in constants:
         if value.type in STRING_TYPES:
-            facts = ConditionFacts(choices={value.sql: frozenset(constants)}, exact=True)
+            facts = ConditionFacts(choices={value.name: frozenset(constants)}, exact=True)
         elif value.type is TIMESTAMP:
-            facts = ConditionFacts({value.sql: (min(constants), max(constants))})
-    return computed_value(f"{value.sql} IN ({', '.join(candidate.sql for candidate in candidates)})", BOOLEAN, facts)
+            facts = ConditionFacts({value.name: (min(constants), max(constants))})
+    return computed_value(Sql("{} IN ({})", value, joined(candidates)), BOOLEAN, facts)
 
 
 def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
@@ -229,7 +231,7 @@ def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
             narrow_bounds(ranges, name, *span)
         for name, strings in facts.choices.items():
             choices[name] = choices.get(name, strings) & strings
-    sql = " AND ".join(condition(value, "AND").sql for value in conditions)
+    sql = joined((condition(value, "AND").sql for value in conditions), " AND ")
     exact = all(value.facts.exact for value in conditions)
     comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
     return computed_value(sql or "true", BOOLEAN, ConditionFacts(ranges, choices, exact, comparisons, bounds))
@@ -252,7 +254,7 @@ def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
         for name in branches[0].bounds
         if all(name in facts.bounds for facts in branches)
     }
-    sql = " OR ".join(condition(value, "OR").sql for value in conditions)
+    sql = joined((condition(value, "OR").sql for value in conditions), " OR ")
     return computed_value(sql, BOOLEAN, ConditionFacts(ranges, choices, bounds=bounds))
 
 
@@ -264,29 +266,29 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores
     text = widen(value, STRING).sql
     # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
     if pattern.constant is not None:
-        expression = text_sql(_like_expression(pattern.constant, escape.constant if escape else ""))
+        expression: Sql = Literal(_like_expression(pattern.constant, escape.constant if escape else ""))
     else:
         expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
     if ignores_case:
-        text, expression = f"lower({text})", f"lower({expression})"
-    return computed_value(f"regexp_full_match({text}, {expression})", BOOLEAN)
+        text, expression = Sql("lower({})", text), Sql("lower({})", expression)
+    return computed_value(Sql("regexp_full_match({}, {})", text, expression), BOOLEAN)
 
 
 def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
     """Translate ~, ~*, !~ or !~* with a pattern in RE2's syntax."""
     if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
         raise semantic_error(f"{symbol} needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
-    arguments = f"{widen(value, STRING).sql}, {widen(pattern, STRING).sql}" + ", 'i'" * ("*" in symbol)
-    return computed_value(f"{'NOT ' * ('!' in symbol)}regexp_matches({arguments})", BOOLEAN)
+    arguments = Sql("{}, {}", widen(value, STRING), widen(pattern, STRING)) + ", 'i'" * ("*" in symbol)
+    return computed_value(Sql("{}regexp_matches({})", "NOT " * ("!" in symbol), arguments), BOOLEAN)
 
 
-def _like_expression_sql(pattern: str, escape: str) -> str:
+def _like_expression_sql(pattern: Sql, escape: str) -> Sql:
     if not escape:
-        return rf"'(?s)' || replace(replace(regexp_escape({pattern}), '\%', '.*'), '_', '.')"
-    tokens = f"regexp_extract_all(p, {text_sql(f'(?s){re.escape(escape)}?.')})"
-    cases = f"WHEN {text_sql(escape)} THEN {failure(_DANGLING_ESCAPE)} WHEN '%' THEN '.*' WHEN '_' THEN '.'"
-    parts = f"list_transform({tokens}, lambda t: CASE t {cases} ELSE regexp_escape(right(t, 1)) END)"
-    return bind(f"'(?s)' || array_to_string({parts}, '')", p=pattern)
+        return Sql(r"'(?s)' || replace(replace(regexp_escape({}), '\%', '.*'), '_', '.')", pattern)
+    tokens = Sql("regexp_extract_all(p, {})", Literal(f"(?s){re.escape(escape)}?."))
+    cases = Sql("WHEN {} THEN {} WHEN '%' THEN '.*' WHEN '_' THEN '.'", Literal(escape), failure(_DANGLING_ESCAPE))
+    parts = Sql("list_transform({}, lambda t: CASE t {} ELSE regexp_escape(right(t, 1)) END)", tokens, cases)
+    return bind(Sql("'(?s)' || array_to_string({}, '')", parts), p=pattern)
 
 
 def _like_expression(pattern: str, escape: str) -> str:

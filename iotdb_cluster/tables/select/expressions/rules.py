@@ -15,6 +15,7 @@ from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
 from iotdb_cluster.tables.select.expressions.casts import cast
 from iotdb_cluster.tables.select.expressions.system_access import SystemAccess
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import ArrayType, Type
 from iotdb_cluster.tables.select.expressions.values import SqlValue, condition, unify, widen
 
@@ -58,7 +59,7 @@ class TypeRules:
     def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         return operators.compare(symbol, left, right, self.calendar)
 
-    def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str) -> SqlValue:
+    def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: Sql) -> SqlValue:
         """Compare a value with ALL or ANY of the rows of a subquery."""
         return operators.quantified(symbol, is_all, value, column, relation, self.calendar)
 

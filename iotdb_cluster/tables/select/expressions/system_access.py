@@ -6,7 +6,6 @@ from collections.abc import Callable, Hashable, Sequence
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
-from iotdb_cluster.tables.select.expressions.values import COORDINATOR_MARK
 
 PythonFunction = Callable[[Sequence[str | None]], str | None]
 
@@ -31,6 +30,6 @@ class SystemAccess:
 
     def register(self, key: Hashable, function: PythonFunction) -> str:
         """Return the name of a function. Equal keys get the same name, so that equal expressions get equal SQL."""
-        name = self._names.setdefault(key, f"{COORDINATOR_MARK}{len(self._names)}")
+        name = self._names.setdefault(key, f"f{len(self._names)}")
         self.functions[name] = function
         return name

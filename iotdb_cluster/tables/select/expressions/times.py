@@ -14,7 +14,8 @@ from iotdb_cluster.tables.ambiguous_dates import with_full_offset
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.temporal.units import SECOND_US
 from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset, instant_at
-from iotdb_cluster.tables.select.expressions.values import bind, text_sql
+from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, SqlText, as_sql
+from iotdb_cluster.tables.select.expressions.values import bind
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NO_SECONDS = re.compile(r"(?<=[Tt ][0-9]{2}:[0-9]{2})(?!:)")
@@ -24,11 +25,11 @@ def bigint(number: int) -> str:
     return f"CAST('{number}' AS BIGINT)"
 
 
-def floor_mod(sql: str, divisor: int) -> str:
-    return f"(({sql} % {divisor} + {divisor}) % {divisor})"
+def floor_mod(sql: SqlText, divisor: int) -> Sql:
+    return Sql("(({sql} % {divisor} + {divisor}) % {divisor})", sql, divisor)
 
 
-def floor_div(sql: str, divisor: int) -> str:
+def floor_div(sql: SqlText, divisor: int) -> Sql:
     return bind(f"n // {divisor} - CAST(n % {divisor} < 0 AS BIGINT)", n=sql)
 
 
@@ -79,44 +80,48 @@ class Calendar:
             return None
         return (moved.replace(fold=0) - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
 
-    def add_months_sql(self, timestamp: str, months: int) -> str:
+    def add_months_sql(self, timestamp: Sql, months: int) -> Sql:
         """Return SQL that adds calendar months to a timestamp in local time."""
         if self.precision != "ns":
-            return self.instant(f"{self.local(timestamp)} + to_months({months})")
-        moved = self.instant(f"{self.local('t')} + to_months({months})")
-        return bind(f"{moved} + {floor_mod('t', 1000)}", t=timestamp)
+            return self.instant(Sql("{} + to_months({})", self.local(timestamp), months))
+        moved = self.instant(Sql("{} + to_months({})", self.local("t"), months))
+        return bind(Sql("{} + {}", moved, floor_mod("t", 1000)), t=timestamp)
 
-    def local(self, timestamp: str) -> str:
+    def local(self, timestamp: SqlText) -> Sql:
         """Return SQL for the wall-clock time of a timestamp, as DuckDB's TIMESTAMP in microseconds."""
         micros = self.to_micros(timestamp)
         if isinstance(self.zone, ZoneInfo) and fixed_offset(self.zone) is None:
-            return f"timezone({text_sql(self.zone.key)}, make_timestamptz({micros}))"
-        return f"make_timestamp({micros} + {self._offset})"
+            return Sql("timezone({}, make_timestamptz({}))", Literal(self.zone.key), micros)
+        return Sql("make_timestamp({} + {})", micros, self._offset)
 
-    def instant(self, local: str) -> str:
+    def instant(self, local: SqlText) -> Sql:
         """Return SQL that converts a local time to a timestamp.
 
         A time that occurs twice gives the earlier one, or the later one in the PostgreSQL dialect.
         """
         if not isinstance(self.zone, ZoneInfo) or fixed_offset(self.zone) is not None:
-            return self.from_micros(f"(epoch_us({local}) - {self._offset})")
-        zone = text_sql(self.zone.key)
+            return self.from_micros(Sql("(epoch_us({}) - {})", local, self._offset))
+        zone = Literal(self.zone.key)
         if self.is_postgres:
-            return self.from_micros(f"epoch_us(timezone({zone}, {local}))")
+            return self.from_micros(Sql("epoch_us(timezone({}, {}))", zone, local))
         # DuckDB takes the later one, so the offset of the day before is tried first.
-        choice = f"CASE WHEN timezone({zone}, make_timestamptz(e)) = w THEN e ELSE epoch_us(timezone({zone}, w)) END"
-        earlier = f"epoch_us(timezone({zone}, w - to_days(1))) + {86_400 * 10**6}"
+        choice = Sql(
+            "CASE WHEN timezone({zone}, make_timestamptz(e)) = w THEN e ELSE epoch_us(timezone({zone}, w)) END", zone
+        )
+        earlier = Sql("epoch_us(timezone({}, w - to_days(1))) + {}", zone, 86_400 * 10**6)
         return self.from_micros(bind(bind(choice, e=earlier), w=local))
 
-    def to_micros(self, timestamp: str) -> str:
-        return {"ms": f"({timestamp} * 1000)", "us": timestamp, "ns": floor_div(timestamp, 1000)}[self.precision]
+    def to_micros(self, timestamp: SqlText) -> Sql:
+        if self.precision == "us":
+            return as_sql(timestamp)
+        return Sql("({} * 1000)", timestamp) if self.precision == "ms" else floor_div(timestamp, 1000)
 
-    def from_micros(self, micros: str) -> str:
-        return {"ms": f"({micros} // 1000)", "us": micros, "ns": f"({micros} * 1000)"}[self.precision]
+    def from_micros(self, micros: SqlText) -> Sql:
+        return Sql({"ms": "({} // 1000)", "us": "{}", "ns": "({} * 1000)"}[self.precision], micros)
 
-    def nanos(self, timestamp: str) -> str:
+    def nanos(self, timestamp: SqlText) -> Sql:
         """Return SQL for the fraction of a timestamp's second in nanoseconds."""
-        return f"({floor_mod(timestamp, self.per_second)} * {10**9 // self.per_second})"
+        return Sql("({} * {})", floor_mod(timestamp, self.per_second), 10**9 // self.per_second)
 
     @property
     def _offset(self) -> str:

@@ -1,7 +1,6 @@
-"""Typed expressions in DuckDB's SQL, and the implicit conversions between their types.
+"""Typed expressions, and the implicit conversions between their types.
 
-Generated SQL follows three rules on which the translator relies. Every column of a statement has a unique name `c<n>`.
-Every other expression is enclosed in parentheses. Strings are written in upper-case hexadecimal digits.
+The `Sql` of a value is a column or is enclosed in parentheses, so a template can use it anywhere.
 
 A template that needs an operand twice must use `bind` or `evaluate_once`; otherwise nesting it takes exponential space
 and time.
@@ -9,7 +8,6 @@ and time.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
@@ -20,6 +18,17 @@ from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.expressions.decimals import sortable_text
+from iotdb_cluster.tables.select.expressions.tree import (
+    EMPTY,
+    VOLATILE,
+    ColumnRef,
+    EngineFunction,
+    Literal,
+    Sql,
+    SqlText,
+    as_sql,
+    joined,
+)
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     FLOATS,
@@ -36,12 +45,8 @@ from iotdb_cluster.tables.select.expressions.types import (
 )
 
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
-# A column name that no scan has. An expression that contains it is therefore never sent to the data groups.
-COORDINATOR_MARK = "c0"
 
-_WORD_CHARACTER = re.compile(r"\w")
-_VOLATILE = re.compile(r"\b(?:error|random|reserve_\w+|volatile_subquery)\(")
-_NAME = re.compile(r"\bc[0-9]+\b")
+_ERROR = EngineFunction("error", VOLATILE)
 
 
 class ColumnComparison(NamedTuple):
@@ -55,7 +60,7 @@ class ColumnComparison(NamedTuple):
     converted: SqlValue
     symbol: str
     other: SqlValue
-    rows: str = ""
+    rows: Sql = EMPTY
     is_whole: bool = False
 
 
@@ -89,14 +94,14 @@ NO_FACTS = ConditionFacts()
 class NumericDerivation:
     """The inputs of a computed NUMERIC, with which the next operation can skip steps."""
 
-    text: str  # SQL for the number without its sort key
+    text: Sql  # the number without its sort key
     float_source: SqlValue | None = None
     quotient_of: tuple[SqlValue, SqlValue] | None = None  # set if both have a fixed scale
 
 
 @dataclass(frozen=True, slots=True)
 class SqlValue:
-    """A typed expression in generated SQL.
+    """An expression with its type.
 
     `constant` is its value if known and not null; `months` is the calendar part of a duration.
 
@@ -107,7 +112,7 @@ class SqlValue:
     a sample constant with the parameter's number as `placeholder`.
     """
 
-    sql: str
+    sql: Sql
     type: Type
     constant: Any = None
     facts: ConditionFacts = NO_FACTS
@@ -121,15 +126,20 @@ class SqlValue:
     derivation: NumericDerivation | None = None
 
     def __post_init__(self) -> None:
-        if len(self.sql) > SQL_CHARS_MAX:
+        if self.sql.size > SQL_CHARS_MAX:
             raise too_complex()
 
+    @property
+    def name(self) -> str:
+        """The name of the column if the expression is one, and otherwise an empty string."""
+        return self.sql.name
 
-NULL = SqlValue("(NULL)", None, is_repeatable=True)
+
+NULL = SqlValue(Sql("(NULL)"), None, is_repeatable=True)
 
 
 def column_value(name: str, kind: Type) -> SqlValue:
-    return SqlValue(name, kind, is_column=True, is_repeatable=True)
+    return SqlValue(ColumnRef(name), kind, is_column=True, is_repeatable=True)
 
 
 class ColumnNames:
@@ -152,15 +162,15 @@ class ColumnNames:
         return f"c00{self._results}"
 
 
-def bind(body: str, **operands: str) -> str:
+def bind(body: SqlText, **operands: SqlText) -> Sql:
     """Return SQL that evaluates each operand once, and then `body`, which refers to them by name.
 
     DuckDB allows no subquery in a body, and analyzes a body twice, so bodies must not nest to an unbounded depth.
     """
-    return f"invoke(lambda {', '.join(operands)}: {body}, {', '.join(operands.values())})"
+    return Sql("invoke(lambda {}: {}, {})", ", ".join(operands), body, joined(operands.values()))
 
 
-def evaluate_once(values: Sequence[SqlValue], template: Callable[..., str]) -> str:
+def evaluate_once(values: Sequence[SqlValue], template: Callable[..., Sql]) -> Sql:
     """Return `template(*values)` without repeating the SQL of any value that is not repeatable."""
     if all(value.is_repeatable for value in values):
         return template(*values)
@@ -168,43 +178,40 @@ def evaluate_once(values: Sequence[SqlValue], template: Callable[..., str]) -> s
     for index, value in enumerate(values):
         if value.constant is None:
             parameters[index] = SqlValue(
-                f"p{index}", value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text
+                Sql("p{}", index), value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text
             )
             operands[f"p{index}"] = value.sql
     return bind(template(*parameters), **operands)
 
 
-def computed_value(sql: str, kind: Type, facts: ConditionFacts = NO_FACTS) -> SqlValue:
-    return SqlValue(f"({sql})", kind, facts=facts)
-
-
-def text_sql(text: str) -> str:
-    return f"decode(unhex('{text.encode(errors='replace').hex().upper()}'))"
+def computed_value(sql: SqlText, kind: Type, facts: ConditionFacts = NO_FACTS) -> SqlValue:
+    return SqlValue(Sql("({})", sql), kind, facts=facts)
 
 
 def constant(value: Any, kind: Type) -> SqlValue:
+    sql: Sql
     if isinstance(value, str):
-        sql = text_sql(value)
+        sql = Literal(value)
     elif isinstance(value, Decimal):
-        sql = text_sql(sortable_text(value)) if kind is NUMERIC else f"CAST('{value:f}' AS {SQL_TYPES[kind]})"
+        sql = Literal(sortable_text(value)) if kind is NUMERIC else Literal(value, SQL_TYPES[kind])
     elif isinstance(kind, ArrayType):
         elements = ("NULL" if element is None else constant(element, kind.element).sql for element in value)
-        sql = f"CAST([{', '.join(elements)}] AS {SQL_TYPES[kind]})"
+        sql = Sql("CAST([{}] AS {})", joined(elements), SQL_TYPES[kind])
     elif isinstance(value, Interval):
-        sql = f"to_months({value.months}) + to_days({value.days}) + to_microseconds({value.micros})"
+        sql = Sql("to_months({}) + to_days({}) + to_microseconds({})", value.months, value.days, value.micros)
     elif isinstance(value, bytes):
-        sql = f"unhex('{value.hex().upper()}')"
+        sql = Literal(value, "BLOB")
     else:
-        sql = f"CAST('{value}' AS {SQL_TYPES[kind]})"
-    return SqlValue(f"({sql})", kind, value, is_repeatable=True)
+        sql = Literal(value, SQL_TYPES[kind])
+    return SqlValue(Sql("({})", sql), kind, value, is_repeatable=True)
 
 
-def failure(message: str, shown: str = "", sqlstate: str = "") -> str:
+def failure(message: str, shown: str = "", sqlstate: str = "") -> Sql:
     """Return SQL that fails the query with `message` and the start of the expression `shown`.
 
     The status is 701, unless there is a `sqlstate`, which only the PostgreSQL dialect may pass.
     """
-    return f"error({text_sql(f'iotdb{sqlstate}: {message}')}" + (f" || left({shown}, 100))" if shown else ")")
+    return Sql("{}({}{})", _ERROR, Literal(f"iotdb{sqlstate}: {message}"), f" || left({shown}, 100)" if shown else "")
 
 
 def check_comparable(*kinds: Type) -> None:
@@ -213,12 +220,12 @@ def check_comparable(*kinds: Type) -> None:
         raise semantic_error("JSON cannot be compared, grouped or sorted: extract text with ->>, or cast it to text")
 
 
-def comparison_key(sql: str, kind: Type) -> str:
+def comparison_key(sql: SqlText, kind: Type) -> Sql:
     """Return SQL under which equal values are identical. Only NUMERIC has several forms of a value, as 1 and 1.0."""
     check_comparable(kind)
     if kind == ArrayType(NUMERIC):
-        return f"(list_transform({sql}, lambda e: {comparison_key('e', NUMERIC)}))"
-    return f"(split_part({sql}, ' ', 1))" if kind is NUMERIC else sql
+        return Sql("(list_transform({}, lambda e: {}))", sql, comparison_key("e", NUMERIC))
+    return Sql("(split_part({}, ' ', 1))", sql) if kind is NUMERIC else as_sql(sql)
 
 
 def widen(value: SqlValue, kind: Type) -> SqlValue:
@@ -231,8 +238,8 @@ def widen(value: SqlValue, kind: Type) -> SqlValue:
         return replace(value, type=kind)
     if isinstance(value.constant, int) and kind not in FLOATS:
         return constant(value.constant, kind)
-    source = "NULL" if value.type is None else value.sql
-    return SqlValue(f"(CAST({source} AS {SQL_TYPES[kind]}))", kind, is_repeatable=value.is_repeatable)
+    source = Sql("NULL") if value.type is None else value.sql
+    return SqlValue(Sql("(CAST({} AS {}))", source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
 
 
 def unify(values: Sequence[SqlValue], context: str) -> list[SqlValue]:
@@ -244,43 +251,3 @@ def condition(value: SqlValue, context: str) -> SqlValue:
     if value.type not in (BOOLEAN, None):
         raise semantic_error(f"{context} needs a BOOLEAN, not {type_name(value.type)}", "42804")
     return widen(value, BOOLEAN)
-
-
-def is_volatile(sql: str) -> bool:
-    """Return whether SQL calls a function that DuckDB considers to have side effects."""
-    return _VOLATILE.search(sql) is not None
-
-
-def calls_random(sql: str) -> bool:
-    return "random(" in sql
-
-
-def may_be_random(sql: str) -> bool:
-    """Return whether two evaluations of an expression over the same row can differ, perhaps in a subquery."""
-    return calls_random(sql) or "volatile_subquery(" in sql
-
-
-def names_in(sql: str) -> list[str]:
-    """Return the column names in generated SQL, with repetitions."""
-    return _NAME.findall(sql)
-
-
-def substitute(sql: str, names: Mapping[str, str]) -> str:
-    """Replace each expression that is a key of `names` with the column that holds its value."""
-    for expression in sorted(names, key=len, reverse=True):
-        if expression[0] == "(" and expression in sql:
-            sql = _replace_expression(sql, expression, names[expression])
-    return _NAME.sub(lambda name: names.get(name[0], name[0]), sql)
-
-
-def _replace_expression(sql: str, expression: str, name: str) -> str:
-    """Replace a parenthesized expression with a column name, avoiding a regex that each query would have to compile."""
-    pieces: list[str] = []
-    copied = start = 0
-    while (start := sql.find(expression, start)) >= 0:
-        if start and _WORD_CHARACTER.match(sql, start - 1):  # the parenthesis opens the arguments of a function
-            start += 1
-        else:
-            pieces += sql[copied:start], name
-            copied = start = start + len(expression)
-    return "".join((*pieces, sql[copied:]))

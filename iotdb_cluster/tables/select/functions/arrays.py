@@ -20,6 +20,7 @@ from iotdb_cluster.tables.select.expressions.arrays import (
 )
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INT16,
@@ -56,13 +57,15 @@ def typed_argument(rules: TypeRules, value: SqlValue, target: Type, context: str
 def _with_element(rules: TypeRules, array: SqlValue, element: SqlValue) -> tuple[SqlValue, SqlValue]:
     """Convert an array and a value, so that the value could be one of its elements."""
     kind = None if array.is_untyped or array.type is None else element_type(array)
-    _, element = rules.unify([SqlValue("e", kind), element], "an array")
+    _, element = rules.unify([SqlValue(Sql("e"), kind), element], "an array")
     return rules.cast(array, array_type(element.type)), element
 
 
 def _same_type(rules: TypeRules, left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
     typed = [
-        SqlValue("e", element_type(side)) for side in (left, right) if side.type is not None and not side.is_untyped
+        SqlValue(Sql("e"), element_type(side))
+        for side in (left, right)
+        if side.type is not None and not side.is_untyped
     ]
     kind = array_type(rules.unify([*typed, NULL], "an array")[0].type)
     return rules.cast(left, kind), rules.cast(right, kind)
@@ -71,8 +74,8 @@ def _same_type(rules: TypeRules, left: SqlValue, right: SqlValue) -> tuple[SqlVa
 def _array_cat(rules: TypeRules, left: SqlValue, right: SqlValue) -> SqlValue:
     left, right = _same_type(rules, left, right)
     too_long = failure(f"a concatenated array may have at most {ELEMENTS_MAX} elements")
-    joined = "WHEN l IS NOT NULL OR r IS NOT NULL THEN list_concat(l, r)"
-    body = f"CASE WHEN len(l) + len(r) > {ELEMENTS_MAX} THEN {too_long} {joined} END"
+    combined = "WHEN l IS NOT NULL OR r IS NOT NULL THEN list_concat(l, r)"
+    body = Sql("CASE WHEN len(l) + len(r) > {} THEN {} {} END", ELEMENTS_MAX, too_long, combined)
     return computed_value(bind(body, l=reserve_copy(left), r=reserve_copy(right)), left.type)
 
 
@@ -94,12 +97,12 @@ def concatenate_arrays(rules: TypeRules, left: SqlValue, right: SqlValue) -> Sql
 
 def _cardinality(_rules: TypeRules, array: SqlValue) -> SqlValue:
     element_type(array, "this function")
-    return computed_value(f"CAST(len({array.sql}) AS INTEGER)", INT32)
+    return computed_value(Sql("CAST(len({}) AS INTEGER)", array), INT32)
 
 
 def _dimension(result: str, rules: TypeRules, array: SqlValue, dimension: SqlValue | None = None) -> SqlValue:
     """Return `result` for the first dimension of an array with `n` elements. An empty array has no dimensions."""
-    number = "1" if dimension is None else typed_argument(rules, dimension, INT32, "a dimension").sql
+    number = Sql("1") if dimension is None else typed_argument(rules, dimension, INT32, "a dimension").sql
     body = f"CASE WHEN n > 0 AND d = 1 THEN {result} END"
     return computed_value(bind(body, n=_cardinality(rules, array).sql, d=number), INT32)
 
@@ -109,12 +112,12 @@ array_length = partial(_dimension, "n")
 
 def _position(rules: TypeRules, array: SqlValue, element: SqlValue) -> SqlValue:
     keys = (comparison_key(value.sql, value.type) for value in _with_element(rules, array, element))
-    return computed_value(f"list_position({', '.join(keys)})", INT32)
+    return computed_value(Sql("list_position({})", joined(keys)), INT32)
 
 
 def _remove(rules: TypeRules, array: SqlValue, element: SqlValue) -> SqlValue:
     array, element = _with_element(rules, array, element)
-    body = f"list_filter(a, lambda e: {comparison_key('e', element.type)} IS DISTINCT FROM v)"
+    body = Sql("list_filter(a, lambda e: {} IS DISTINCT FROM v)", comparison_key("e", element.type))
     return computed_value(bind(body, a=reserve_copy(array), v=comparison_key(element.sql, element.type)), array.type)
 
 
@@ -122,8 +125,8 @@ def array_to_string(rules: TypeRules, array: SqlValue, separator: SqlValue, null
     strings = element_strings(array, rules.cast, is_postgres=rules.calendar.is_postgres)
     separator, null_text = (typed_argument(rules, text, STRING, "array_to_string") for text in (separator, null_text))
     # DuckDB accepts only a constant separator, so each element gets it as a prefix.
-    joined = "coalesce(list_aggregate(list_transform(a, lambda e: s || coalesce(e, n)), 'string_agg', ''), '')"
-    body = with_reservation("len(a) * (strlen(s) + coalesce(strlen(n), 0))", f"substring({joined}, length(s) + 1)")
+    combined = "coalesce(list_aggregate(list_transform(a, lambda e: s || coalesce(e, n)), 'string_agg', ''), '')"
+    body = with_reservation("len(a) * (strlen(s) + coalesce(strlen(n), 0))", f"substring({combined}, length(s) + 1)")
     return computed_value(bind(body, a=reserve_copy(strings), s=separator.sql, n=null_text.sql), STRING)
 
 
@@ -148,7 +151,7 @@ def _call(build: Callable[..., SqlValue], *counts: int) -> Callable[[Any, Any], 
     return lambda compiler, node: build(compiler.rules, *compiler.arguments(node, *counts))
 
 
-def _collect(call: SqlCall) -> str:
+def _collect(call: SqlCall) -> Sql:
     if call.over:  # its result is quadratic in the size of a partition, and outside DuckDB's memory limit
         raise unsupported("array_agg with OVER")
     (value,) = call.values

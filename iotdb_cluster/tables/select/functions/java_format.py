@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.expressions.casts import cast
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_text_sql
 from iotdb_cluster.tables.select.expressions.temporal.units import MINUTE_US, SECOND_US
 from iotdb_cluster.tables.select.expressions.times import Calendar, floor_div
+from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
@@ -29,7 +30,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     DecimalType,
     type_name,
 )
-from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, text_sql
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind
 from iotdb_cluster.tables.select.functions.strings import limit_growth
 
 SPECIFIERS_MAX = 100
@@ -47,13 +48,15 @@ _TIME_FORMATS = {
 }  # fmt: skip
 
 
-def format_sql(call: SqlCall) -> str:
+def format_sql(call: SqlCall) -> Sql:
     template, arguments = call.values[0].constant, call.values[1:]
     if template is None or template.count("%") > SPECIFIERS_MAX:
         raise semantic_error(f"format needs a constant template with at most {SPECIFIERS_MAX} specifiers")
-    pieces, strings, copied, ordinary, index = [], ["0"], 0, 0, 0
+    pieces: list[SqlText] = []
+    strings: list[SqlText] = ["0"]
+    copied = ordinary = index = 0
     for specifier in _SPECIFIER.finditer(template):
-        pieces.append(text_sql(template[copied : specifier.start()]))
+        pieces.append(Literal(template[copied : specifier.start()]))
         copied = specifier.end()
         if specifier[0] in ("%%", "%n"):
             pieces.append("'%'" if specifier[0] == "%%" else "chr(10)")
@@ -66,22 +69,22 @@ def format_sql(call: SqlCall) -> str:
         value = arguments[index - 1]
         pieces.append(_pad(_convert(value, specifier, call.calendar), specifier))
         if value.type in (*STRING_TYPES, BLOB):
-            strings.append(f"coalesce({'octet_length' if value.type is BLOB else 'strlen'}({value.sql}), 0)")
-    sql = f"concat({', '.join((*pieces, text_sql(template[copied:])))})"
-    return limit_growth("format", f"{' + '.join(strings)} - greatest({', '.join(strings)})", sql)
+            strings.append(Sql("coalesce({}({}), 0)", "octet_length" if value.type is BLOB else "strlen", value))
+    sql = Sql("concat({})", joined((*pieces, Literal(template[copied:]))))
+    return limit_growth("format", Sql("{} - greatest({})", joined(strings, " + "), joined(strings)), sql)
 
 
-def _convert(value: SqlValue, specifier: re.Match[str], calendar: Calendar) -> str:
+def _convert(value: SqlValue, specifier: re.Match[str], calendar: Calendar) -> Sql:
     conversion, precision, kind = specifier["conversion"], specifier["precision"], value.type
     if kind is LOCAL_TIMESTAMP:
         return _convert(replace(value, type=TIMESTAMP), specifier, Calendar(UTC, "us"))
     if conversion in ("b", "B"):
-        return f"CAST({value.sql} IS {'TRUE' if kind is BOOLEAN else 'NOT NULL'} AS VARCHAR)"
+        return Sql("CAST({} IS {} AS VARCHAR)", value, "TRUE" if kind is BOOLEAN else "NOT NULL")
     if conversion in ("s", "S") or kind is None:
         text = interval_text_sql(value.sql) if kind is INTERVAL else cast(value, STRING, calendar).sql
-        return text if precision is None else f"left({text}, {int(precision)})"
+        return text if precision is None else Sql("left({}, {})", text, int(precision))
     if conversion in ("x", "X", "o") and kind in AS_DURATION:
-        return f"printf('%{conversion}', CAST(CAST({value.sql} AS BIT) AS U{SQL_TYPES[kind]}))"
+        return Sql("printf('%{}', CAST(CAST({} AS BIT) AS U{}))", conversion, value, SQL_TYPES[kind])
     if (conversion == "d" and kind in AS_DURATION) or (conversion in ("f", "e", "E") and kind in AS_NUMBER):
         return _number(value, conversion.lower(), int(precision or 6), specifier["flags"])
     if conversion[:1] in ("t", "T") and kind in (TIMESTAMP, DATE):
@@ -89,42 +92,46 @@ def _convert(value: SqlValue, specifier: re.Match[str], calendar: Calendar) -> s
     raise semantic_error(f"format cannot apply {specifier[0]} to {type_name(kind)}")
 
 
-def _number(value: SqlValue, conversion: str, precision: int, flags: str) -> str:
+def _number(value: SqlValue, conversion: str, precision: int, flags: str) -> Sql:
     if conversion == "d":
-        digits = f"ltrim(CAST({value.sql} AS VARCHAR), '-')"
+        digits = Sql("ltrim(CAST({} AS VARCHAR), '-')", value)
     else:
-        magnitude = f"abs(CAST({value.sql} AS DOUBLE))"
-        digits = f"replace(replace(printf('%.{precision}{conversion}', {magnitude}), 'nan', 'NaN'), 'inf', 'Infinity')"
+        magnitude = Sql("abs(CAST({} AS DOUBLE))", value)
+        digits = Sql(
+            "replace(replace(printf('%.{}{}', {}), 'nan', 'NaN'), 'inf', 'Infinity')", precision, conversion, magnitude
+        )
         if conversion == "f" and precision < DECIMAL_DIGITS:  # Java rounds the shortest decimal form, halves upwards
-            rounded = f"TRY_CAST(CAST({magnitude} AS VARCHAR) AS {SQL_TYPES[DecimalType(precision)]})"
-            digits = f"coalesce(if({magnitude} BETWEEN 1e-4 AND 1e15, CAST({rounded} AS VARCHAR), NULL), {digits})"
+            rounded = Sql("TRY_CAST(CAST({} AS VARCHAR) AS {})", magnitude, SQL_TYPES[DecimalType(precision)])
+            digits = Sql(
+                "coalesce(if({} BETWEEN 1e-4 AND 1e15, CAST({} AS VARCHAR), NULL), {})", magnitude, rounded, digits
+            )
     if "," in flags:
         whole = r"ltrim(reverse(regexp_replace(reverse(split_part(v, '.', 1)), '([0-9]{3})', '\1,', 'g')), ',')"
         digits = bind(f"{whole} || regexp_extract(v, '[.].*')", v=digits)
-    return f"if({value.sql} < 0, '-', '{'+' if '+' in flags else ' ' * (' ' in flags)}') || {digits}"
+    return Sql("if({} < 0, '-', '{}') || {}", value, "+" if "+" in flags else " " * (" " in flags), digits)
 
 
-def _time(time: str, letter: str, calendar: Calendar) -> str:
+def _time(time: Sql, letter: str, calendar: Calendar) -> Sql:
     local, micros = calendar.local(time), calendar.to_micros(time)
     if letter in _TIME_FORMATS:
-        sql = f"strftime({local}, '{_TIME_FORMATS[letter]}')"
-        return f"lower({sql})" if letter == "p" else sql
+        sql = Sql("strftime({}, '{}')", local, _TIME_FORMATS[letter])
+        return Sql("lower({})", sql) if letter == "p" else sql
     offset = "printf('%s%02d%02d', if(v < 0, '-', '+'), abs(v) // 60, abs(v) % 60)"
     others = {
-        "N": f"printf('%09d', {calendar.nanos(time)})",
-        "C": f"printf('%02d', year({local}) // 100)",
-        "s": f"CAST({floor_div(micros, SECOND_US)} AS VARCHAR)",
-        "Q": f"CAST({floor_div(micros, 1_000)} AS VARCHAR)",
-        "z": bind(offset, v=f"(epoch_us({local}) - {micros}) // {MINUTE_US}"),
+        "N": Sql("printf('%09d', {})", calendar.nanos(time)),
+        "C": Sql("printf('%02d', year({}) // 100)", local),
+        "s": Sql("CAST({} AS VARCHAR)", floor_div(micros, SECOND_US)),
+        "Q": Sql("CAST({} AS VARCHAR)", floor_div(micros, 1_000)),
+        "z": bind(offset, v=Sql("(epoch_us({}) - {}) // {}", local, micros, MINUTE_US)),
     }
     if letter not in others:
         raise unsupported(f"the specifier %t{letter} of format")
     return others[letter]
 
 
-def _pad(text: str, specifier: re.Match[str]) -> str:
-    text, flags = f"coalesce({text}, 'null')", specifier["flags"]
-    text = f"upper({text})" if specifier["conversion"][:1].isupper() else text
+def _pad(text: Sql, specifier: re.Match[str]) -> Sql:
+    text, flags = Sql("coalesce({}, 'null')", text), specifier["flags"]
+    text = Sql("upper({})", text) if specifier["conversion"][:1].isupper() else text
     if not specifier["width"]:
         return text
     missing = f"{int(specifier['width'])} - length(v)"

@@ -18,6 +18,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     Y,
 )
 from iotdb_cluster.tables.select.expressions.operators import compare
+from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
@@ -60,85 +61,95 @@ def _integer(name: str, *, optional: bool = False) -> Parameter:
 S = string_parameter("s")
 
 
-def _sign(call: SqlCall) -> str:
+def _sign(call: SqlCall) -> Sql:
     x, kind = call.sql[0], call.values[0].type
-    sign = f"CAST(sign({x}) AS {SQL_TYPES[kind]})"
-    return f"CASE WHEN isnan({x}) THEN {x} ELSE {sign} END" if kind in FLOATS else sign
+    sign = Sql("CAST(sign({}) AS {})", x, SQL_TYPES[kind])
+    return Sql("CASE WHEN isnan({x}) THEN {x} ELSE {} END", x, sign) if kind in FLOATS else sign
 
 
-def _round(call: SqlCall) -> str:
+def _round(call: SqlCall) -> Sql:
     x, *places = call.sql
-    scale = f"pow(10, {places[0]})" if places else "1"
+    scale = Sql("pow(10, {})", places[0]) if places else Sql("1")
     # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
-    return f"CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
+    return Sql(
+        "CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END",
+        x,
+        scale,
+    )
 
 
 def _bytes(text: str) -> int:
     return len(text.encode(errors="replace"))
 
 
-def _concat(call: SqlCall) -> str:
-    sql = f"concat({', '.join(call.sql)})"
+def _concat(call: SqlCall) -> Sql:
+    sql = Sql("concat({})", joined(call.sql))
     variable = [value.sql for value in call.values if value.constant is None]
     sizes = [_bytes(value.constant) for value in call.values if value.constant is not None]
     fixed = sum(sizes)
     if len(variable) == len(call.values):
-        sql = f"CASE WHEN coalesce({', '.join(variable)}) IS NOT NULL THEN {sql} END"
+        sql = Sql("CASE WHEN coalesce({}) IS NOT NULL THEN {} END", joined(variable), sql)
     if len(variable) <= 1 and fixed <= STRING_GROWTH_BYTES_MAX:
         return sql
-    lengths = [f"coalesce(strlen({text}), 0)" for text in variable] or ["0"]
-    longest = f"greatest({max(sizes, default=0)}, {', '.join(lengths)})"
-    return limit_growth("concat", f"{fixed} + {' + '.join(lengths)} - {longest}", sql)
+    lengths = [Sql("coalesce(strlen({}), 0)", text) for text in variable] or [Sql("0")]
+    longest = Sql("greatest({}, {})", max(sizes, default=0), joined(lengths))
+    return limit_growth("concat", Sql("{} + {} - {}", fixed, joined(lengths, " + "), longest), sql)
 
 
-def _replace(call: SqlCall) -> str:
-    text, old, new = (*call.sql, "''")[:3]
-    sql = f"replace({text}, {old}, {new})"
+def _replace(call: SqlCall) -> Sql:
+    text, old, new = (*call.sql, Sql("''"))[:3]
+    sql = Sql("replace({}, {}, {})", text, old, new)
     constants = [*(value.constant for value in call.values[1:]), ""]
     if len(call.values) == 2 or (None not in constants and _bytes(constants[1]) <= _bytes(constants[0])):
         return sql
-    matches = f"(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)"
-    return limit_growth("replace", f"{matches} * (strlen({new}) - strlen({old}))", sql)
+    matches = Sql("(strlen({text}) - strlen(replace({text}, {old}, ''))) // greatest(strlen({old}), 1)", text, old)
+    return limit_growth("replace", Sql("{} * (strlen({}) - strlen({}))", matches, new, old), sql)
 
 
-def _substring(call: SqlCall) -> str:
+def _substring(call: SqlCall) -> Sql:
     """Return SQL for a standard substring. A negative start lies before the string; DuckDB counts it from the end."""
     text, start, *length = call.sql
 
-    def clamped(position: str) -> str:
-        return f"least(greatest({position}, 1), 2147483647)"
+    def clamped(position: Sql) -> Sql:
+        return Sql("least(greatest({}, 1), 2147483647)", position)
 
     if not length:
-        return f"CASE WHEN {start} IS NOT NULL THEN substring({text}, {clamped(start)}) END"
+        return Sql("CASE WHEN {} IS NOT NULL THEN substring({}, {}) END", start, text, clamped(start))
     negative = failure("the length of a substring must not be negative", sqlstate="22011" * call.calendar.is_postgres)
-    end = clamped(f"CAST({start} AS HUGEINT) + {length[0]}")
-    return (
-        f"CASE WHEN {text} IS NULL OR {start} IS NULL OR {length[0]} IS NULL THEN NULL "
-        f"WHEN {length[0]} < 0 THEN {negative} "
-        f"ELSE substring({text}, {clamped(start)}, CAST({end} AS BIGINT) - {clamped(start)}) END"
+    end = clamped(Sql("CAST({} AS HUGEINT) + {}", start, length[0]))
+    return Sql(
+        "CASE WHEN {text} IS NULL OR {start} IS NULL OR {length} IS NULL THEN NULL "
+        "WHEN {length} < 0 THEN {negative} "
+        "ELSE substring({text}, {clamped}, CAST({end} AS BIGINT) - {clamped}) END",
+        text,
+        start,
+        length[0],
+        negative,
+        clamped(start),
+        end,
     )
 
 
-def _length(call: SqlCall) -> str:
-    return f"CAST({'octet_length' if call.values[0].type is BLOB else 'length'}({call.sql[0]}) AS INTEGER)"
+def _length(call: SqlCall) -> Sql:
+    return Sql("CAST({}({}) AS INTEGER)", "octet_length" if call.values[0].type is BLOB else "length", call.sql[0])
 
 
-def _if(call: SqlCall) -> str:
-    test, then, otherwise = (*call.sql, "NULL")[:3]
-    return f"CASE WHEN {test} THEN {then} ELSE {otherwise} END"
+def _if(call: SqlCall) -> Sql:
+    test, then, otherwise = (*call.sql, Sql("NULL"))[:3]
+    return Sql("CASE WHEN {} THEN {} ELSE {} END", test, then, otherwise)
 
 
-def _nullif(call: SqlCall) -> str:
+def _nullif(call: SqlCall) -> Sql:
     x, y = call.values
-    return f"CASE WHEN {compare('=', x, y, call.calendar).sql} THEN NULL ELSE {x.sql} END"
+    return Sql("CASE WHEN {} THEN NULL ELSE {} END", compare("=", x, y, call.calendar), x)
 
 
-def _offset(name: str) -> Callable[[SqlCall], str]:
-    def build(call: SqlCall) -> str:
+def _offset(name: str) -> Callable[[SqlCall], Sql]:
+    def build(call: SqlCall) -> Sql:
         arguments = call.sql
         if len(arguments) > 1 and (call.values[1].constant is None or call.values[1].constant < 0):
             refusal = failure(f"the offset of {name} must not be negative")
-            arguments[1] = bind(f"CASE WHEN n < 0 THEN {refusal} ELSE n END", n=arguments[1])
+            arguments[1] = bind(Sql("CASE WHEN n < 0 THEN {} ELSE n END", refusal), n=arguments[1])
         return call.apply(name, *arguments)
 
     return build
@@ -189,7 +200,7 @@ _SCALAR = (
     _math("degrees", "Converts radians to degrees.", "-28.648, 0.0, 57.296"),
     _math("radians", "Converts degrees to radians.", "0.07, 0.07, 0.175", "n"),
     TableSqlFunction("pi", (), DOUBLE, "pi", "The constant π.", "pi() -> 3.142, 3.142, 3.142"),
-    TableSqlFunction("e", (), DOUBLE, lambda _: "exp(1)", "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
+    TableSqlFunction("e", (), DOUBLE, lambda _: Sql("exp(1)"), "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
     TableSqlFunction("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2"),
     TableSqlFunction("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14"),
     TableSqlFunction("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12"),

@@ -8,8 +8,9 @@ from functools import partial
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, INT64, INTEGERS, STRING, STRING_TYPES
-from iotdb_cluster.tables.select.expressions.values import failure, text_sql
+from iotdb_cluster.tables.select.expressions.values import failure
 
 # DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
 STRING_GROWTH_BYTES_MAX = 16 * KIB
@@ -19,64 +20,78 @@ def string_parameter(name: str, *, optional: bool = False) -> Parameter:
     return Parameter(name, STRING_TYPES, STRING, optional=optional)
 
 
-def limit_growth(name: str, growth: str, sql: str) -> str:
+def limit_growth(name: str, growth: SqlText, sql: SqlText) -> Sql:
     """Return `sql`, or a failure in the rows where it would add more than the permitted number of bytes."""
     refusal = failure(f"{name} may lengthen a string by at most {STRING_GROWTH_BYTES_MAX} bytes")
-    return f"CASE WHEN {growth} > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {sql} END"
+    return Sql("CASE WHEN {growth} > {} THEN {refusal} ELSE {sql} END", growth, STRING_GROWTH_BYTES_MAX, refusal, sql)
 
 
-def _pad(name: str, call: SqlCall) -> str:
-    text, length, fill = (*call.sql, "' '")[:3]
-    size = f"CAST(if({length} < 0, 0, {length}) AS INTEGER)"
-    padded = f"if({fill} = '', left({text}, {size}), {name}({text}, {size}, {fill}))"
-    return limit_growth(name, f"({length} - length({text})) * least(strlen({fill}), 4)", padded)
+def _pad(name: str, call: SqlCall) -> Sql:
+    text, length, fill = (*call.sql, Sql("' '"))[:3]
+    size = Sql("CAST(if({length} < 0, 0, {length}) AS INTEGER)", length)
+    padded = Sql("if({fill} = '', left({text}, {size}), {name}({text}, {size}, {fill}))", fill, text, size, name)
+    return limit_growth(name, Sql("({} - length({})) * least(strlen({}), 4)", length, text, fill), padded)
 
 
-def _repeat(call: SqlCall) -> str:
+def _repeat(call: SqlCall) -> Sql:
     text, count = call.sql
     return limit_growth(
-        "repeat", f"({count} - 1) * strlen({text})", f"if({text} = '' AND {count} > 0, '', repeat({text}, {count}))"
+        "repeat",
+        Sql("({} - 1) * strlen({})", count, text),
+        Sql("if({text} = '' AND {count} > 0, '', repeat({text}, {count}))", text, count),
     )
 
 
-def _split_part(call: SqlCall) -> str:
+def _split_part(call: SqlCall) -> Sql:
     text, delimiter, number = call.sql
     zero = failure("the part number of split_part must not be zero", sqlstate="22023" * call.calendar.is_postgres)
-    return (
-        f"CASE WHEN {text} IS NULL OR {delimiter} IS NULL OR {number} IS NULL THEN NULL WHEN {number} = 0 THEN {zero} "
-        f"WHEN {delimiter} = '' THEN if({number} IN (1, -1), {text}, '') "
-        f"ELSE split_part({text}, {delimiter}, {number}) END"
+    return Sql(
+        "CASE WHEN {text} IS NULL OR {delimiter} IS NULL OR {number} IS NULL THEN NULL WHEN {number} = 0 THEN {zero} "
+        "WHEN {delimiter} = '' THEN if({number} IN (1, -1), {text}, '') "
+        "ELSE split_part({text}, {delimiter}, {number}) END",
+        text,
+        delimiter,
+        number,
+        zero,
     )
 
 
-def _concat_ws(call: SqlCall) -> str:
-    separator, *lengths = (f"coalesce(strlen({text}), 0)" for text in call.sql)
-    growth = f"{len(lengths) - 1} * {separator} + {' + '.join(lengths)} - greatest({', '.join(lengths)})"
+def _concat_ws(call: SqlCall) -> Sql:
+    separator, *lengths = (Sql("coalesce(strlen({}), 0)", text) for text in call.sql)
+    growth = Sql(
+        "{} * {separator} + {} - greatest({})", len(lengths) - 1, separator, joined(lengths, " + "), joined(lengths)
+    )
     return limit_growth("concat_ws", growth, call.apply("concat_ws", *call.sql))
 
 
-def _initcap(call: SqlCall) -> str:
-    words = rf"regexp_extract_all({call.sql[0]}, '(?s)[\pL\p{{Nd}}]+|.')"
+def _initcap(call: SqlCall) -> Sql:
+    words = Sql(r"regexp_extract_all({}, '(?s)[\pL\p{{Nd}}]+|.')", call.sql[0])
     first = "if(starts_with(w, chr(223)), chr(223), upper(left(w, 1)))"  # ß has no capital at the start of a word
-    return f"array_to_string(list_transform({words}, lambda w: {first} || lower(substr(w, 2))), '')"
+    return Sql("array_to_string(list_transform({}, lambda w: {} || lower(substr(w, 2))), '')", words, first)
 
 
-def replace_matches(text: str, pattern: str, replacement: str, *, replaces_all: bool) -> str:
+def replace_matches(text: SqlText, pattern: Sql, replacement: str, *, replaces_all: bool) -> Sql:
     """Return SQL that replaces matches in a repeatable string. `replacement` is a constant in RE2's syntax."""
     options = ", 'g'" * replaces_all
 
-    def replaced(new: str) -> str:
-        return f"regexp_replace({text}, {pattern}, {text_sql(new)}{options})"
+    def replaced(new: str) -> Sql:
+        return Sql("regexp_replace({text}, {pattern}, {}{options})", text, pattern, Literal(new), options)
 
     if len(replacement) <= 1 and not replaces_all:
         return replaced(replacement)
-    kept, copies = f"strlen({replaced('')})", len(re.findall(r"\\[0-9]", replacement))
-    matches, matched_bytes = f"(strlen({replaced('.')}) - {kept})", f"(strlen({text}) - {kept})"
-    growth = f"{matches} * {len(replacement.encode(errors='replace'))} + {matched_bytes} * ({copies - 1})"
+    kept, copies = Sql("strlen({})", replaced("")), len(re.findall(r"\\[0-9]", replacement))
+    matches, matched_bytes = Sql("(strlen({}) - {})", replaced("."), kept), Sql("(strlen({}) - {})", text, kept)
+    growth = Sql(
+        "{matches} * {} + {matched_bytes} * ({})",
+        matches,
+        len(replacement.encode(errors="replace")),
+        matched_bytes,
+        copies - 1,
+    )
     return limit_growth("regexp_replace", growth, replaced(replacement)) if replacement else replaced("")
 
 
-def _regexp_replace(call: SqlCall) -> str:
+def _regexp_replace(call: SqlCall) -> Sql:
     replacement, flags = (*(value.constant for value in call.values[2:]), "")[:2]
     if replacement is None or flags is None or flags.strip("gi"):
         raise semantic_error("regexp_replace needs a constant replacement, and its flags can only be 'g' and 'i'")

@@ -7,11 +7,12 @@ from collections.abc import Mapping
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
 from iotdb_cluster.tables.select.expressions.ordering import order_by
-from iotdb_cluster.tables.select.expressions.picks import select_with_picks
+from iotdb_cluster.tables.select.expressions.tree import joined
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
-from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
 from iotdb_cluster.tables.select.parse.literals import QueryText
+from iotdb_cluster.tables.select.plan.nodes import expressions_of
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
 SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
@@ -22,18 +23,27 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
     reduction = scan.reduction
     if reduction is None and scan.top is None and not scan.filters:
         return None
-    body = f"FROM {INPUT}" + (f" WHERE {' AND '.join(test.sql for test in scan.filters)}" if scan.filters else "")
+    writer = ExpressionWriter()
+    test = joined(scan.filters, " AND ")
+    body = f"FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
     if reduction is None:
         fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
         sql, outputs = f"SELECT {', '.join((DEVICE, scan.time, *fields))} {body}", {TIME: TIMESTAMP, **fields}
-        sql += "" if scan.top is None else f"{order_by(scan.top.order)} LIMIT {scan.top.rows}"
+        read = [scan.time, *fields, *test.columns]
+        if scan.top is not None:
+            order = order_by(scan.top.order)
+            sql += f"{writer.expression(order)} LIMIT {scan.top.rows}"
+            read += order.columns
     else:
-        keys = [DEVICE, *(f"{key} AS {name}" for key, name in reduction.keys.items())]
+        keys = [DEVICE, *(f"{writer.expression(key)} AS {name}" for key, name in reduction.keys.items())]
         body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"
-        groups = select_with_picks(keys, {name: sql for sql, name in reduction.aggregates.items()}, body)
+        groups = writer.select_with_picks(keys, {name: sql for sql, name in reduction.aggregates.items()}, body)
         columns = [f"CAST({name} AS VARCHAR)" if name in reduction.sent_as_text else name for name in reduction.types]
         sql, outputs = f"SELECT {', '.join((DEVICE, *columns))} FROM ({groups})", reduction.types
-    inputs = {name: scan.columns[name] for name in names_in(sql) if name in scan.columns}
+        read = [
+            name for each in (*reduction.keys, *expressions_of(reduction.aggregates), test) for name in each.columns
+        ]
+    inputs = {name: scan.columns[name] for name in read}
     bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
     strings, sizes = (
         [column.name for column in inputs.values() if not column.type.stored_type.width],

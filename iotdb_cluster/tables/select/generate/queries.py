@@ -4,22 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import order_by
-from iotdb_cluster.tables.select.expressions.picks import RowPick, select_with_picks
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Leaf, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import INSTANTS, NUMERIC
 from iotdb_cluster.tables.select.expressions.values import (
     SQL_CHARS_MAX,
     SqlValue,
     comparison_key,
-    is_volatile,
-    names_in,
-    substitute,
 )
+from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
     AggregateStep,
@@ -44,13 +42,24 @@ from iotdb_cluster.tables.select.plan.nodes import (
 )
 from iotdb_cluster.tables.select.plan.probes import PROBED, PROBED_VALUES_MAX, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.subqueries import Subqueries, Subquery
+from iotdb_cluster.tables.select.plan.subqueries import Subquery
 
 
-def query_sql(plan: QueryPlan) -> str:
+class QuerySql(NamedTuple):
+    """The text of a query, its length without long literals, and its `ExpressionWriter.vector_count`."""
+
+    text: str
+    code_chars: int
+    vector_count: int
+
+
+def query_sql(plan: QueryPlan) -> QuerySql:
     """Return the SQL of a plan, which reads each scan by its name. Raises CallerError if it is too long."""
-    sql = _Writer(plan.subqueries).relation(plan.root)
-    return f"(SELECT {', '.join(value.sql for value in plan.results)} FROM {sql})" if plan.converts_results else sql
+    writer = _Writer()
+    sql = writer.relation(plan.root)
+    if plan.converts_results:
+        sql = f"(SELECT {writer.expression(joined(plan.results))} FROM {sql})"
+    return QuerySql(sql, len(sql) - writer.string_chars, writer.vector_count)
 
 
 def probe_sql(plan: QueryPlan, probe: Probe) -> str:
@@ -58,7 +67,7 @@ def probe_sql(plan: QueryPlan, probe: Probe) -> str:
 
     If it `finds_nearest`, the query lists the distinct times with their number, or only the two if they are too many.
     """
-    values = _Writer(plan.subqueries).relation(plan.probes[probe])
+    values = _Writer().relation(plan.probes[probe])
     distinct = f"SELECT DISTINCT {PROBED} FROM {values} WHERE {PROBED} IS NOT NULL"
     if probe.finds_nearest:
         is_listed = f"total <= {PROBED_VALUES_MAX} OR row_number() OVER (ORDER BY {PROBED}) IN (1, total)"
@@ -68,12 +77,12 @@ def probe_sql(plan: QueryPlan, probe: Probe) -> str:
     return f"{distinct} LIMIT {PROBED_VALUES_MAX + 1}"
 
 
-class _Writer:
+class _Writer(ExpressionWriter):
     """Writes the SQL of nodes. The method for each kind of node returns a relation that can follow FROM."""
 
-    def __init__(self, subqueries: Subqueries) -> None:
-        self._subqueries = subqueries
-        self._renamings: Sequence[Mapping[str, str]] = ()  # of the subqueries that enclose the current node
+    def __init__(self) -> None:
+        super().__init__()
+        self._renamings: Sequence[Mapping[Sql, Sql]] = ()  # of the subqueries that enclose the current node
         self._numbers = count()
         self._expression_chars = 0
 
@@ -83,14 +92,17 @@ class _Writer:
             raise too_complex()
         return sql
 
-    def _expression(self, sql: str) -> str:
+    def expression(self, sql: Sql) -> str:
         """Return an expression with the SQL of its subqueries."""
-        self._expression_chars += len(sql)
+        self._expression_chars += sql.size
         if self._expression_chars > SQL_CHARS_MAX:  # repeated subqueries can multiply
             raise too_complex()
         for renaming in self._renamings:
-            sql = substitute(sql, renaming)
-        return self._subqueries.expand(sql, self._subquery)
+            sql = sql.replaced(renaming)
+        return self._text(sql)
+
+    def _leaf(self, leaf: Leaf) -> str:
+        return self._subquery(leaf) if isinstance(leaf, Subquery) else super()._leaf(leaf)
 
     def _subquery(self, subquery: Subquery) -> str:
         enclosing = self._renamings
@@ -99,24 +111,17 @@ class _Writer:
         self._renamings = enclosing
         return sql
 
-    def _list(self, columns: Mapping[str, str]) -> str:
+    def _list(self, columns: Mapping[str, Sql]) -> str:
         """Return the entries of a select list."""
-        return ", ".join(f"{self._expression(sql)} AS {name}" for name, sql in columns.items()) or "NULL"
+        return ", ".join(f"{self.expression(sql)} AS {name}" for name, sql in columns.items()) or "NULL"
 
     def _clauses(self, node: PlanNode) -> str:
         """Return the FROM and WHERE clauses that give the rows of a node."""
         conditions: list[str] = []
         while isinstance(node, Filter):
-            conditions[:0] = [self._expression(condition.sql) for condition in node.conditions]
+            conditions[:0] = [self.expression(condition.sql) for condition in node.conditions]
             node = node.input
         return f"FROM {self.relation(node)}" + (f" WHERE {' AND '.join(conditions)}" if conditions else "")
-
-    def _select_with_picks(self, leading: Sequence[str], columns: Mapping[str, str | RowPick], clauses: str) -> str:
-        written = {
-            name: self._expression(column) if isinstance(column, str) else column.rewritten(self._expression)
-            for name, column in columns.items()
-        }
-        return select_with_picks(leading, written, clauses)
 
     def table_read(self, node: TableRead) -> str:
         scan = node.scan
@@ -126,7 +131,7 @@ class _Writer:
         return f"(SELECT * REPLACE ({', '.join(decoded)}) FROM {scan.name})"
 
     def values(self, node: Values) -> str:
-        rows = ", ".join(f"({', '.join(map(self._expression, row))})" for row in node.rows)
+        rows = ", ".join(f"({', '.join(map(self.expression, row))})" for row in node.rows)
         return f"(SELECT * FROM (VALUES {rows}) AS cells({', '.join(node.columns)}))"
 
     def shared_read(self, node: SharedRead) -> str:
@@ -147,16 +152,16 @@ class _Writer:
     def window(self, node: Window) -> str:
         clauses, columns = self._clauses(node.input), {name: column.sql for name, column in node.columns.items()}
         if not node.sorted_by:
-            return f"({self._select_with_picks(['*'], columns, clauses)})"
+            return f"({self.select_with_picks(['*'], columns, clauses)})"
         # OFFSET keeps the sort, and keeps the conditions of enclosing queries from removing rows early.
-        rows = f"FROM (SELECT * {clauses} ORDER BY {', '.join(map(self._expression, node.sorted_by))} OFFSET 0)"
-        return f"({self._select_with_picks(['*'], columns, rows)} OFFSET 0)"
+        rows = f"FROM (SELECT * {clauses} ORDER BY {', '.join(map(self.expression, node.sorted_by))} OFFSET 0)"
+        return f"({self.select_with_picks(['*'], columns, rows)} OFFSET 0)"
 
     def select(self, node: Select) -> str:
         outputs = {name: value.sql for name, value in node.outputs.items()}
-        names = {sql: name for name, sql in reversed(outputs.items())}
-        distinct = self._expression(_distinct_clause(list(node.outputs.values()))) if node.is_distinct else ""
-        order = self._expression(order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in node.order]))
+        names = {sql: ColumnRef(name) for name, sql in reversed(outputs.items())} if node.order else {}
+        distinct = self.expression(_distinct_clause(list(node.outputs.values()))) if node.is_distinct else ""
+        order = self.expression(order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in node.order]))
         limit = "" if node.limit is None else f" LIMIT {node.limit}"
         offset = f" OFFSET {node.offset}" if node.offset or node.is_barrier else ""
         return f"(SELECT {distinct}{self._list(outputs)} {self._clauses(node.input)}{order}{limit}{offset})"
@@ -175,36 +180,37 @@ class _Writer:
         numerics = {name: comparison_key(sql, NUMERIC) for name, sql in keys.items() if node.keys[name].type is NUMERIC}
         clauses = self._with_group_windows(clauses, node.windows, list((keys | numerics).values()))
         if keys and node.step is not AggregateStep.NONE:
-            terms = (numerics.get(name, str(number)) for number, name in enumerate(keys, 1))
-            clauses += f" GROUP BY {', '.join(map(self._expression, terms))}"
-            keys |= {name: f"min({keys[name]})" for name in numerics}
-        sql = self._select_with_picks([self._list(keys)] if keys else [], node.columns, clauses)
+            terms = joined(numerics.get(name, number) for number, name in enumerate(keys, 1))
+            clauses += f" GROUP BY {self.expression(terms)}"
+            keys |= {name: Sql("min({})", keys[name]) for name in numerics}
+        sql = self.select_with_picks([self._list(keys)] if keys else [], node.columns, clauses)
         for name, arguments in node.masks.items():
             mask = sum((key not in grouped) << bit for bit, key in enumerate(reversed(arguments)))
             sql = f"SELECT *, {mask} AS {name} FROM ({sql})"
         return sql
 
-    def _with_group_windows(self, clauses: str, windows: Mapping[GroupWindow, str], keys: Sequence[str]) -> str:
+    def _with_group_windows(self, clauses: str, windows: Mapping[GroupWindow, str], keys: Sequence[Sql]) -> str:
         """Add named windows to the rows of FROM and WHERE. Those that do not depend on each other can share a sort."""
         # DuckDB allows no volatile function in OVER.
-        computed = {key: f"key{index}" for index, key in enumerate(keys) if windows and is_volatile(key)}
+        computed = {key: ColumnRef(f"key{index}") for index, key in enumerate(keys) if windows and key.is_volatile}
         keys = [computed.get(key, key) for key in keys]
-        layers: list[dict[str, str]] = [{}]
+        layers: list[dict[str, Sql]] = [{}]
         for window, name in windows.items():
             sql = window.sql(keys)
-            if not layers[-1].keys().isdisjoint(names_in(sql)):
+            if not layers[-1].keys().isdisjoint(sql.columns):
                 layers.append({})
             layers[-1][name] = sql
-        for layer in filter(None, ({name: key for key, name in computed.items()}, *layers)):
+        for layer in filter(None, ({column.name: key for key, column in computed.items()}, *layers)):
             clauses = f"FROM (SELECT *, {self._list(layer)} {clauses})"
         return clauses
 
     def gap_fill(self, node: GapFill) -> str:
-        others = [key.sql for key in node.keys]
+        others = [key.name for key in node.keys]
         keys = node.window, *others
         columns = [*(f"grid.{name}" for name in keys), *(f"filled.{name}" for name in node.aggregates)]
         groups = f"SELECT DISTINCT {', '.join(others) or 'true'} FROM filled"
-        grid = f"SELECT * FROM ({node.bins.labels_query(node.low, node.high, node.window)}) CROSS JOIN ({groups})"
+        labels = self.expression(node.bins.labels_query(node.low, node.high, ColumnRef(node.window)))
+        grid = f"SELECT * FROM ({labels}) CROSS JOIN ({groups})"
         matches = " AND ".join(f"grid.{name} IS NOT DISTINCT FROM filled.{name}" for name in keys)
         return (
             f"(WITH filled AS MATERIALIZED (SELECT * {self._clauses(node.input)}) "
@@ -215,12 +221,12 @@ class _Writer:
         sides = f"{self.relation(node.left)} {node.kind.value} JOIN {self.relation(node.right)}"
         if node.kind is JoinKind.CROSS:
             return f"({sides})"
-        return f"({sides} ON ({' AND '.join(map(self._expression, node.expressions())) or 'true'}))"
+        return f"({sides} ON ({' AND '.join(map(self.expression, node.expressions())) or 'true'}))"
 
     def asof_join(self, node: AsofJoin) -> str:
         left, right = self.relation(node.left), self.relation(node.right)
         join = f"{node.kind.value} JOIN"
-        pairs = [(self._expression(a.sql), symbol, self._expression(b.sql)) for a, symbol, b, _ in node.comparisons]
+        pairs = [(self.expression(a.sql), symbol, self.expression(b.sql)) for a, symbol, b, _ in node.comparisons]
         if not node.returns_ties or _has_unique_matches(node):
             lookup = f"ASOF {join} {right} ON {' AND '.join(map(' '.join, pairs))}"
             if not node.keeps_order:
@@ -247,9 +253,9 @@ class _Writer:
         if node.operator == "UNION ALL" or not numerics:
             return f"(SELECT {left} {node.operator} SELECT {right})"
         # Equal NUMERIC values of both sides first get the same scale.
+        keys = {name: self.expression(comparison_key(ColumnRef(name), NUMERIC)) for name in numerics}
         columns = ", ".join(
-            f"min({name}) OVER (PARTITION BY {comparison_key(name, NUMERIC)}) AS {name}" if name in numerics else name
-            for name in node.columns
+            f"min({name}) OVER (PARTITION BY {keys[name]}) AS {name}" if name in keys else name for name in node.columns
         )
         rows = f"SELECT is_left, {columns} FROM (SELECT true AS is_left, {left} UNION ALL SELECT false, {right})"
         side = "SELECT * EXCLUDE (is_left) FROM sides WHERE"
@@ -289,14 +295,14 @@ _WRITERS: Mapping[type, Callable[[_Writer, Any], str]] = {
 }
 
 
-def _distinct_clause(values: Sequence[SqlValue]) -> str:
+def _distinct_clause(values: Sequence[SqlValue]) -> Sql:
     if all(value.type is not NUMERIC for value in values):
-        return "DISTINCT "
+        return Sql("DISTINCT ")
     keys = (
         comparison_key(value.sql, NUMERIC) if value.type is NUMERIC else str(number)
         for number, value in enumerate(values, 1)
     )
-    return f"DISTINCT ON ({', '.join(keys)}) "
+    return Sql("DISTINCT ON ({}) ", joined(keys))
 
 
 def _has_unique_matches(node: AsofJoin) -> bool:
@@ -305,5 +311,5 @@ def _has_unique_matches(node: AsofJoin) -> bool:
         return False
     scan = node.right.scan
     tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
-    is_by_time = all(each.symbol == "=" or scan.is_time(each.right.sql) for each in node.comparisons)
-    return is_by_time and tags <= {each.right.sql for each in node.comparisons}
+    is_by_time = all(each.symbol == "=" or scan.is_time(each.right.name) for each in node.comparisons)
+    return is_by_time and tags <= {each.right.name for each in node.comparisons}

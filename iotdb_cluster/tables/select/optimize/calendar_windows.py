@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.tables.select.expressions.values import substitute
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, Window
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
@@ -19,8 +19,8 @@ def unroll_calendar_windows(plan: QueryPlan) -> None:
             source = source.input
         if (rows := table_rows(source)) is not None:
             faster = {
-                label: f"({bins.unrolled_sql(rows.scan.low, rows.scan.high, plan.now)})"
+                label: Sql("({})", bins.unrolled_sql(rows.scan.low, rows.scan.high, plan.now))
                 for label, bins in windows.items()
-                if rows.scan.is_time(bins.source)
+                if rows.scan.is_time(bins.source.name)
             }
-            node.key_sql = {name: substitute(sql, faster) for name, sql in node.key_sql.items()}
+            node.key_sql = {name: sql.replaced(faster) for name, sql in node.key_sql.items()}

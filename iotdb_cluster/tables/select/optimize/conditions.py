@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.operators import narrow_bounds
-from iotdb_cluster.tables.select.expressions.values import names_in
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     Filter,
@@ -68,7 +67,7 @@ def preselect_devices(plan: QueryPlan) -> None:
                     isinstance(below, TableRead) and below.scan.is_stored and arrived.is_whole and arrived.can_fail
                 ):
                     continue
-                if names_in(arrived.sql) and below.scan.is_per_device(arrived.sql):
+                if arrived.sql.columns and below.scan.is_per_device(arrived.sql):
                     below.scan.test_devices(arrived, is_optional=True)
 
 
@@ -79,7 +78,7 @@ def share_join_keys(plan: QueryPlan) -> None:
         for tested, condition in tested_inputs(node):
             for each in condition.facts.comparisons:
                 if each.symbol == "=" and each.other.is_column and each.converted.is_column and not each.rows:
-                    sources = list(filter(None, (source_column(side, each.other.sql) for side in node.inputs())))
+                    sources = list(filter(None, (source_column(side, each.other.name) for side in node.inputs())))
                     links += [
                         (*target, *source) for target in scanned_columns(tested, each.column) for source in sources
                     ]
@@ -137,7 +136,7 @@ def _apply(scan: ScanPlan, condition: Condition) -> bool:
             narrow_bounds(scan.bounds, scan.columns[name].name, *pair)
     if facts.exact and all(map(scan.is_time, facts.ranges)) and all(map(scan.is_label, facts.choices)):
         return True
-    if condition.can_fail or not (condition.is_whole and names_in(condition.sql) and scan.is_local(condition.sql)):
+    if condition.can_fail or not (condition.is_whole and condition.sql.columns and scan.is_local(condition.sql)):
         return False
     if scan.is_per_device(condition.sql):
         scan.test_devices(condition)
@@ -146,7 +145,7 @@ def _apply(scan: ScanPlan, condition: Condition) -> bool:
 
 
 def _add_filters(scan: ScanPlan, conditions: Sequence[Condition]) -> bool:
-    if sum(len(condition.sql) for condition in (*scan.filters, *conditions)) > FRAGMENT_CHARS_MAX:
+    if sum(condition.sql.size for condition in (*scan.filters, *conditions)) > FRAGMENT_CHARS_MAX:
         return False
     scan.filters += conditions
     return True

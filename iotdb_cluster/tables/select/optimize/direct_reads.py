@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef
 from iotdb_cluster.tables.select.expressions.types import DOUBLE, TIMESTAMP, DecimalType
-from iotdb_cluster.tables.select.expressions.values import substitute
 from iotdb_cluster.tables.select.optimize.states import unmerged_columns
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Select, TableRead
 from iotdb_cluster.tables.select.plan.query import QueryPlan
@@ -25,8 +25,8 @@ def bypass_engine(plan: QueryPlan) -> None:
 
 
 def _direct_read(root: Select, scan: ScanPlan) -> DirectRead | None:
-    order, columns = root.order, tuple(value.sql for value in root.outputs.values())
-    by_time = len(order) == 1 and not order[0].descending and scan.is_time(order[0].sql)
+    order, columns = root.order, tuple(value.name for value in root.outputs.values())
+    by_time = len(order) == 1 and not order[0].descending and scan.is_time(order[0].name)
     if (order and (scan.filters or not by_time)) or not all(name in scan.columns for name in columns):
         return None
     return DirectRead(columns, by_time)
@@ -37,11 +37,11 @@ def _window_read(plan: QueryPlan, root: Select, groups: Aggregate, scan: ScanPla
     if partials is None or partials.bins is None or not partials.key or groups.has_subtotals:
         return None
     names = {key.sql: name for name, key in groups.keys.items()}
-    labels = names.keys() - {partials.key}
+    labels = {key.name for key in names if key != partials.key}
     is_unmerged = groups.step is AggregateStep.NONE and not root.order
     if labels and not (is_unmerged and labels <= scan.columns.keys()):
         return None
-    window = names[partials.key]
+    window = ColumnRef(names[partials.key])
     time = partials.label or partials.time
     seconds = [
         value.sql
@@ -49,12 +49,12 @@ def _window_read(plan: QueryPlan, root: Select, groups: Aggregate, scan: ScanPla
         for value in root.outputs.values()
         if label.sql == partials.key
         and value.type in (DOUBLE, DecimalType(0))
-        and value.sql == substitute(sql, {partials.key: window})
+        and value.sql == sql.replaced({partials.key: window})
     ]
     columns = {
         next(iter(seconds), window): (time, None),
         **{call.column.sql: unmerged_columns(plan, scan, partials, call) for call in groups.calls},
-        **{label: (label, None) for label in labels},
+        **{ColumnRef(label): (label, None) for label in labels},
     }
     selected = tuple(filter(None, [columns.get(value.sql) for value in root.outputs.values()]))
     if len(selected) < len(root.outputs) or any(key != OrderTerm(window, TIMESTAMP) for key in root.order):

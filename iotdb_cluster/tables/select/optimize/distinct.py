@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.expressions.values import SqlValue, names_in, substitute
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, PlanNode, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import StateScanPlan
@@ -22,29 +23,29 @@ def push_distinct(plan: QueryPlan) -> None:
             continue
         scan = rows.scan
         values = {
-            value.sql: SqlValue(computed[value.sql], value.type) if value.sql in computed else value
+            value.sql: SqlValue(computed[value.name], value.type) if value.name in computed else value
             for value in node.outputs.values()
         }
         expressions = {value.sql for value in values.values()}
         identity = {name for name, column in scan.columns.items() if column.category in (Category.TAG, Category.TIME)}
         if rows.keeps_whole_devices and all(map(scan.is_per_device, expressions)):
             scan.partials = StateScanPlan(scan.time, None, ends=("last",))
-        elif identity <= expressions:  # all rows differ
+        elif identity <= {sql.name for sql in expressions}:  # all rows differ
             continue
         elif all(map(scan.is_local, expressions)) and all(key.sql in values for key in node.order):
             _group(plan, node, source, values)
 
 
-def _group(plan: QueryPlan, node: Select, source: PlanNode, values: Mapping[str, SqlValue]) -> None:
+def _group(plan: QueryPlan, node: Select, source: PlanNode, values: Mapping[Sql, SqlValue]) -> None:
     """Replace DISTINCT with a grouping of `source`. `values` has the expression over it for each output."""
     # A window in seconds is grouped by its timestamp, from which it is then computed.
     distinct = {key.sql: key for key in (plan.time_keys.epochs.get(value.sql, value) for value in values.values())}
-    keys = {sql if key.is_column else plan.names.new(): key for sql, key in distinct.items()}
-    names = {key.sql: name for name, key in keys.items() if names_in(key.sql)}
-    grouped = {output: substitute(value.sql, names) for output, value in values.items()}
+    keys = {key.name if key.is_column else plan.names.new(): key for key in distinct.values()}
+    names = {key.sql: ColumnRef(name) for name, key in keys.items() if not key.sql.is_fixed}
+    grouped = {output: value.sql.replaced(names) for output, value in values.items()}
     node.input = Aggregate(source, keys, [keys.keys()])
     node.outputs = {
-        name: SqlValue(grouped[value.sql], value.type, is_column=grouped[value.sql] in keys)
+        name: SqlValue(grouped[value.sql], value.type, is_column=grouped[value.sql].name in keys)
         for name, value in node.outputs.items()
     }
     node.order = [key._replace(sql=grouped[key.sql]) for key in node.order]

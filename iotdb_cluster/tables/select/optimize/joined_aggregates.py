@@ -47,7 +47,7 @@ def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> b
     scan = rows.scan
     # Computing the window of an extreme time overflows.
     is_ordinary = max(-scan.low, scan.high) < min(INT64_MAX // 2, plan.calendar.units_of(ORDINARY_MICROS_MAX))
-    windows = {label for label, bins in plan.time_keys.bins.items() if is_ordinary and scan.is_time(bins.source)}
+    windows = {label for label, bins in plan.time_keys.bins.items() if is_ordinary and scan.is_time(bins.source.name)}
     keys = [key for key in node.keys.values() if key.sql not in windows and not rows.is_per_device(key.sql)]
     values = [*keys, *(value for call in node.calls for value in call.call.values)]
     has_filter = any(call.call.filter for call in node.calls)

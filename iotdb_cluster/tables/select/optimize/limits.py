@@ -5,7 +5,6 @@ from __future__ import annotations
 from iotdb_cluster.tables.fragments import TIME
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
-from iotdb_cluster.tables.select.expressions.values import is_volatile, names_in
 from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
@@ -42,10 +41,10 @@ def _repeated_rows(node: PlanNode) -> PlanNode:
 def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> None:
     scan, order = rows.scan, node.order
     key = next((key for key in order if not scan.is_per_device(key.sql)), None)
-    if key is not None and not scan.is_time(key.sql):
-        is_portable = all(scan.is_local(term.sql) and not is_volatile(term.sql) for term in order)
-        terms = [term for term in order if names_in(term.sql)]  # a constant would be read as a position
-        is_small = count <= TOP_ROWS_MAX and len(order_by(terms)) <= FRAGMENT_CHARS_MAX
+    if key is not None and not scan.is_time(key.name):
+        is_portable = all(scan.is_local(term.sql) and not term.sql.is_volatile for term in order)
+        terms = [term for term in order if not term.sql.is_fixed]  # a constant would be read as a position
+        is_small = count <= TOP_ROWS_MAX and order_by(terms).size <= FRAGMENT_CHARS_MAX
         if is_portable and is_small and not rows.remaining:
             scan.top = TopRows(terms, count)
         return
@@ -63,13 +62,13 @@ def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> N
 def _limit_groups(plan: QueryPlan, node: Aggregate, order: OrderTerm, count: int) -> None:
     """Stop a scan that aggregates after `count` groups, if they are sorted by their window."""
     rows = table_rows(node.input)
-    if rows is None or rows.remaining or node.has_subtotals or order.sql not in node.keys:
+    if rows is None or rows.remaining or node.has_subtotals or order.name not in node.keys:
         return
-    scan, key = rows.scan, node.keys[order.sql].sql
+    scan, key = rows.scan, node.keys[order.name].sql
     bins = plan.time_keys.bins.get(key, Bins(plan.calendar, key, width=1))
-    if not scan.is_time(bins.source):
+    if not scan.is_time(bins.source.name):
         return
     if (scan.partials is not None and scan.partials.key == key) or (scan.reduction is not None and bins.width):
         window = TIME if scan.reduction is None else scan.reduction.keys[key]
-        labels = tuple(scan.columns[each.sql].name for each in node.keys.values() if scan.is_label(each.sql))
+        labels = tuple(scan.columns[each.name].name for each in node.keys.values() if scan.is_label(each.name))
         scan.limit = TimeLimit(count, order.descending, plan.calendar.per_second, bins, window, labels)

@@ -7,8 +7,9 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN
-from iotdb_cluster.tables.select.expressions.values import constant, is_volatile, names_in
+from iotdb_cluster.tables.select.expressions.values import constant
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     AsofJoin,
@@ -42,13 +43,13 @@ class _Lookup(NamedTuple):
     comparisons: list[Comparison]
 
     @property
-    def is_found(self) -> str:
-        return f"({self.scan.time} IS NOT NULL)"
+    def is_found(self) -> Sql:
+        return Sql("({} IS NOT NULL)", ColumnRef(self.scan.time))
 
     @property
     def checks_values(self) -> bool:
         """Whether a comparison raises an error for invalid values, as a cast of text does."""
-        return any(is_volatile(each.left.sql) for each in self.comparisons)
+        return any(each.left.sql.is_volatile for each in self.comparisons)
 
     def joined_to(self, rows: PlanNode, kind: JoinKind) -> AsofJoin:
         keeps_order = _is_ordered(rows)
@@ -94,7 +95,9 @@ def _without_lateral(plan: QueryPlan, join: Join, guarded: Collection[PlanNode])
     if (lookup := _lookup(plan, join.right, join.left)) is None or (join in guarded and lookup.checks_values):
         return join
     columns = {
-        name: value.sql if value.sql in lookup.scan.columns else f"(CASE WHEN {lookup.is_found} THEN {value.sql} END)"
+        name: value.sql
+        if value.name in lookup.scan.columns
+        else Sql("(CASE WHEN {} THEN {} END)", lookup.is_found, value)
         for name, value in lookup.select.outputs.items()
     }
     joined = lookup.joined_to(join.left, JoinKind.LEFT if join.kind.keeps_left else JoinKind.INNER)
@@ -106,7 +109,7 @@ def _lookup(plan: QueryPlan, node: PlanNode, outer: PlanNode) -> _Lookup | None:
     if not isinstance(node, Select) or node.limit != 1 or node.offset or node.is_distinct or not node.order:
         return None
     rows = table_rows(node.input)
-    if rows is None or not rows.scan.is_time(node.order[0].sql):
+    if rows is None or not rows.scan.is_time(node.order[0].name):
         return None
     scan, outer_columns = rows.scan, defined_columns(outer)
     comparisons = list(filter(None, (_comparison(test, scan, outer_columns) for test in rows.remaining)))
@@ -116,7 +119,7 @@ def _lookup(plan: QueryPlan, node: PlanNode, outer: PlanNode) -> _Lookup | None:
     if nearest[0].symbol[0] != (">" if node.order[0].descending else "<"):
         return None
     # Times are compared in microseconds on the PostgreSQL port, which makes different rows tie if they are finer.
-    if nearest[0].right.sql != scan.time and plan.calendar.precision == "ns":
+    if nearest[0].right.name != scan.time and plan.calendar.precision == "ns":
         return None
     tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
     breaks_ties = len(node.order) > 1 and not tags <= {each.column for each in comparisons}
@@ -126,8 +129,8 @@ def _lookup(plan: QueryPlan, node: PlanNode, outer: PlanNode) -> _Lookup | None:
 def _comparison(condition: Condition, scan: ScanPlan, outer_columns: set[str]) -> Comparison | None:
     """Return a condition as a comparison of the outer row with the scan's time or a string, if it is nothing more."""
     for each in condition.facts.comparisons:
-        names = names_in(each.other.sql)
+        other = each.other.sql
         is_usable = scan.is_time(each.column) or (each.symbol == "=" and each.column in scan.columns)
-        if each.is_whole and is_usable and names and outer_columns.issuperset(names):
+        if each.is_whole and is_usable and other.columns and other.reads_only(outer_columns):
             return Comparison(each.other, MIRRORED[each.symbol], each.converted, each.column)
     return None

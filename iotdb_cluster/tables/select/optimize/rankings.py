@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.tables.select.expressions.values import substitute
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.plan.nodes import Window
 from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inputs
@@ -36,12 +36,12 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
         return
     scan = rows.scan
 
-    def is_per_device(sql: str) -> bool:
-        return scan.is_per_device(substitute(sql, computed))
+    def is_per_device(sql: Sql) -> bool:
+        return scan.is_per_device(sql.with_columns(computed))
 
     by = next((key for key in column.order if not is_per_device(key.sql)), None)
     # Without the time among its keys, a rank is the same for all rows of a device.
-    is_by_time = column.function == "row_number" if by is None else scan.is_time(by.sql)
+    is_by_time = column.function == "row_number" if by is None else scan.is_time(by.name)
     if not is_by_time or not all(is_per_device(key.sql) for key in column.partition):
         return
     newest = by is None or by.descending

@@ -7,6 +7,7 @@ from dataclasses import replace
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     SQL_TYPES,
@@ -14,7 +15,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     Type,
     client_type,
 )
-from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value, names_in, substitute
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.tables.select.optimize.states import ignores_repeats
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, TableRead
 from iotdb_cluster.tables.select.plan.query import QueryPlan
@@ -44,7 +45,7 @@ def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
         *(call.sql for call in node.calls if not ignores_repeats(call, rows)),
         *(test.sql for test in rows.remaining),
     ]
-    if sum(map(len, pushed)) > FRAGMENT_CHARS_MAX or not all(map(scan.is_local, pushed)):
+    if sum(sql.size for sql in pushed) > FRAGMENT_CHARS_MAX or not all(map(scan.is_local, pushed)):
         return
     values = [*keys.values(), *(value for aggregate in node.calls for value in aggregate.call.values)]
     if any(value.type is None for value in values):
@@ -70,13 +71,13 @@ class _Splitter:
         self.windows: dict[GroupWindow, str] = {}
         self._names = names
 
-    def key(self, value: SqlValue) -> str:
+    def key(self, value: SqlValue) -> Sql:
         """Group the rows by an expression, and return its column."""
         if value.sql not in self.reduction.keys:
             self.reduction.keys[value.sql] = self._new_column(value.type)
-        return self.reduction.keys[value.sql]
+        return ColumnRef(self.reduction.keys[value.sql])
 
-    def split(self, aggregate: SqlAggregate) -> str | RowPick | None:
+    def split(self, aggregate: SqlAggregate) -> Sql | RowPick | None:
         """Add an aggregate's partial columns and return the expression that merges them, or None if it cannot split."""
         function = aggregate.function
         call = replace(aggregate.call, values=function.check_arguments(aggregate.call.values))
@@ -86,25 +87,27 @@ class _Splitter:
             return function.translate(self._over_keys(call, keeps_nulls=function.keeps_nulls)).sql
         return None if function.split is None else function.split(call, self)
 
-    def aggregate(self, sql: str | RowPick, kind: Type) -> str:
+    def aggregate(self, sql: Sql | RowPick, kind: Type) -> Sql:
         if sql not in self.reduction.aggregates:
             self.reduction.aggregates[sql] = self._new_column(kind)
-        return self.reduction.aggregates[sql]
+        return ColumnRef(self.reduction.aggregates[sql])
 
-    def window(self, window: GroupWindow) -> str:
-        return self.windows.setdefault(window, self._names.new())
+    def window(self, window: GroupWindow) -> Sql:
+        return ColumnRef(self.windows.setdefault(window, self._names.new()))
 
     def _over_keys(self, call: SqlCall, *, keeps_nulls: bool) -> SqlCall:
         """Group the rows by the arguments of a DISTINCT aggregate, and return the call over those keys."""
         columns = [
             value
-            if index and not names_in(value.sql)
-            else column_value(self.key(SqlValue(f"({call.apply_filter(value.sql)})", value.type)), value.type)
+            if index and value.sql.is_fixed
+            else column_value(
+                self.key(SqlValue(Sql("({})", call.apply_filter(value.sql)), value.type)).name, value.type
+            )
             for index, value in enumerate(call.values)
         ]
         # The key of an excluded row is null, which all other aggregates skip.
-        test = self.key(SqlValue(f"({call.filter})", BOOLEAN)) if call.filter and keeps_nulls else ""
-        return replace(call, values=columns, filter=test, order=substitute(call.order, {call.sql[0]: columns[0].sql}))
+        test = self.key(SqlValue(Sql("({})", call.filter), BOOLEAN)) if call.filter and keeps_nulls else EMPTY
+        return replace(call, values=columns, filter=test, order=call.order.replaced({call.sql[0]: columns[0].sql}))
 
     def _pick(self, pick: RowPick, call: SqlCall) -> RowPick:
         """Split a row-picking aggregate. The fragment also returns the ranking keys, so the merge can rank again."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED
 from iotdb_cluster.tables.select.expressions.types import INSTANTS, INT64, STRING_TYPES
-from iotdb_cluster.tables.select.expressions.values import SqlValue, calls_random, names_in
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
     AsofJoin,
@@ -29,6 +29,7 @@ from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns,
 from iotdb_cluster.tables.select.plan.probes import PROBED, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.subqueries import subqueries_in
 
 PROBES_MAX = 32  # that are considered in one query; each takes a walk over the plan, and may add a small query
 
@@ -66,7 +67,7 @@ def _comparisons(plan: QueryPlan) -> Iterator[_Comparison]:
         inputs = node.inputs()
         for tested, condition in tested_inputs(node):
             for each in condition.facts.comparisons:
-                sources = [subquery.root for subquery in plan.subqueries.used_in(each.rows)] or (*inputs, *outer)
+                sources = [subquery.root for subquery in subqueries_in(each.rows)] or (*inputs, *outer)
                 yield _Comparison(tested, each.column, each.symbol, each.other, sources, bool(each.rows))
         if isinstance(node, AsofJoin):
             yield from _asof_comparisons(node)
@@ -83,20 +84,19 @@ def _asof_comparisons(node: AsofJoin) -> Iterator[_Comparison]:
     scan = node.right.scan if isinstance(node.right, TableRead) else None
     has_all_rows = scan is not None and not scan.filters
     by_device = scan is not None and all(
-        each.symbol != "=" or scan.is_label(each.right.sql) for each in node.comparisons
+        each.symbol != "=" or scan.is_label(each.right.name) for each in node.comparisons
     )
     for left, symbol, right, column in node.comparisons:
         finds_nearest = symbol != "=" and has_all_rows and by_device
-        yield _Comparison(node.right, column or right.sql, MIRRORED[symbol], left, [node.left], False, finds_nearest)
+        yield _Comparison(node.right, column or right.name, MIRRORED[symbol], left, [node.left], False, finds_nearest)
 
 
 def _add_probe(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan, name: str) -> None:
     value = comparison.value
     is_label = scan.is_label(name) and comparison.symbol == "=" and value.type in STRING_TYPES
-    if not (is_label or (scan.is_time(name) and value.type in INSTANTS)) or not names_in(value.sql):
+    if not (is_label or (scan.is_time(name) and value.type in INSTANTS)) or value.sql.is_fixed:
         return
-    subqueries = plan.subqueries.used_in(value.sql)
-    columns = set(names_in(value.sql)) - {subquery.name for subquery in subqueries}
+    columns = value.sql.columns
     candidates = comparison.sources if comparison.is_subquery else _relations_with(columns, comparison.sources)
     for source in candidates if columns else [SingleRow()]:
         query = Select(source, {PROBED: value})
@@ -126,7 +126,7 @@ def _multiplies_tables(node: PlanNode) -> bool:
     """Return whether a relation pairs all rows of two tables. The query may join them by a condition further up."""
     if isinstance(node, Filter):
         return False
-    is_product = isinstance(node, Join) and not any(map(names_in, node.expressions()))
+    is_product = isinstance(node, Join) and all(sql.is_fixed for sql in node.expressions())
     if is_product and all(any(isinstance(below, TableRead) for below in subtree(side)) for side in node.inputs()):
         return True
     return any(map(_multiplies_tables, node.inputs()))
@@ -141,4 +141,4 @@ def _is_repeatable(node: PlanNode) -> bool:
     # Sums of floats, and lists, depend on the order of the rows.
     calls = node.calls if isinstance(node, Aggregate) else ()
     is_exact = all(call.function.ignores_repeats or call.pick or call.column.type is INT64 for call in calls)
-    return is_exact and not any(map(calls_random, node.expressions()))
+    return is_exact and not any(sql.is_random for sql in node.expressions())

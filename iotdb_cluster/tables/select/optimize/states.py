@@ -9,8 +9,9 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.expressions.picks import RowPick
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import DATE, NUMBERS, TIMESTAMP
-from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value, names_in
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, UnaryNode
 from iotdb_cluster.tables.select.plan.query import QueryPlan
@@ -51,16 +52,18 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
         merged = _States(plan.names, rows, partials, are_merged=False).aggregates(node.calls) or {}
     scan.partials = partials
     node.columns = merged
-    node.key_sql = {name: partials.label or sql if sql == partials.key else sql for name, sql in node.key_sql.items()}
+    if partials.label:
+        label = ColumnRef(partials.label)
+        node.key_sql = {name: label if sql == partials.key else sql for name, sql in node.key_sql.items()}
 
 
-def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[str]) -> StateScanPlan | None:
+def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> StateScanPlan | None:
     """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
     time = rows.scan.time
     bins = plan.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
-    if bins is not None and bins.source == time:
+    if bins is not None and bins.source.name == time:
         return StateScanPlan(time, bins, key=keys[0], label="" if bins.width else plan.names.new())
-    bins, rest = plan.time_keys.common_windows(" ".join(keys), time)
+    bins, rest = plan.time_keys.common_windows(joined(keys, " "), time)
     return StateScanPlan(time, bins) if rows.is_per_device(rest) else None
 
 
@@ -69,11 +72,11 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan
     scan, keys = rows.scan, {key.sql for key in node.keys.values()}
     if not keys or node.has_subtotals or rows.joined or any(ignores_repeats(call, rows) for call in node.calls):
         return False
-    if all(name in keys for name, column in scan.columns.items() if column.category is Category.TAG):
+    if all(ColumnRef(name) in keys for name, column in scan.columns.items() if column.category is Category.TAG):
         return True
     # The scan merges the devices that agree in all labels that the query reads, so those must be exactly the keys.
-    reads_labels = any(scan.is_label(name) for call in node.calls for name in names_in(call.sql))
-    has_plain_keys = all(key in scan.columns for key in keys if rows.is_per_device(key))
+    reads_labels = any(scan.is_label(name) for call in node.calls for name in call.sql.columns)
+    has_plain_keys = all(key.name in scan.columns for key in keys if rows.is_per_device(key))
     return partials.merges_devices and has_plain_keys and not reads_labels and not rows.remaining
 
 
@@ -102,10 +105,10 @@ def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest:
         field = column_value(required, scan.columns[required].type)
         time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
         scan.filters = []
-        present = Filter(reader.input, [Condition(f"({time} IS NOT NULL)")])
+        present = Filter(reader.input, [Condition(Sql("({} IS NOT NULL)", time))])
         reader.input = Compute(present, {scan.time: time, required: value})
     elif fields:
-        values = {name: states.in_end_row(end, field, scan.time) for name, field in fields.items()}
+        values = {name: states.in_end_row(end, field, ColumnRef(scan.time)) for name, field in fields.items()}
         reader.input = Compute(reader.input, values)
 
 
@@ -121,8 +124,8 @@ def unmerged_columns(
     """Return the scan column, and any divisor column, that hold an aggregate's result if no merge is needed."""
     states = _States(plan.names, TableRows(scan, ()), partials, are_merged=False)
     sql = states.aggregate(aggregate)
-    column, divisor = states.quotients.get(sql, (sql, None)) if isinstance(sql, str) else ("", None)
-    return (column, divisor) if column in partials.columns else None
+    column, divisor = states.quotients.get(sql, (sql, EMPTY)) if isinstance(sql, Sql) else (EMPTY, EMPTY)
+    return (column.name, divisor.name or None) if column.name in partials.columns else None
 
 
 def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
@@ -135,62 +138,62 @@ class _States:
 
     def __init__(self, names: ColumnNames, rows: TableRows, partials: StateScanPlan, *, are_merged: bool) -> None:
         self.are_merged = are_merged
-        self.quotients: dict[str, tuple[str, str]] = {}
+        self.quotients: dict[Sql, tuple[Sql, Sql]] = {}
         self._names = names
         self._rows = rows
         self._partials = partials
         self._requested = {part: name for name, part in partials.columns.items()}
 
-    def aggregates(self, calls: Sequence[SqlAggregate]) -> dict[str, str | RowPick] | None:
+    def aggregates(self, calls: Sequence[SqlAggregate]) -> dict[str, Sql | RowPick] | None:
         """Return the expression over states for the column of each call, or None if one has none."""
         columns = {}
         for call in calls:
             sql = (call.pick or call.sql) if ignores_repeats(call, self._rows) else self.aggregate(call)
             if sql is None:
                 return None
-            columns[call.column.sql] = sql
+            columns[call.column.name] = sql
         return columns
 
-    def aggregate(self, aggregate: SqlAggregate) -> str | RowPick | None:
+    def aggregate(self, aggregate: SqlAggregate) -> Sql | RowPick | None:
         call, from_states = aggregate.call, aggregate.function.from_states
         return None if from_states is None or call.distinct or call.filter else from_states(call, self)
 
     def is_time(self, value: SqlValue) -> bool:
-        return self._rows.scan.is_time(value.sql)
+        return self._rows.scan.is_time(value.name)
 
     def is_number_field(self, value: SqlValue) -> bool:
         return self._is_field(value) and value.type in (*NUMBERS, TIMESTAMP, DATE)
 
-    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> str:
+    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> Sql:
         if of is not None:
-            fields, field = self._partials.fields, self._rows.scan.columns[of.sql].name
+            fields, field = self._partials.fields, self._rows.scan.columns[of.name].name
             fields[field] = fields.get(field, needs) | needs
             part = f"{part}_{list(fields).index(field)}"
         if part not in self._requested:
             self._requested[part] = self._names.new()
             self._partials.columns[self._requested[part]] = part
-        return self._requested[part]
+        return ColumnRef(self._requested[part])
 
-    def merge(self, function: str, sql: str) -> str:
-        return f"{function}({sql})" if self.are_merged else sql
+    def merge(self, function: str, sql: Sql) -> Sql:
+        return Sql("{}({})", function, sql) if self.are_merged else sql
 
-    def count(self, value: SqlValue) -> str | None:
+    def count(self, value: SqlValue) -> Sql | None:
         if self._is_field(value):
             count = self.column("count", value)
         elif self.is_time(value) or value.constant is not None:
             count = self.column("rows")
         elif self._rows.is_per_device(value.sql):
-            count = f"CASE WHEN {value.sql} IS NULL THEN 0 ELSE {self.column('rows')} END"
+            count = Sql("CASE WHEN {} IS NULL THEN 0 ELSE {} END", value, self.column("rows"))
         else:
             return None
-        return f"CAST(coalesce(sum({count}), 0) AS BIGINT)" if self.are_merged else count
+        return Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", count) if self.are_merged else count
 
-    def quotient(self, total: str, count: str) -> str:
-        sql = f"{total} / {count}"
+    def quotient(self, total: Sql, count: Sql) -> Sql:
+        sql = Sql("{} / {}", total, count)
         self.quotients[sql] = total, count
         return sql
 
-    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> str | RowPick | None:
+    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> Sql | RowPick | None:
         if self._is_field(by):
             time = self.column(f"{end}_time", by, Needs.ENDS)
             key = self.column(end, by, Needs.ENDS)
@@ -211,12 +214,12 @@ class _States:
             return None
         if self.are_merged:
             return call.pick("min" if end == "first" else "max", result, time, key)
-        return result if result == key else f"CASE WHEN {key} IS NOT NULL THEN {result} END"
+        return result if result == key else Sql("CASE WHEN {} IS NOT NULL THEN {} END", key, result)
 
-    def in_end_row(self, end: str, field: SqlValue, row_time: str) -> str:
+    def in_end_row(self, end: str, field: SqlValue, row_time: Sql) -> Sql:
         """Return a field's value in the first or last row: null unless its own first or last value is there."""
         field_time = self.column(f"{end}_time", field, Needs.ENDS)
-        return f"CASE WHEN {field_time} = {row_time} THEN {self.column(end, field, Needs.ENDS)} END"
+        return Sql("CASE WHEN {} = {} THEN {} END", field_time, row_time, self.column(end, field, Needs.ENDS))
 
     def _is_field(self, value: SqlValue) -> bool:
-        return self._rows.scan.category_of(value.sql) is Category.FIELD
+        return self._rows.scan.category_of(value.name) is Category.FIELD

@@ -8,10 +8,11 @@ from typing import TypeAlias, TypeVar
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.expressions.values import NO_FACTS, ConditionFacts, names_in, substitute
+from iotdb_cluster.tables.select.expressions.tree import Sql
+from iotdb_cluster.tables.select.expressions.values import NO_FACTS, ConditionFacts
 
 T = TypeVar("T")
-Renaming: TypeAlias = Callable[[str], str | None]
+Renaming: TypeAlias = Callable[[str], Sql | None]
 """Returns the expression over an input that has the values of an output column, or None if there is none."""
 RENAMED_CHARS_MAX = 65_536  # length of a condition in which columns were replaced with their expressions
 
@@ -24,7 +25,7 @@ class Condition:
     `is_whole`, only its `facts` are valid.
     """
 
-    sql: str
+    sql: Sql
     facts: ConditionFacts = NO_FACTS
     node: exp.Expr | None = None
     can_fail: bool = True
@@ -32,12 +33,13 @@ class Condition:
 
     def renamed(self, renaming: Renaming) -> Condition:
         """Return what the condition says about the rows of an input. It stays whole if all its columns are there."""
-        mentioned, facts = names_in(self.sql), self.facts
+        mentioned, facts = self.sql.columns, self.facts
         replaced = {name: sql for name in {*mentioned, *facts.present_columns} if (sql := renaming(name)) is not None}
-        columns = {name: sql for name, sql in replaced.items() if names_in(sql) == [sql]}
-        added_chars = sum(len(replaced[name]) for name in mentioned if name in replaced and name not in columns)
-        is_whole = self.is_whole and replaced.keys() >= set(mentioned)
-        is_whole &= not added_chars or len(self.sql) + added_chars <= RENAMED_CHARS_MAX
+        columns = {name: sql.name for name, sql in replaced.items() if sql.name}
+        computes = any(name in replaced and name not in columns for name in mentioned)
+        is_whole = self.is_whole and self.sql.reads_only(replaced)
+        renamed = self.sql.with_columns(replaced) if is_whole else self.sql
+        is_whole &= not computes or renamed.size <= RENAMED_CHARS_MAX
 
         def kept(by_column: Mapping[str, T]) -> dict[str, T]:
             return {columns[name]: fact for name, fact in by_column.items() if name in columns}
@@ -53,9 +55,9 @@ class Condition:
         test = facts.null_test
         null_test = (columns[test[0]], test[1]) if test is not None and test[0] in columns else None
         return Condition(
-            substitute(self.sql, replaced) if is_whole else self.sql,
+            renamed if is_whole else self.sql,
             ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds), null_test),
             self.node,
-            self.can_fail or added_chars > 0,
+            self.can_fail or computes,
             is_whole,
         )

@@ -16,6 +16,7 @@ from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
@@ -36,7 +37,7 @@ class PlanNode:
     def replace_inputs(self, replacement: Callable[[PlanNode], PlanNode]) -> None:
         """Replace each input with the result of a function of it."""
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         """Return the expressions that it evaluates."""
         return ()
 
@@ -73,9 +74,9 @@ class BinaryNode(PlanNode):
         self.right = replacement(self.right)
 
 
-def _expressions_of(columns: Iterable[str | RowPick]) -> Iterator[str]:
+def expressions_of(columns: Iterable[Sql | RowPick]) -> Iterator[Sql]:
     for column in columns:
-        if isinstance(column, str):
+        if isinstance(column, Sql):
             yield column
         else:
             yield from (*column.ranking.keys, column.ranking.filter, column.ranking.over, column.value)
@@ -102,9 +103,9 @@ class Values(PlanNode):
     """Rows that the query lists."""
 
     columns: Sequence[str]
-    rows: Sequence[Sequence[str]]
+    rows: Sequence[Sequence[Sql]]
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return (cell for row in self.rows for cell in row)
 
     def new_columns(self) -> Collection[str]:
@@ -131,7 +132,7 @@ class Filter(UnaryNode):
 
     conditions: list[Condition]
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return (condition.sql for condition in self.conditions)
 
 
@@ -139,10 +140,10 @@ class Filter(UnaryNode):
 class Compute(UnaryNode):
     """Adds columns that depend only on the current row."""
 
-    columns: dict[str, str]
+    columns: dict[str, Sql]
     operation: str = ""
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return self.columns.values()
 
     def new_columns(self) -> Collection[str]:
@@ -156,9 +157,9 @@ class Compute(UnaryNode):
 class Expand(UnaryNode):
     """Adds columns one after another, and repeats a row for each value of those that return a set."""
 
-    columns: dict[str, str]
+    columns: dict[str, Sql]
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return self.columns.values()
 
     def new_columns(self) -> Collection[str]:
@@ -174,7 +175,7 @@ class WindowColumn(NamedTuple):
     If it is a single call, `function` is its name and `order` the sort keys of its OVER.
     """
 
-    sql: str | RowPick
+    sql: Sql | RowPick
     partition: Sequence[SqlValue] = ()
     function: str = ""
     order: Sequence[OrderTerm] = ()
@@ -186,10 +187,10 @@ class Window(UnaryNode):
 
     columns: dict[str, WindowColumn]
     operation: str = "window"
-    sorted_by: Sequence[str] = ()
+    sorted_by: Sequence[Sql] = ()
 
-    def expressions(self) -> Iterable[str]:
-        return *_expressions_of(column.sql for column in self.columns.values()), *self.sorted_by
+    def expressions(self) -> Iterable[Sql]:
+        return *expressions_of(column.sql for column in self.columns.values()), *self.sorted_by
 
     def new_columns(self) -> Collection[str]:
         return self.columns
@@ -220,20 +221,20 @@ class Aggregate(UnaryNode):
     windows: Mapping[GroupWindow, str] = field(default_factory=dict)
     masks: Mapping[str, Sequence[str]] = field(default_factory=dict)
     step: AggregateStep = AggregateStep.ALL
-    key_sql: dict[str, str] = field(init=False)
-    columns: dict[str, str | RowPick] = field(init=False)
+    key_sql: dict[str, Sql] = field(init=False)
+    columns: dict[str, Sql | RowPick] = field(init=False)
 
     def __post_init__(self) -> None:
         self.key_sql = {name: key.sql for name, key in self.keys.items()}
-        self.columns = {call.column.sql: call.pick or call.sql for call in self.calls}
+        self.columns = {call.column.name: call.pick or call.sql for call in self.calls}
 
     @property
     def has_subtotals(self) -> bool:
         return len(self.sets) > 1
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         windows = (window.sql() for window in self.windows)
-        return *self.key_sql.values(), *_expressions_of(self.columns.values()), *windows
+        return *self.key_sql.values(), *expressions_of(self.columns.values()), *windows
 
     def new_columns(self) -> Collection[str]:
         return *self.keys, *self.columns, *self.masks
@@ -253,8 +254,8 @@ class GapFill(UnaryNode):
     low: int
     high: int
 
-    def expressions(self) -> Iterable[str]:
-        return self.window, *(key.sql for key in self.keys), *self.aggregates
+    def expressions(self) -> Iterable[Sql]:
+        return ColumnRef(self.window), *(key.sql for key in self.keys), *map(ColumnRef, self.aggregates)
 
     def operations(self) -> Sequence[str]:
         return ("gap fill",)
@@ -278,7 +279,7 @@ class Select(UnaryNode):
     def skips_rows(self) -> bool:
         return self.limit is not None or self.offset > 0
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return *(value.sql for value in self.outputs.values()), *(key.sql for key in self.order)
 
     def new_columns(self) -> Collection[str]:
@@ -321,7 +322,7 @@ class Join(BinaryNode):
     kind: JoinKind = JoinKind.CROSS
     conditions: Sequence[Condition] = ()
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return (condition.sql for condition in self.conditions)
 
     def operations(self) -> Sequence[str]:
@@ -352,7 +353,7 @@ class AsofJoin(BinaryNode):
     returns_ties: bool = True
     keeps_order: bool = False
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return (side.sql for each in self.comparisons for side in (each.left, each.right))
 
     def operations(self) -> Sequence[str]:
@@ -366,7 +367,7 @@ class SetOperation(BinaryNode):
     operator: str
     columns: dict[str, tuple[SqlValue, SqlValue]]
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return (value.sql for sides in self.columns.values() for value in sides)
 
     def new_columns(self) -> Collection[str]:
@@ -399,9 +400,9 @@ class SharedRead(PlanNode):
     """The rows that a `With` or `Recursion` provides as `name`. `columns` maps new names to theirs."""
 
     name: str
-    columns: dict[str, str]
+    columns: dict[str, Sql]
 
-    def expressions(self) -> Iterable[str]:
+    def expressions(self) -> Iterable[Sql]:
         return self.columns.values()
 
     def new_columns(self) -> Collection[str]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, DATE, INTEGERS, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.plan.conditions import Condition, Renaming
@@ -104,7 +105,7 @@ def scanned_columns(
             yield node.scan, name
         elif not is_opaque(node):
             for source, renaming in passages(node):
-                if (column := name if renaming is None else renaming(name)) is not None:
+                if column := name if renaming is None else (renaming(name) or EMPTY).name:
                     pending.append((source, column))
 
 
@@ -114,7 +115,7 @@ def source_column(node: PlanNode, name: str) -> tuple[ScanPlan, str] | None:
 
 
 def _columns_of(outputs: Mapping[str, SqlValue], *, are_compared: bool) -> Renaming:
-    def renaming(name: str) -> str | None:
+    def renaming(name: str) -> Sql | None:
         value = outputs.get(name)
         return None if value is None or (are_compared and value.type not in _IDENTICAL_IF_EQUAL) else value.sql
 
@@ -129,6 +130,6 @@ def _side_of(node: SetOperation, index: int) -> Passage:
 def _shared_keys(partitions: Iterable[Sequence[SqlValue]]) -> Renaming:
     """Return the columns by which all these partitions are formed, so that a condition on them keeps whole ones."""
     keys = [
-        {key.sql for key in partition if key.is_column and key.type in _IDENTICAL_IF_EQUAL} for partition in partitions
+        {key.name for key in partition if key.is_column and key.type in _IDENTICAL_IF_EQUAL} for partition in partitions
     ]
-    return lambda name: name if all(name in each for each in keys) else None
+    return lambda name: ColumnRef(name) if all(name in each for each in keys) else None

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.expressions.times import Calendar
-from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, names_in
+from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead
 from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
@@ -65,7 +65,7 @@ class QueryPlan:
 
     def used_columns(self) -> set[str]:
         """Return the names of the columns that the coordinator's expressions read."""
-        return {name for node in self.top_down() for sql in node.expressions() for name in names_in(sql)}
+        return {name for node in self.top_down() for sql in node.expressions() for name in sql.columns}
 
     def is_correlated(self, root: PlanNode) -> bool:
         """Return whether a part of the plan reads columns of an enclosing query, or of the left side of a join."""
@@ -73,7 +73,7 @@ class QueryPlan:
         outer = {name for node in self.top_down() for name in node.new_columns()}
         outer.difference_update(name for node in inside for name in node.new_columns())
         reads = (sql for node in inside if not isinstance(node, SharedRead) for sql in node.expressions())
-        return any(name in outer for sql in reads for name in names_in(sql))
+        return any(name in outer for sql in reads for name in sql.columns)
 
     def subquery_holders(self) -> dict[PlanNode, PlanNode]:
         """Map the root of each subquery to the node that evaluates it, if only one does and renames nothing."""

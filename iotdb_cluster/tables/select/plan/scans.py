@@ -15,7 +15,7 @@ from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
-from iotdb_cluster.tables.select.expressions.values import names_in
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql
 from iotdb_cluster.tables.select.plan.conditions import Condition
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
@@ -26,20 +26,21 @@ ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
 class DevicePredicate:
     """A condition on tags and attributes. `labels` maps the columns of the condition to their names in the table.
 
-    One that `is_optional` is applied again later, and is skipped if it fails for any device.
+    One that `is_optional` is applied again later, and is skipped if it fails for any device. `sql` is generated last.
     """
 
     condition: Condition
     labels: dict[str, str]
     is_optional: bool = False
+    sql: str = ""
 
 
 @dataclass(slots=True)
 class Reduction:
     """The GROUP BY that a fragment applies per group of devices. `keys` and `aggregates` map SQL to column names."""
 
-    keys: dict[str, str] = field(default_factory=dict)
-    aggregates: dict[str | RowPick, str] = field(default_factory=dict)
+    keys: dict[Sql, str] = field(default_factory=dict)
+    aggregates: dict[Sql | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
     sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
 
@@ -95,7 +96,7 @@ class StateScanPlan:
     fields: dict[str, Needs] = field(default_factory=dict)
     columns: dict[str, str] = field(default_factory=dict)
     ends: tuple[str, ...] = ()
-    key: str = ""
+    key: Sql = EMPTY
     label: str = ""
 
     @property
@@ -177,24 +178,24 @@ class ScanPlan:
         """The name of the time column in the plan."""
         return next(name for name, column in self.columns.items() if column.category is Category.TIME)
 
-    def category_of(self, sql: str) -> Category | None:
-        """Return the category of an expression that is one of the scan's columns, and None for any other."""
-        column = self.columns.get(sql)
+    def category_of(self, name: str) -> Category | None:
+        """Return the category of one of the scan's columns, and None for any other name."""
+        column = self.columns.get(name)
         return None if column is None else column.category
 
-    def is_time(self, sql: str) -> bool:
-        return self.category_of(sql) is Category.TIME
+    def is_time(self, name: str) -> bool:
+        return self.category_of(name) is Category.TIME
 
-    def is_label(self, sql: str) -> bool:
-        return self.category_of(sql) in (Category.TAG, Category.ATTRIBUTE)
+    def is_label(self, name: str) -> bool:
+        return self.category_of(name) in (Category.TAG, Category.ATTRIBUTE)
 
-    def is_local(self, sql: str) -> bool:
+    def is_local(self, sql: Sql) -> bool:
         """Return whether an expression depends only on the current row of this scan."""
-        return all(name in self.columns for name in names_in(sql))
+        return sql.reads_only(self.columns)
 
-    def is_per_device(self, sql: str) -> bool:
+    def is_per_device(self, sql: Sql) -> bool:
         """Return whether an expression depends only on the tags and attributes of this scan."""
-        return all(map(self.is_label, names_in(sql)))
+        return sql.is_portable and all(map(self.is_label, sql.columns))
 
     def within(self, low: int, high: int) -> ScanPlan:
         """Return a copy of the plan that reads only the rows in [low, high]."""
@@ -205,7 +206,7 @@ class ScanPlan:
 
     def test_devices(self, condition: Condition, *, is_optional: bool = False) -> None:
         """Read only the devices that satisfy a condition on their tags and attributes."""
-        labels = {name: self.columns[name].name for name in names_in(condition.sql)}
+        labels = {name: self.columns[name].name for name in condition.sql.columns}
         self.device_tests.append(DevicePredicate(condition, labels, is_optional))
 
     def choose(self, label: str, strings: frozenset[str]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from iotdb_cluster.tables.select.expressions.values import may_be_random, names_in
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, TableRead
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
@@ -30,14 +30,14 @@ class TableRows:
         """
         return not self.scan.filters and not any(self.varies_within_devices(test.sql) for test in self.remaining)
 
-    def varies_within_devices(self, sql: str) -> bool:
+    def varies_within_devices(self, sql: Sql) -> bool:
         """Return whether an expression reads the time or a field of the table, or is random."""
         scan = self.scan
-        return may_be_random(sql) or any(name in scan.columns and not scan.is_label(name) for name in names_in(sql))
+        return sql.is_random or any(name in scan.columns and not scan.is_label(name) for name in sql.columns)
 
-    def is_per_device(self, sql: str) -> bool:
+    def is_per_device(self, sql: Sql) -> bool:
         """Return whether an expression reads only tags, attributes and `joined` columns."""
-        return all(self.scan.is_label(name) or name in self.joined for name in names_in(sql))
+        return sql.is_portable and all(self.scan.is_label(name) or name in self.joined for name in sql.columns)
 
 
 def table_rows(node: PlanNode) -> TableRows | None:
@@ -49,6 +49,6 @@ def table_rows(node: PlanNode) -> TableRows | None:
     return TableRows(node.scan, conditions) if isinstance(node, TableRead) and node.scan.is_stored else None
 
 
-def without_computed_columns(node: PlanNode) -> tuple[PlanNode, Mapping[str, str]]:
+def without_computed_columns(node: PlanNode) -> tuple[PlanNode, Mapping[str, Sql]]:
     """Return the input and the columns of a node that only adds columns to each row, or else the node itself."""
     return (node.input, node.columns) if isinstance(node, Compute) else (node, {})

@@ -24,6 +24,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     internal_aggregate,
 )
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_of, interval_parts
+from iotdb_cluster.tables.select.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
@@ -79,35 +80,42 @@ def _exact_sum(apply: _Apply, value: SqlValue, *, is_derived: bool = False) -> S
         return _varying_sum(apply, value)
     kind = INT64 if value.type in (INT16, INT32) else DecimalType(scale)
 
-    def build(call: SqlCall) -> str:
+    def build(call: SqlCall) -> Sql:
         if call.distinct and is_derived:
             raise unsupported("DISTINCT in this aggregate of exact numbers (cast them to double precision)")
-        return f"CAST({call.apply('sum', *call.sql)} AS {SQL_TYPES[kind]})"
+        return Sql("CAST({} AS {})", call.apply("sum", *call.sql), SQL_TYPES[kind])
 
-    def split(call: SqlCall, partials: Partials) -> str:
-        return f"sum({partials.aggregate(f'({build(call)})', kind)})"
+    def split(call: SqlCall, partials: Partials) -> Sql:
+        return Sql("sum({})", partials.aggregate(Sql("({})", build(call)), kind))
 
-    def from_states(_call: SqlCall, states: States) -> str | None:
+    def from_states(_call: SqlCall, states: States) -> Sql | None:
         if not states.is_number_field(value):
             return None
-        parts = (f"CAST({states.column(part, value, Needs.SUM)} AS HUGEINT)" for part in ("sum", "remainder"))
-        return f"CAST({states.merge('sum', ' + '.join(parts))} AS {SQL_TYPES[kind]})"
+        parts = (Sql("CAST({} AS HUGEINT)", states.column(part, value, Needs.SUM)) for part in ("sum", "remainder"))
+        return Sql("CAST({} AS {})", states.merge("sum", joined(parts, " + ")), SQL_TYPES[kind])
 
     return apply(replace(internal_aggregate("exact_sum", kind, build), split=split, from_states=from_states), value)
 
 
 def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
-    def argument(body: str, kind: Type) -> SqlValue:
+    def argument(body: SqlText, kind: Type) -> SqlValue:
         return computed_value(bind(body, t=numeric_text(value)), kind)
 
-    def total(test: str, digits: str, kind: Type = WHOLE) -> str:
+    def total(test: str, digits: str, kind: Type = WHOLE) -> Sql:
         part = argument(f"if({test}, TRY_CAST({digits} AS {SQL_TYPES[kind]}), NULL)", kind)
         return _exact_sum(apply, part, is_derived=True).sql
 
     scale, whole_digits = scale_sql("t"), "coalesce(nullif(strpos(t, '.'), 0) - 1, strlen(t))"
     too_long = failure("this numeric has too many digits to be added up: round it, or cast it to double precision")
-    checked_scale = f"if({whole_digits} > {PART_DIGITS} OR {scale} > {2 * PART_DIGITS}, {too_long}, {scale})"
-    largest_scale = apply(FUNCTIONS["max"], argument(f"if(t IS NULL, NULL, {checked_scale})", INT64))
+    checked_scale = Sql(
+        "if({whole_digits} > {} OR {scale} > {}, {too_long}, {scale})",
+        whole_digits,
+        PART_DIGITS,
+        scale,
+        2 * PART_DIGITS,
+        too_long,
+    )
+    largest_scale = apply(FUNCTIONS["max"], argument(Sql("if(t IS NULL, NULL, {})", checked_scale), INT64))
     special = argument("if(ends_with(t, 'N') OR ends_with(t, 'y'), CAST(t AS DOUBLE), NULL)", DOUBLE)
     is_long = f"({whole_digits} > {_SHORT_WHOLE_DIGITS} OR {scale} > {_SHORT.scale})"
     terms = [
@@ -118,18 +126,20 @@ def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
     for start in (0, PART_DIGITS):
         digits = f"rpad(substr(split_part(t, '.', 2), {start + 1}), {PART_DIGITS}, '0')"
         part = total(f"strlen(t) > {start} AND {is_long}", f"if(starts_with(t, '-'), '-', '') || {digits}")
-        terms.append(f"{part} || 'e-{start + PART_DIGITS}'")
+        terms.append(Sql("{} || 'e-{}'", part, start + PART_DIGITS))
     return from_text(
-        f"exact_numeric('round', concat_ws(' ', {', '.join(terms)}), CAST({largest_scale.sql} AS VARCHAR))"
+        Sql("exact_numeric('round', concat_ws(' ', {}), CAST({} AS VARCHAR))", joined(terms), largest_scale)
     )
 
 
 def _interval_sum(apply: _Apply, value: SqlValue) -> SqlValue:
     months, days, micros = (_exact_sum(apply, part, is_derived=True) for part in interval_parts(value))
-    overflows = f"greatest(abs({months.sql}), abs({days.sql})) > {2**31 - 1} OR abs({micros.sql}) > {2**63 - 1}"
+    overflows = Sql(
+        "greatest(abs({months}), abs({days})) > {} OR abs({micros}) > {}", months, days, 2**31 - 1, micros, 2**63 - 1
+    )
     error = failure("interval out of range", sqlstate="22008")
     return computed_value(
-        f"CASE WHEN {overflows} THEN {error} ELSE {interval_of(months, days, micros).sql} END", INTERVAL
+        Sql("CASE WHEN {} THEN {} ELSE {} END", overflows, error, interval_of(months, days, micros)), INTERVAL
     )
 
 
@@ -152,11 +162,13 @@ def _avg(_rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
 
 def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
     count = apply(_COUNT, value)
-    freedom = computed_value(f"nullif(greatest({count.sql} - {int(not name.endswith('_pop'))}, 0), 0)", INT64)
+    freedom = computed_value(Sql("nullif(greatest({} - {}, 0), 0)", count, int(not name.endswith("_pop"))), INT64)
     if value.type in FLOATS:  # DuckDB fails for values that are not finite
-        finite = computed_value(evaluate_once([value], lambda x: f"if(isfinite({x.sql}), {x.sql}, NULL)"), value.type)
-        has_others = f"{apply(_COUNT, finite).sql} < {count.sql} AND {freedom.sql} > 0"
-        return computed_value(f"if({has_others}, CAST('nan' AS DOUBLE), {apply(FUNCTIONS[name], finite).sql})", DOUBLE)
+        finite = computed_value(evaluate_once([value], lambda x: Sql("if(isfinite({x}), {x}, NULL)", x)), value.type)
+        has_others = Sql("{} < {} AND {} > 0", apply(_COUNT, finite), count, freedom)
+        return computed_value(
+            Sql("if({}, CAST('nan' AS DOUBLE), {})", has_others, apply(FUNCTIONS[name], finite)), DOUBLE
+        )
     total = _exact_sum(apply, value)
     squares = _exact_sum(apply, numeric_operation("*", value, value), is_derived=True)
     spread = python_operation("-", python_operation("*", count, squares), python_operation("*", total, total))
@@ -191,13 +203,15 @@ def _count(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> 
 def _correlation(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
     """Return NaN if an input is not finite, and otherwise null if one side is constant."""
     y, x = values
-    special = computed_value(f"CAST(NOT isfinite({y.sql}) AS INTEGER) + CAST(NOT isfinite({x.sql}) AS INTEGER)", INT32)
-    finite = (computed_value(f"if(isfinite({side.sql}), {side.sql}, NULL)", side.type) for side in values)
+    special = computed_value(Sql("CAST(NOT isfinite({}) AS INTEGER) + CAST(NOT isfinite({}) AS INTEGER)", y, x), INT32)
+    finite = (computed_value(Sql("if(isfinite({side}), {side}, NULL)", side), side.type) for side in values)
     nan, result = "CAST('nan' AS DOUBLE)", apply(FUNCTIONS["corr"], *finite)
-    return computed_value(f"if({apply(FUNCTIONS['max'], special).sql} > 0, {nan}, nullif({result.sql}, {nan}))", DOUBLE)
+    return computed_value(
+        Sql("if({} > 0, {nan}, nullif({result}, {nan}))", apply(FUNCTIONS["max"], special), nan, result), DOUBLE
+    )
 
 
-def _positive(value: SqlValue, name: str, sqlstate: str) -> str:
+def _positive(value: SqlValue, name: str, sqlstate: str) -> Sql:
     if value.constant is None:
         raise unsupported(f"{name} with a number that is not a constant")
     if value.constant <= 0:
@@ -205,11 +219,11 @@ def _positive(value: SqlValue, name: str, sqlstate: str) -> str:
     return value.sql
 
 
-def _ntile(call: SqlCall) -> str:
-    return f"CAST({call.apply('ntile', _positive(call.values[0], 'ntile', '22014'))} AS INTEGER)"
+def _ntile(call: SqlCall) -> Sql:
+    return Sql("CAST({} AS INTEGER)", call.apply("ntile", _positive(call.values[0], "ntile", "22014")))
 
 
-def _nth_value(call: SqlCall) -> str:
+def _nth_value(call: SqlCall) -> Sql:
     return call.apply("nth_value", call.sql[0], _positive(call.values[1], "nth_value", "22016"))
 
 

@@ -6,6 +6,7 @@ import math
 import operator
 from collections.abc import Callable
 
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant, evaluate_once, failure
 from iotdb_cluster.tables.select.postgres.text_input import integer_constant
@@ -28,7 +29,7 @@ def integer_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue
     """Apply an operator to two integers of the same type."""
     if None not in (left.constant, right.constant) and (right.constant or symbol in "+-*"):
         return integer_constant(_INTEGER_FOLDS[symbol](left.constant, right.constant), left.type)
-    sql = f"({left.sql} {'//' if symbol == '/' else symbol} {right.sql})"
+    sql = Sql("({} {} {})", left, "//" if symbol == "/" else symbol, right)
     return SqlValue(sql, left.type, is_repeatable=left.is_repeatable and right.is_repeatable)
 
 
@@ -39,13 +40,13 @@ def float_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         if number and math.isfinite(number):
             return constant(number, DOUBLE)
 
-    def checked(first: SqlValue, second: SqlValue) -> str:
+    def checked(first: SqlValue, second: SqlValue) -> Sql:
         a, b = first.sql, second.sql
-        result, cases = f"{a} {symbol} {b}", ""
+        result, cases = Sql("{} {} {}", a, symbol, b), EMPTY
         if symbol == "/" and not second.constant:
-            cases = f"WHEN {b} = 0 AND NOT isnan({a}) THEN {failure('division by zero', sqlstate='22012')} "
-        underflow = f" OR {result} = 0 AND {a} <> 0 AND {b} <> 0" if symbol in "*/" else ""
-        is_lost = f"(isinf({result}){underflow}) AND isfinite({a}) AND isfinite({b})"
-        return f"CASE {cases}WHEN {is_lost} THEN {FLOAT_RANGE_FAILURE} ELSE {result} END"
+            cases = Sql("WHEN {} = 0 AND NOT isnan({}) THEN {} ", b, a, failure("division by zero", sqlstate="22012"))
+        underflow = Sql(" OR {} = 0 AND {} <> 0 AND {} <> 0", result, a, b) if symbol in "*/" else EMPTY
+        is_lost = Sql("(isinf({result}){underflow}) AND isfinite({a}) AND isfinite({b})", result, underflow, a, b)
+        return Sql("CASE {cases}WHEN {is_lost} THEN {} ELSE {result} END", cases, is_lost, FLOAT_RANGE_FAILURE, result)
 
     return computed_value(evaluate_once((left, right), checked), left.type)

@@ -6,6 +6,7 @@ from functools import partial
 
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, STRING
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, failure
 from iotdb_cluster.tables.select.functions.strings import string_parameter
@@ -23,34 +24,45 @@ def _format_name(value: SqlValue) -> str:
     return name
 
 
-def _encode(call: SqlCall) -> str:
+def _encode(call: SqlCall) -> Sql:
     if _format_name(call.values[1]) == "hex":
-        return f"lower(hex({call.sql[0]}))"
-    return rf"regexp_replace(base64({call.sql[0]}), '.{{75}}[^=]', '\0' || chr(10), 'g')"
+        return Sql("lower(hex({}))", call.sql[0])
+    return Sql(r"regexp_replace(base64({}), '.{{75}}[^=]', '\0' || chr(10), 'g')", call.sql[0])
 
 
-def _decode(call: SqlCall) -> str:
+def _decode(call: SqlCall) -> Sql:
     name = _format_name(call.values[1])
     (pattern, function), invalid = _DECODERS[name], failure(f"invalid {name} data: ", "t", "22023")
-    body = f"if(NOT regexp_full_match(t, '{pattern}'), {invalid}, {function}(t))"
-    return bind(body, t=rf"regexp_replace({call.sql[0]}, '[ \t\n\r]', '', 'g')")
+    body = Sql("if(NOT regexp_full_match(t, '{}'), {}, {}(t))", pattern, invalid, function)
+    return bind(body, t=Sql(r"regexp_replace({}, '[ \t\n\r]', '', 'g')", call.sql[0]))
 
 
-def _convert(call: SqlCall) -> str:
+def _convert(call: SqlCall) -> Sql:
     data, encoding = call.values
     if str(encoding.constant).upper() not in ("UTF8", "UTF-8") and not encoding.placeholder:
         raise unsupported("a character encoding other than UTF8")
     if data.type is not BLOB:
-        return f"encode({data.sql})"
-    text, invalid = f"try(decode({data.sql}))", failure("invalid byte sequence for encoding UTF8", sqlstate="22021")
-    return f"CASE WHEN NOT contains({text}, chr(0)) THEN {text} WHEN {data.sql} IS NOT NULL THEN {invalid} END"
+        return Sql("encode({})", data)
+    text, invalid = Sql("try(decode({}))", data), failure("invalid byte sequence for encoding UTF8", sqlstate="22021")
+    return Sql(
+        "CASE WHEN NOT contains({text}, chr(0)) THEN {text} WHEN {data} IS NOT NULL THEN {invalid} END",
+        text,
+        data,
+        invalid,
+    )
 
 
-def _get_byte(call: SqlCall) -> str:
+def _get_byte(call: SqlCall) -> Sql:
     data, index = call.sql
     outside = failure("the index of get_byte is out of range", sqlstate="2202E")
-    byte = f"CAST('0x' || substr(hex({data}), 2 * {index} + 1, 2) AS INTEGER)"
-    return f"if({data} IS NOT NULL AND {index} NOT BETWEEN 0 AND octet_length({data}) - 1, {outside}, {byte})"
+    byte = Sql("CAST('0x' || substr(hex({}), 2 * {} + 1, 2) AS INTEGER)", data, index)
+    return Sql(
+        "if({data} IS NOT NULL AND {index} NOT BETWEEN 0 AND octet_length({data}) - 1, {outside}, {byte})",
+        data,
+        index,
+        outside,
+        byte,
+    )
 
 
 _function = partial(TableSqlFunction, description="", example="", fallible=True)

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.expressions.decimals import NUMERIC_DIGITS_MAX,
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import add_interval
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_text_sql, parse_interval
 from iotdb_cluster.tables.select.expressions.times import Calendar, floor_div, floor_mod
+from iotdb_cluster.tables.select.expressions.tree import Literal, Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     BOOLEAN,
@@ -48,7 +49,6 @@ from iotdb_cluster.tables.select.expressions.values import (
     computed_value,
     constant,
     failure,
-    text_sql,
     widen,
 )
 from iotdb_cluster.tables.select.postgres.numerics import (
@@ -104,11 +104,11 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if (is_number(source) and is_number(target)) or {source, target} <= {OID, *ALL_INTEGERS}:
         return _number(value, target)
     if {source, target} == {INT32, BOOLEAN}:
-        return computed_value(f"CAST({value.sql} AS {SQL_TYPES[target]})", target)
+        return computed_value(Sql("CAST({} AS {})", value, SQL_TYPES[target]), target)
     if source in DATE_TIMES and (target in DATE_TIMES or (target is TIME_OF_DAY and source is not DATE)):
         return _time(value, target, calendar)
     if source is TIME_OF_DAY and target is INTERVAL:
-        return computed_value(f"to_microseconds({value.sql})", INTERVAL)
+        return computed_value(Sql("to_microseconds({})", value), INTERVAL)
     if source is INTERVAL and target is TIME_OF_DAY:
         return add_interval(constant(0, TIME_OF_DAY), value, calendar)
     raise semantic_error(f"cannot cast type {sql_name(value)} to {postgres_type(target).sql_name}", "42846")
@@ -120,13 +120,13 @@ def apply_modifiers(value: SqlValue, modifiers: Sequence[int]) -> SqlValue:
     if value.type is VARCHAR and len(modifiers) == 1 and size > 0:
         if value.constant is not None:
             return constant(value.constant[:size], VARCHAR)
-        return computed_value(f"left({value.sql}, {size})", VARCHAR)
+        return computed_value(Sql("left({}, {})", value, size), VARCHAR)
     if is_numeric(value.type) and len(modifiers) <= 2 and size > 0 and 0 <= scale <= size <= NUMERIC_DIGITS_MAX:
         rounded = numeric_operation("round", value, constant(scale, INT32))
         overflow = failure("numeric field overflow", sqlstate="22003")
         is_long = f"strlen(split_part(ltrim(t, '-0Na'), '.', 1)) > {size - scale} OR ends_with(t, 'y')"
         may_be_long = f"strlen(t) > {size} OR NOT contains(t, '.')"
-        text = bind(f"if(({may_be_long}) AND ({is_long}), {overflow}, t)", t=numeric_text(rounded))
+        text = bind(Sql("if(({}) AND ({}), {}, t)", may_be_long, is_long, overflow), t=numeric_text(rounded))
         return _number(from_text(text), rounded.type)
     if value.type in (MICRO_TIMESTAMP, LOCAL_TIMESTAMP, TIME_OF_DAY) and len(modifiers) == 1 and size >= 0:
         if size >= 6:
@@ -134,7 +134,7 @@ def apply_modifiers(value: SqlValue, modifiers: Sequence[int]) -> SqlValue:
         # Halves are rounded away from PostgreSQL's epoch, the year 2000.
         unit, epoch = 10 ** (6 - size), 0 if value.type is TIME_OF_DAY else 946_684_800 * 10**6
         body = f"(v + sign(v) * CAST({unit // 2} AS BIGINT)) // {unit} * {unit} + {epoch}"
-        return computed_value(bind(body, v=f"{value.sql} - {epoch}"), value.type)
+        return computed_value(bind(body, v=Sql("{} - {}", value, epoch)), value.type)
     raise unsupported(f"the type {sql_name(value)} with these modifiers")
 
 
@@ -153,17 +153,20 @@ def _number(value: SqlValue, target: Type) -> SqlValue:
     if source in (NUMERIC, DOUBLE) and target in FLOATS:
         is_ordinary = "regexp_matches(v, '^[^e]*[1-9]')" if source is NUMERIC else "isfinite(v) AND v <> 0"
         is_lost = f"coalesce(abs({attempt}) IN (0, 'inf'::DOUBLE), true) AND {is_ordinary}"
-        body = f"CASE WHEN {is_lost} THEN {overflow} ELSE {attempt} END"
+        body = Sql("CASE WHEN {} THEN {} ELSE {} END", is_lost, overflow, attempt)
         return computed_value(bind(body, v=numeric_text(value) if source is NUMERIC else value.sql), target)
     if source is NUMERIC:
         special = failure("cannot convert NaN or infinity to an integer", sqlstate="0A000")
-        body = (
-            f"coalesce({attempt}, CASE WHEN regexp_matches(v, '[NI]') THEN {special} WHEN v <> '' THEN {overflow} END)"
+        body = Sql(
+            "coalesce({}, CASE WHEN regexp_matches(v, '[NI]') THEN {} WHEN v <> '' THEN {} END)",
+            attempt,
+            special,
+            overflow,
         )
         return computed_value(bind(body, v=numeric_text(value)), target)
     # DuckDB rounds twice when it converts a long DECIMAL directly.
     sql = numeric_text(value) if is_numeric(source) and target in FLOATS else value.sql
-    return SqlValue(f"(CAST({sql} AS {SQL_TYPES[target]}))", target, is_repeatable=value.is_repeatable)
+    return SqlValue(Sql("(CAST({} AS {}))", sql, SQL_TYPES[target]), target, is_repeatable=value.is_repeatable)
 
 
 def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
@@ -174,19 +177,20 @@ def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if source is TIMESTAMP or (source is MICRO_TIMESTAMP and target is TIMESTAMP):
         old, new = (calendar.per_second, 10**6) if source is TIMESTAMP else (10**6, calendar.per_second)
         kind, fold = MICRO_TIMESTAMP if source is TIMESTAMP else TIMESTAMP, lambda time: time * new // old
-        sql = f"{sql} * {new // old}" if new >= old else floor_div(sql, old // new)
+        sql = Sql("{} * {}", sql, new // old) if new >= old else floor_div(sql, old // new)
     elif source is MICRO_TIMESTAMP:
-        kind, fold, sql = LOCAL_TIMESTAMP, partial(wall_clock_of, zone=calendar.zone), f"epoch_us({micros.local(sql)})"
+        kind, fold = LOCAL_TIMESTAMP, partial(wall_clock_of, zone=calendar.zone)
+        sql = Sql("epoch_us({})", micros.local(sql))
     elif source is DATE:
-        kind, fold, sql = LOCAL_TIMESTAMP, lambda day: (day - EPOCH_DATE).days * DAY_MICROS, f"epoch_us({sql})"
+        kind, fold, sql = LOCAL_TIMESTAMP, lambda day: (day - EPOCH_DATE).days * DAY_MICROS, Sql("epoch_us({})", sql)
     elif target is DATE:
         kind, fold = DATE, lambda time: EPOCH_DATE + timedelta(time // DAY_MICROS)
-        sql = f"CAST(make_timestamp({sql}) AS DATE)"
+        sql = Sql("CAST(make_timestamp({}) AS DATE)", sql)
     elif target is TIME_OF_DAY:
         kind, fold, sql = TIME_OF_DAY, lambda time: time % DAY_MICROS, floor_mod(sql, DAY_MICROS)
     else:
         kind, fold = MICRO_TIMESTAMP, partial(instant_of, zone=calendar.zone)
-        sql = micros.instant(f"make_timestamp({sql})")
+        sql = micros.instant(Sql("make_timestamp({})", sql))
     try:
         step = computed_value(sql, kind) if value.constant is None else constant(fold(value.constant), kind)
     except OverflowError:
@@ -197,7 +201,7 @@ def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
 def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     text = value.constant
     if target is CHAR:
-        return computed_value(f"left({value.sql}, 1)", CHAR) if text is None else constant(text[:1], CHAR)
+        return computed_value(Sql("left({}, 1)", value), CHAR) if text is None else constant(text[:1], CHAR)
     if target in STRING_TYPES:
         return replace(value, type=target)
     kind = MICRO_TIMESTAMP if target is TIMESTAMP else NUMERIC if is_numeric(target) else target
@@ -207,34 +211,36 @@ def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         return convert(parse_input(text, kind, calendar.zone, calendar.date_order), target, calendar)
     if kind is BLOB:
         escapes = failure("a cast to bytea of text with backslashes is only supported for constants")
-        return computed_value(bind(rf"CASE WHEN contains(v, '\') THEN {escapes} ELSE encode(v) END", v=value.sql), BLOB)
-    word = f"lower(trim({value.sql}, {text_sql(BLANKS)}))"
+        return computed_value(
+            bind(Sql(r"CASE WHEN contains(v, '\') THEN {} ELSE encode(v) END", escapes), v=value.sql), BLOB
+        )
+    word = Sql("lower(trim({}, {}))", value, Literal(BLANKS))
     if kind in DATE_TIMES:
         return convert(computed_value(bind(_time_from_text(kind, calendar), v=word), kind), target, calendar)
     if kind is TIME_OF_DAY:
         invalid = failure("this text is not a time in the format HH:MM:SS: ", "v")
-        body = f"if(NOT regexp_full_match(v, '{_CLOCK}'), {invalid}, epoch_us(CAST(v AS TIME)))"
+        body = Sql("if(NOT regexp_full_match(v, '{}'), {}, epoch_us(CAST(v AS TIME)))", _CLOCK, invalid)
         return computed_value(bind(body, v=word), kind)
     if kind is BOOLEAN:
-        valid = f"WHEN v IN {TRUE_WORDS} THEN true WHEN v IN {FALSE_WORDS} THEN false"
+        valid = Sql("WHEN v IN {} THEN true WHEN v IN {} THEN false", str(TRUE_WORDS), str(FALSE_WORDS))
     elif kind is NUMERIC:
-        valid = f"WHEN regexp_full_match(v, '{NUMERIC_TEXT}') THEN exact_numeric('+', v, '0')"
+        valid = Sql("WHEN regexp_full_match(v, '{}') THEN exact_numeric('+', v, '0')", NUMERIC_TEXT)
     elif is_number(kind) or kind is OID:
-        number = _number(SqlValue("(' ' || v)", NUMERIC), kind).sql  # a cast does not read the key of a NUMERIC
-        valid = f"WHEN regexp_full_match(v, '{NUMERIC_TEXT if kind in FLOATS else INTEGER_TEXT}') THEN {number}"
+        number = _number(SqlValue(Sql("(' ' || v)"), NUMERIC), kind).sql  # a cast does not read the key of a NUMERIC
+        valid = Sql("WHEN regexp_full_match(v, '{}') THEN {}", NUMERIC_TEXT if kind in FLOATS else INTEGER_TEXT, number)
     else:
         raise unsupported(f"a cast to {postgres_type(kind).sql_name} of text that is not a constant")
     invalid = failure(f"invalid input syntax for type {postgres_type(kind).sql_name}: ", "v", "22P02")
-    parsed = computed_value(bind(f"CASE {valid} WHEN v IS NOT NULL THEN {invalid} END", v=word), kind)
+    parsed = computed_value(bind(Sql("CASE {} WHEN v IS NOT NULL THEN {} END", valid, invalid), v=word), kind)
     return convert(from_text(parsed.sql) if kind is NUMERIC else parsed, target, calendar)
 
 
-def _time_from_text(kind: Type, calendar: Calendar) -> str:
+def _time_from_text(kind: Type, calendar: Calendar) -> Sql:
     """Return SQL that parses the lower-case string `v` as a date or time."""
     local = f"epoch_us(TRY_CAST(upper(regexp_extract(v, '^({_ISO_LOCAL})({_ISO_OFFSET})?$', 1)) AS TIMESTAMP))"
     sql = convert(computed_value(local, LOCAL_TIMESTAMP), kind, calendar).sql
     if kind is MICRO_TIMESTAMP:
         zoned = f"WHEN {local} IS NOT NULL THEN epoch_us(TRY_CAST(upper(v) AS TIMESTAMPTZ))"
-        sql = f"CASE WHEN regexp_full_match(v, '{_ISO_LOCAL}') THEN {sql} {zoned} END"
+        sql = Sql("CASE WHEN regexp_full_match(v, '{}') THEN {} {} END", _ISO_LOCAL, sql, zoned)
     invalid = failure("this text is not a time in the format YYYY-MM-DD HH:MM:SS+HH: ", "v")
-    return f"coalesce({sql}, CASE WHEN v IS NOT NULL THEN {invalid} END)"
+    return Sql("coalesce({}, CASE WHEN v IS NOT NULL THEN {} END)", sql, invalid)

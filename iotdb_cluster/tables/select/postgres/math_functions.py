@@ -14,6 +14,7 @@ from iotdb_cluster.tables.select.bind.dialects import InfallibleCall
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import constant_elements
+from iotdb_cluster.tables.select.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import (
     DOUBLE,
     INT16,
@@ -47,37 +48,41 @@ from iotdb_cluster.tables.select.postgres.rules import (
 )
 
 
-def _logarithm(name: str) -> str:
-    return f"if(x <= 0, {failure('cannot take logarithm of zero or a negative number', sqlstate='2201E')}, {name}(x))"
+def _logarithm(name: str) -> Sql:
+    return Sql(
+        "if(x <= 0, {}, {}(x))", failure("cannot take logarithm of zero or a negative number", sqlstate="2201E"), name
+    )
 
 
-def _within(name: str, is_outside: str) -> str:
+def _within(name: str, is_outside: str) -> Sql:
     outside = failure("input is out of range", sqlstate="22003")
-    return f"CASE WHEN isnan(x) THEN x WHEN {is_outside} THEN {outside} ELSE {name}(x) END"
+    return Sql("CASE WHEN isnan(x) THEN x WHEN {} THEN {} ELSE {}(x) END", is_outside, outside, name)
 
 
-_POWER = (
+_POWER = Sql(
     "CASE WHEN x = 0 AND y < 0 OR x < 0 AND floor(y) <> y "
-    f"THEN {failure('the power is undefined or a complex number', sqlstate='2201F')} "
-    f"WHEN (isinf(pow(x, y)) OR pow(x, y) = 0 AND x <> 0) AND isfinite(x) AND isfinite(y) THEN {FLOAT_RANGE_FAILURE} "
-    "ELSE pow(x, y) END"
+    "THEN {} "
+    "WHEN (isinf(pow(x, y)) OR pow(x, y) = 0 AND x <> 0) AND isfinite(x) AND isfinite(y) THEN {} "
+    "ELSE pow(x, y) END",
+    failure("the power is undefined or a complex number", sqlstate="2201F"),
+    FLOAT_RANGE_FAILURE,
 )
 # The functions of doubles, as SQL over `x` and `y`.
-_UNARY = {
+_UNARY: dict[str, SqlText] = {
     **{name: f"{name}(x)" for name in ("ceil", "floor", "trunc", "cbrt", "atan", "sinh", "cosh", "tanh", "asinh")},
     **{name: _within(name, "isinf(x)") for name in ("sin", "cos", "tan")},
     **{name: _within(name, "abs(x) > 1") for name in ("asin", "acos", "atanh")},
     "acosh": _within("acosh", "x < 1"),
     "ln": _logarithm("ln"),
     "log": _logarithm("log10"),
-    "sqrt": f"if(x < 0, {failure('cannot take square root of a negative number', sqlstate='2201F')}, sqrt(x))",
-    "exp": f"if(isfinite(x) AND (isinf(exp(x)) OR exp(x) = 0), {FLOAT_RANGE_FAILURE}, exp(x))",
+    "sqrt": Sql("if(x < 0, {}, sqrt(x))", failure("cannot take square root of a negative number", sqlstate="2201F")),
+    "exp": Sql("if(isfinite(x) AND (isinf(exp(x)) OR exp(x) = 0), {}, exp(x))", FLOAT_RANGE_FAILURE),
     "round": "if(abs(x - trunc(x)) = 0.5, 2 * round(x / 2), round(x))",
     "sign": "CAST(sign(x) AS DOUBLE)",
     "degrees": "x / (pi() / 180)",
     "radians": "x * (pi() / 180)",
 }
-_BINARY = {"power": _POWER, "atan2": "atan2(x, y)"}
+_BINARY: dict[str, SqlText] = {"power": _POWER, "atan2": "atan2(x, y)"}
 # The operations of `decimals.calculate` that are functions.
 _NUMERIC_UNARY = ("ceil", "floor", "trunc", "round", "sign", "sqrt", "exp", "ln", "log", "trim_scale")
 _NUMERIC_BINARY = ("round", "trunc", "power", "log", "div")
@@ -111,7 +116,7 @@ def _abs(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     if not is_number(value.type):
         raise no_function("abs", [value])
     return (
-        numeric_operation("abs", value) if is_numeric(value.type) else computed_value(f"abs({value.sql})", value.type)
+        numeric_operation("abs", value) if is_numeric(value.type) else computed_value(Sql("abs({})", value), value.type)
     )
 
 
@@ -119,7 +124,9 @@ def _gcd_or_lcm(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     left, right, _ = compiler.rules.unify([*compiler.arguments(node, 2), constant(0, INT32)], node.name)
     if left.type not in _BITS:
         raise unsupported(f"{node.name} of values that are not integers")
-    return computed_value(f"CAST({node.name}({left.sql}, {right.sql}) AS {SQL_TYPES[left.type]})", left.type)
+    return computed_value(
+        Sql("CAST({name}({left}, {right}) AS {})", node.name, left, right, SQL_TYPES[left.type]), left.type
+    )
 
 
 def _scale(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -146,9 +153,11 @@ def _threshold_bucket(rules: PostgresRules, value: SqlValue, thresholds: SqlValu
     ):
         raise unsupported("width_bucket with anything but a sorted array of constant numbers")
 
-    def bucket(x: SqlValue, *lows: SqlValue) -> str:
-        cases = " ".join(f"WHEN {rules.compare('<', x, low).sql} THEN {index}" for index, low in enumerate(lows))
-        return f"CASE {cases} WHEN {x.sql} IS NOT NULL THEN {len(lows)} END"
+    def bucket(x: SqlValue, *lows: SqlValue) -> Sql:
+        cases = joined(
+            (Sql("WHEN {} THEN {}", rules.compare("<", x, low), index) for index, low in enumerate(lows)), " "
+        )
+        return Sql("CASE {} WHEN {} IS NOT NULL THEN {} END", cases, x, len(lows))
 
     return computed_value(
         evaluate_once(rules.unify([value, *constant_elements(thresholds)], "width_bucket"), bucket), INT32
@@ -163,24 +172,33 @@ def _width_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         raise no_function(node.name, values)
     is_exact = is_numeric(shared_type([value.type for value in values if not is_unknown(value)] or [DOUBLE]))
 
-    def bucket(x: SqlValue, low: SqlValue, high: SqlValue, count: SqlValue) -> str:
-        def test(left: SqlValue, symbol: str, right: SqlValue) -> str:
+    def bucket(x: SqlValue, low: SqlValue, high: SqlValue, count: SqlValue) -> Sql:
+        def test(left: SqlValue, symbol: str, right: SqlValue) -> Sql:
             return rules.compare(symbol, left, right).sql
 
         offset, width = rules.arithmetic("*", count, rules.arithmetic("-", x, low)), rules.arithmetic("-", high, low)
         index = (
             numeric_operation("div", offset, width)
             if is_exact
-            else computed_value(f"floor({offset.sql} / {width.sql})", DOUBLE)
+            else computed_value(Sql("floor({} / {})", offset, width), DOUBLE)
         )
         number, span = (rules.cast(value, DOUBLE).sql for value in (x, width))
         invalid = failure("width_bucket needs a number, different finite bounds and a positive count", sqlstate="2201G")
-        return (
-            f"CASE WHEN {number} + {span} + {count.sql} IS NULL THEN NULL "
-            f"WHEN isnan({number}) OR {span} = 0 OR NOT isfinite({span}) OR {count.sql} <= 0 THEN {invalid} "
-            f"WHEN if({span} > 0, {test(x, '<', low)}, {test(x, '>', low)}) THEN 0 "
-            f"WHEN if({span} > 0, {test(x, '>=', high)}, {test(x, '<=', high)}) THEN {count.sql} + 1 "
-            f"ELSE least({rules.cast(index, INT32).sql} + 1, {count.sql}) END"
+        return Sql(
+            "CASE WHEN {number} + {span} + {count} IS NULL THEN NULL "
+            "WHEN isnan({number}) OR {span} = 0 OR NOT isfinite({span}) OR {count} <= 0 THEN {invalid} "
+            "WHEN if({span} > 0, {}, {}) THEN 0 "
+            "WHEN if({span} > 0, {}, {}) THEN {count} + 1 "
+            "ELSE least({} + 1, {count}) END",
+            number,
+            span,
+            count,
+            invalid,
+            test(x, "<", low),
+            test(x, ">", low),
+            test(x, ">=", high),
+            test(x, "<=", high),
+            rules.cast(index, INT32),
         )
 
     numbers = [rules.adapt(value, NUMERIC if is_exact else DOUBLE) for value in values[:3]]
@@ -195,13 +213,15 @@ def _bitwise(symbol: str, rules: PostgresRules, left: SqlValue, right: SqlValue)
     if symbol not in ("<<", ">>"):
         left, right = rules.unify((left, right), symbol)
         return computed_value(
-            f"xor({left.sql}, {right.sql})" if symbol == "#" else f"{left.sql} {symbol} {right.sql}", left.type
+            Sql("xor({}, {})", left, right) if symbol == "#" else Sql("{} {} {}", left, symbol, right), left.type
         )
     bits = _BITS[left.type]
-    distance, half = f"({right.sql} & {max(bits, 32) - 1})", 1 << (bits - 1)
-    wrapped = f"(({left.sql} * (CAST(1 AS HUGEINT) << {distance}) + {half}) & {2 * half - 1}) - {half}"
-    shifted = wrapped if symbol == "<<" else f"CAST({left.sql} AS BIGINT) >> {distance}"
-    return computed_value(f"CAST({shifted} AS {SQL_TYPES[left.type]})", left.type)
+    distance, half = Sql("({} & {})", right, max(bits, 32) - 1), 1 << (bits - 1)
+    wrapped = Sql(
+        "(({left} * (CAST(1 AS HUGEINT) << {distance}) + {half}) & {}) - {half}", left, distance, half, 2 * half - 1
+    )
+    shifted = wrapped if symbol == "<<" else Sql("CAST({} AS BIGINT) >> {}", left, distance)
+    return computed_value(Sql("CAST({} AS {})", shifted, SQL_TYPES[left.type]), left.type)
 
 
 def bitwise_not(compiler: SqlCompiler, node: exp.BitwiseNot) -> SqlValue:

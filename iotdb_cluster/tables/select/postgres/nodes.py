@@ -24,6 +24,7 @@ from iotdb_cluster.tables.select.bind.expressions import (
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import operators
 from iotdb_cluster.tables.select.expressions.operators import any_of, between
+from iotdb_cluster.tables.select.expressions.tree import COORDINATOR, RANDOM, VOLATILE, EngineFunction, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DOUBLE,
@@ -43,13 +44,11 @@ from iotdb_cluster.tables.select.expressions.values import (
     NULL,
     SqlValue,
     bind,
-    calls_random,
     check_comparable,
     comparison_key,
     computed_value,
     constant,
     evaluate_once,
-    names_in,
 )
 from iotdb_cluster.tables.select.functions.arrays import concatenate_arrays
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
@@ -183,16 +182,20 @@ def _counted_row(compiler: SqlCompiler, node: exp.Tuple) -> SqlValue:
     values = [compiler.value(item) for item in node.expressions]
     if call is None or call.name != "count" or not values or any(value.type is INTERVAL for value in values):
         raise unsupported_node(node)
-    keys = (f"{value.sql} + 0" if value.type in FLOATS else comparison_key(value.sql, value.type) for value in values)
+    keys = (Sql("{} + 0", value) if value.type in FLOATS else comparison_key(value.sql, value.type) for value in values)
     return call_function(
-        compiler, FUNCTIONS["concat"], [computed_value(f"CAST([{key}] AS VARCHAR)", STRING) for key in keys]
+        compiler, FUNCTIONS["concat"], [computed_value(Sql("CAST([{}] AS VARCHAR)", key), STRING) for key in keys]
     )
 
 
 def _random(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    """Translate random(). The unique column name in its comment keeps it from being pushed down or merged."""
+    """Translate random(). No two calls are equal, so they are never merged."""
     compiler.arguments(node, 0)
-    return computed_value(f"random() /* {compiler.workspace.new_column(DOUBLE).sql} */", DOUBLE)
+    number = next(compiler.workspace.call_numbers)
+    call = Sql("{}()", EngineFunction("random", VOLATILE | RANDOM | COORDINATOR, number))
+    if compiler.clause in ("an aggregate function", "a window function"):  # DuckDB merges those that look alike
+        call = Sql("greatest({}, -{})", call, number)
+    return computed_value(call, DOUBLE)
 
 
 def _plus(compiler: SqlCompiler, node: UnaryPlus) -> SqlValue:
@@ -210,15 +213,15 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
         return COMMON_NODES[exp.In](compiler, node)
     rules, value = rules_of(compiler), compiler.value(node.this)
     candidates = [compiler.value(item) for item in node.expressions]
-    fixed = [candidate for candidate in candidates if not names_in(candidate.sql)]
+    fixed = [candidate for candidate in candidates if candidate.sql.is_fixed]
     kind = shared_type([each.type for each in (value, *fixed) if not is_unknown(each)] or [STRING])
     if len(fixed) > 1 and kind is not None:
-        candidates = [each if names_in(each.sql) else rules.adapt(each, kind) for each in candidates]
+        candidates = [rules.adapt(each, kind) if each.sql.is_fixed else each for each in candidates]
     return operators.is_in(value, candidates, rules)
 
 
 def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
-    def either(value: SqlValue, *bounds: SqlValue) -> str:
+    def either(value: SqlValue, *bounds: SqlValue) -> Sql:
         return any_of([between(value, low, high, compiler.rules) for low, high in (bounds, bounds[::-1])]).sql
 
     divides_by_column = any(part.expression.find(exp.Column) for part in node.args["high"].find_all(exp.Div, exp.Mod))
@@ -229,10 +232,10 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
         return computed_value(evaluate_once((value, low, high), either), BOOLEAN)
     # The lower comparison guards the division. That repeats its operands, which must not multiply with nesting.
     is_nested = any(node.args[part].find(exp.Predicate, exp.Query) for part in ("this", "low"))
-    if is_nested or calls_random(value.sql + low.sql):
+    if is_nested or value.sql.is_random or low.sql.is_random:
         return between(value, low, high, compiler.rules)
     lower, upper = compiler.rules.compare(">=", value, low), compiler.rules.compare("<=", value, high)
-    return operators.all_of((lower, computed_value(f"if({lower.sql} = false, false, {upper.sql})", BOOLEAN)))
+    return operators.all_of((lower, computed_value(Sql("if({} = false, false, {})", lower, upper), BOOLEAN)))
 
 
 def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
@@ -249,10 +252,11 @@ def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
     guarded = tests[:1]
     for index, test in enumerate(tests[1:], 1):
         guard = combine(tests[:index]).sql
-        written = compiler.workspace.subqueries.with_expressions(guard)
-        if len(written) > GUARD_CHARS_MAX or calls_random(written):
+        if compiler.workspace.subqueries.written_size(guard) > GUARD_CHARS_MAX or guard.is_random:
             break
-        guarded.append(computed_value(f"if({guard} = {decisive}, {decisive}, {test.sql})", BOOLEAN))
+        guarded.append(
+            computed_value(Sql("if({guard} = {decisive}, {decisive}, {test})", guard, decisive, test), BOOLEAN)
+        )
     return combine([*guarded, *tests[len(guarded) :]])
 
 
@@ -271,7 +275,7 @@ def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     elif value.type not in FLOATS and (other.type in FLOATS or is_numeric(other.type)):
         value = rules.adapt(value, number_type(value.type, other.type))
     sql = evaluate_once(
-        (value, other), lambda x, y: f"CASE WHEN {rules.compare('=', x, y).sql} THEN NULL ELSE {x.sql} END"
+        (value, other), lambda x, y: Sql("CASE WHEN {} THEN NULL ELSE {} END", rules.compare("=", x, y), x)
     )
     return computed_value(sql, value.type)
 
@@ -283,13 +287,13 @@ def _greatest_or_least(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     if not values or values[0].type is not NUMERIC:
         return call_function(compiler, FUNCTIONS[node.name], values)
     extreme = comparison_key("list_min(l)" if node.name == "least" else "list_max(l)", NUMERIC)
-    first = f"l[list_position(list_transform(l, lambda e: {comparison_key('e', NUMERIC)}), {extreme})]"
-    return computed_value(bind(first, l=f"[{', '.join(value.sql for value in values)}]"), NUMERIC)
+    first = Sql("l[list_position(list_transform(l, lambda e: {}), {})]", comparison_key("e", NUMERIC), extreme)
+    return computed_value(bind(first, l=Sql("[{}]", joined(values))), NUMERIC)
 
 
 def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return computed_value(
-        " + ".join(("0", *(f"CAST({value.sql} {test} AS INTEGER)" for value in compiler.arguments(node)))), INT32
+        joined(("0", *(Sql("CAST({} {} AS INTEGER)", value, test) for value in compiler.arguments(node))), " + "), INT32
     )
 
 

@@ -18,6 +18,7 @@ from iotdb_cluster.tables.select.expressions.decimals import (
     checked_decimal,
     scale_of,
 )
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     DOUBLE,
     FLOAT,
@@ -58,11 +59,11 @@ def fixed_scale(kind: Type) -> int | None:
     return kind.scale if isinstance(kind, DecimalType) else 0 if kind in ALL_INTEGERS else None
 
 
-def numeric_text(value: SqlValue) -> str:
+def numeric_text(value: SqlValue) -> Sql:
     """Return SQL for the text of an integer or numeric."""
     if value.derivation is not None:
         return value.derivation.text
-    return f"split_part({value.sql}, ' ', 2)" if value.type is NUMERIC else f"CAST({value.sql} AS VARCHAR)"
+    return Sql("split_part({}, ' ', 2)", value) if value.type is NUMERIC else Sql("CAST({} AS VARCHAR)", value)
 
 
 def scale_sql(text: str) -> str:
@@ -70,9 +71,9 @@ def scale_sql(text: str) -> str:
     return f"if(contains({text}, '.'), strlen({text}) - strpos({text}, '.'), 0)"
 
 
-def from_text(text: str) -> SqlValue:
+def from_text(text: Sql) -> SqlValue:
     """Return the NUMERIC whose canonical text an expression computes."""
-    return _derived(NumericDerivation(f"({text})"))
+    return _derived(NumericDerivation(Sql("({})", text)))
 
 
 def _derived(derivation: NumericDerivation) -> SqlValue:
@@ -82,7 +83,7 @@ def _derived(derivation: NumericDerivation) -> SqlValue:
     negative = f"concat('B', 90001 - {point}, translate({digits}, '0123456789-', '9876543210'), '~ ', t)"
     positive = f"concat('C', 9999 + {point}, {digits}, ' ', t)"
     body = f"CASE {specials} WHEN t >= '0' THEN {positive} WHEN t < '0' THEN {negative} END"
-    return SqlValue(f"({bind(body, t=derivation.text)})", NUMERIC, derivation=derivation)
+    return SqlValue(Sql("({})", bind(body, t=derivation.text)), NUMERIC, derivation=derivation)
 
 
 def to_varying(value: SqlValue) -> SqlValue:
@@ -95,7 +96,7 @@ def to_varying(value: SqlValue) -> SqlValue:
     if value.constant is not None:
         return constant(checked_decimal(Decimal(pattern % value.constant)), NUMERIC)
     body = "if(contains(t, 'e') OR contains(t, 'n') OR t = '-0', exact_numeric('+', t, '0'), t)"
-    return _derived(NumericDerivation(bind(body, t=f"printf('{pattern}', {value.sql})"), float_source=value))
+    return _derived(NumericDerivation(bind(body, t=Sql("printf('{}', {})", pattern, value)), float_source=value))
 
 
 def to_fixed(value: SqlValue, scale: int) -> SqlValue:
@@ -106,7 +107,7 @@ def to_fixed(value: SqlValue, scale: int) -> SqlValue:
     if value.constant is not None:
         return constant(calculate("round", Decimal(value.constant), Decimal(scale)), kind)
     source = numeric_text(value) if value.type is NUMERIC else value.sql
-    return SqlValue(f"(CAST({source} AS {SQL_TYPES[kind]}))", kind, is_repeatable=value.is_repeatable)
+    return SqlValue(Sql("(CAST({} AS {}))", source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
 
 
 def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -> SqlValue:
@@ -122,17 +123,19 @@ def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -
         return from_text(_rounded_text(left, right.constant))
     if (attempt := _short_operation(operation, left, right)) is None:
         return python_operation(operation, left, right)
-    text = bind(f"coalesce({attempt}, exact_numeric('{operation}', a, b))", a=numeric_text(left), b=numeric_text(right))
+    text = bind(
+        Sql("coalesce({}, exact_numeric('{}', a, b))", attempt, operation), a=numeric_text(left), b=numeric_text(right)
+    )
     is_fixed_quotient = operation == "/" and None not in (fixed_scale(left.type), fixed_scale(right.type))
     return _derived(NumericDerivation(text, quotient_of=(left, right) if is_fixed_quotient else None))
 
 
 def python_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -> SqlValue:
     """Apply an operation in Python, which is slow for each row but quick to plan."""
-    return from_text(f"exact_numeric('{operation}', {numeric_text(left)}, {numeric_text(right)})")
+    return from_text(Sql("exact_numeric('{}', {}, {})", operation, numeric_text(left), numeric_text(right)))
 
 
-def _rounded_text(value: SqlValue, scale: int) -> str:
+def _rounded_text(value: SqlValue, scale: int) -> Sql:
     short = f"DECIMAL(18, {scale})"  # 18 digits are much faster than 38
     exact = f"coalesce(CAST(TRY_CAST(n AS {short}) AS VARCHAR), exact_numeric('round', n, '{scale}'))"
     if value.derivation is None or (source := value.derivation.float_source) is None:
@@ -140,13 +143,14 @@ def _rounded_text(value: SqlValue, scale: int) -> str:
     # A float is first rounded to its reliable digits, which matters only if it is close to a half.
     scaled = f"f * 1e{scale}"
     is_clear = f"abs({scaled} - round({scaled})) + abs({scaled}) * 1e{1 - _RELIABLE_DIGITS[source.type]} < 0.5"
-    near_half = bind(exact, n=numeric_text(to_varying(SqlValue("f", source.type))))
+    near_half = bind(exact, n=numeric_text(to_varying(SqlValue(Sql("f"), source.type))))
     return bind(
-        f"if({is_clear}, CAST(TRY_CAST(f AS {short}) AS VARCHAR), {near_half})", f=f"CAST({source.sql} AS DOUBLE)"
+        Sql("if({}, CAST(TRY_CAST(f AS {}) AS VARCHAR), {})", is_clear, short, near_half),
+        f=Sql("CAST({} AS DOUBLE)", source),
     )
 
 
-def _short_operation(operation: str, left: SqlValue, right: SqlValue) -> str | None:
+def _short_operation(operation: str, left: SqlValue, right: SqlValue) -> Sql | None:
     """Return SQL for the text of a result, given the texts `a` and `b`, or None if the operation has no SQL form.
 
     The SQL gives null if a number is not finite or needs more than 128 bits.
@@ -156,7 +160,7 @@ def _short_operation(operation: str, left: SqlValue, right: SqlValue) -> str | N
         for name, value in (("a", left), ("b", right))
     )
     if operation == "abs":
-        return "replace(a, '-', '')"
+        return Sql("replace(a, '-', '')")
     if operation == "/":
         return _quotient(first, second)
     if operation == "*":
@@ -182,20 +186,20 @@ def _fixed_operation(operation: str, left: SqlValue, right: SqlValue) -> SqlValu
         return None
     operand, scale = to_fixed(left, first).sql, max(first, second)
     if operation == "*":
-        sql, scale = f"{operand} * {to_fixed(right, second).sql}", first + second
+        sql, scale = Sql("{} * {}", operand, to_fixed(right, second)), first + second
     elif operation in ("+", "-", "%"):
-        sql = f"{to_fixed(left, scale).sql} {operation} {to_fixed(right, scale).sql}"
+        sql = Sql("{} {} {}", to_fixed(left, scale), operation, to_fixed(right, scale))
     elif operation in ("abs", "sign", "floor", "ceil"):
-        sql, scale = f"{operation}({operand})", first if operation == "abs" else 0
+        sql, scale = Sql("{}({})", operation, operand), first if operation == "abs" else 0
     elif operation in ("round", "trunc") and right.constant in range(DECIMAL_SCALE_MAX + 1):
-        sql, scale = f"{operation}({operand}, {right.constant})", right.constant
+        sql, scale = Sql("{}({}, {})", operation, operand, right.constant), right.constant
     else:
         return None
     kind = DecimalType(scale)
-    return computed_value(f"CAST({sql} AS {SQL_TYPES[kind]})", kind) if scale <= DECIMAL_SCALE_MAX else None
+    return computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[kind]), kind) if scale <= DECIMAL_SCALE_MAX else None
 
 
-def _quotient(left_scale: str, right_scale: str) -> str:
+def _quotient(left_scale: str, right_scale: str) -> Sql:
     """Return SQL that divides the texts `a` and `b` as `decimals.calculate` does."""
     scales = {"x": left_scale, "y": right_scale}
     # `x` and `y` are the significant digits of the operands `a` and `b`, and `q` those of the result, with scale `s`.
@@ -216,6 +220,8 @@ def _quotient(left_scale: str, right_scale: str) -> str:
 def _floored_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
     """Return `floor(left / right)` for fixed-scale numbers, in integer arithmetic."""
     factor = 10 ** max(fixed_scale(left.type) or 0, fixed_scale(right.type) or 0)
-    a, b = (f"CAST({to_fixed(side, fixed_scale(side.type) or 0).sql} * {factor} AS HUGEINT)" for side in (left, right))
+    a, b = (
+        Sql("CAST({} * {} AS HUGEINT)", to_fixed(side, fixed_scale(side.type) or 0), factor) for side in (left, right)
+    )
     body = "a // b - CAST((a < 0) <> (b < 0) AND a % b <> 0 AS INTEGER)"
-    return computed_value(f"CAST({bind(body, a=a, b=b)} AS {SQL_TYPES[WHOLE]})", WHOLE)
+    return computed_value(Sql("CAST({} AS {})", bind(body, a=a, b=b), SQL_TYPES[WHOLE]), WHOLE)

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import ELEMENT_BYTES, with_reservation
 from iotdb_cluster.tables.select.expressions.operators import all_of, any_of, like
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
 from iotdb_cluster.tables.select.expressions.values import (
     NULL,
@@ -25,7 +26,6 @@ from iotdb_cluster.tables.select.expressions.values import (
     computed_value,
     constant,
     evaluate_once,
-    text_sql,
     widen,
 )
 from iotdb_cluster.tables.select.functions.strings import replace_matches
@@ -53,7 +53,7 @@ def _constant(value: SqlValue, role: str) -> str:
 def _like(symbol: str, rules: TypeRules, left: SqlValue, right: SqlValue, escape: str = "\\") -> SqlValue:
     text, pattern = _strings(rules, symbol, left, right)
     matches = like(text, pattern, constant(escape, STRING) if escape else None, ignores_case="*" in symbol)
-    return computed_value(f"NOT {matches.sql}", BOOLEAN) if "!" in symbol else matches
+    return computed_value(Sql("NOT {}", matches), BOOLEAN) if "!" in symbol else matches
 
 
 def _search(symbol: str, rules: TypeRules, left: SqlValue, right: SqlValue) -> SqlValue:
@@ -61,7 +61,7 @@ def _search(symbol: str, rules: TypeRules, left: SqlValue, right: SqlValue) -> S
     if pattern == widen(NULL, STRING):
         return widen(NULL, BOOLEAN)
     regex = translate_regex(_constant(pattern, "a regular expression"), ignores_case="*" in symbol)
-    return computed_value(f"{'NOT ' * ('!' in symbol)}regexp_matches({text.sql}, {text_sql(regex.text)})", BOOLEAN)
+    return computed_value(Sql("{}regexp_matches({}, {})", "NOT " * ("!" in symbol), text, Literal(regex.text)), BOOLEAN)
 
 
 def _like_node(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -81,7 +81,7 @@ def _like_node(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
         raise unsupported("LIKE with ANY or ALL of an array that is not a constant")
     is_all = isinstance(patterns, exp.All)
 
-    def test(subject: SqlValue) -> str:
+    def test(subject: SqlValue) -> Sql:
         tests = [
             _like(symbol, compiler.rules, subject, NULL if each is None else constant(each, STRING))
             for each in elements
@@ -114,8 +114,8 @@ def _extracting_regex(pattern: SqlValue, flags: str = "") -> Regex:
     return regex
 
 
-def _group(text: SqlValue, regex: Regex, number: int) -> str:
-    return f"regexp_extract_all({text.sql}, {text_sql(regex.text)}, {number})[1]"
+def _group(text: SqlValue, regex: Regex, number: int) -> Sql:
+    return Sql("regexp_extract_all({}, {}, {})[1]", text, Literal(regex.text), number)
 
 
 def matching_substring(rules: TypeRules, *values: SqlValue) -> SqlValue:
@@ -146,8 +146,8 @@ def _regexp_substr(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 def _regexp_count(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     text, pattern = _arguments(compiler, node, 2)
-    regex = text_sql(_extracting_regex(pattern, "g").text)
-    return computed_value(f"CAST(len(regexp_extract_all({text.sql}, {regex})) AS INTEGER)", INT32)
+    regex = Literal(_extracting_regex(pattern, "g").text)
+    return computed_value(Sql("CAST(len(regexp_extract_all({}, {})) AS INTEGER)", text, regex), INT32)
 
 
 def _regexp_match(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -155,17 +155,17 @@ def _regexp_match(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     regex = _extracting_regex(pattern, _flags(flags, "i"))
     if regex.groups > GROUPS_MAX:
         raise unsupported(f"regexp_match with more than {GROUPS_MAX} groups")
-    groups = ", ".join(_group(SqlValue("s", STRING), regex, number) for number in range(1, regex.groups + 1) or (0,))
+    groups = joined(_group(SqlValue(Sql("s"), STRING), regex, number) for number in range(1, regex.groups + 1) or (0,))
     return computed_value(
-        bind(f"if(regexp_matches(s, {text_sql(regex.text)}), [{groups}], NULL)", s=text.sql), ArrayType(STRING)
+        bind(Sql("if(regexp_matches(s, {}), [{}], NULL)", Literal(regex.text), groups), s=text.sql), ArrayType(STRING)
     )
 
 
 def _regexp_split(rules: TypeRules, *values: SqlValue) -> SqlValue:
     text, pattern, *flags = _strings(rules, "regexp_split_to_array", *values)
-    regex = text_sql(_extracting_regex(pattern, "g" + _flags(flags, "i")).text)
+    regex = Literal(_extracting_regex(pattern, "g" + _flags(flags, "i")).text)
     # DuckDB's own split would match ^ again after each separator. Text in PostgreSQL has no zero bytes.
-    parts = f"string_split(regexp_replace(s, {regex}, chr(0), 'g'), chr(0))"
+    parts = Sql("string_split(regexp_replace(s, {}, chr(0), 'g'), chr(0))", regex)
     return computed_value(bind(with_reservation(f"{ELEMENT_BYTES} * strlen(s)", parts), s=text.sql), ArrayType(STRING))
 
 
@@ -182,7 +182,7 @@ def _regexp_replace(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
     rewrite = re.sub(r"\\([1-9&\\]?)", reference, _constant(replacement, "a replacement"))
     return computed_value(
-        bind(replace_matches("s", text_sql(regex.text), rewrite, replaces_all="g" in flags), s=text.sql), STRING
+        bind(replace_matches("s", Literal(regex.text), rewrite, replaces_all="g" in flags), s=text.sql), STRING
     )
 
 

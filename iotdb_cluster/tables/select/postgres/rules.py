@@ -20,6 +20,7 @@ from iotdb_cluster.tables.select.expressions.operators import MIRRORED, comparis
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_parts
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     CHAR,
@@ -203,7 +204,7 @@ class PostgresRules(TypeRules):
     def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         if left.type in DATE_TIMES and right.is_untyped and right.constant in ("infinity", "-infinity"):
             is_true = ("<" if right.constant == "infinity" else ">") in symbol  # every time here is finite
-            return computed_value(f"CASE WHEN {left.sql} IS NOT NULL THEN {is_true} END", BOOLEAN)
+            return computed_value(Sql("CASE WHEN {} IS NOT NULL THEN {} END", left, is_true), BOOLEAN)
         left, right = self.typed_operands(left, right)
         if left.constant is not None and right.constant is None:
             symbol, left, right = MIRRORED[symbol], right, left
@@ -213,7 +214,7 @@ class PostgresRules(TypeRules):
         facts = comparison_facts(symbol, (left, right), (first, second))
         if is_number(right.type) and right.constant is not None:
             facts = replace(facts, bounds=value_bounds(symbol, left, constant(float(right.constant), DOUBLE)))
-        return computed_value(f"{first.sql} {symbol} {second.sql}", BOOLEAN, facts)
+        return computed_value(Sql("{} {} {}", first, symbol, second), BOOLEAN, facts)
 
     def _stored_range(self, time: SqlValue) -> tuple[int, int]:
         """Return the first and last stored times that read as a constant. If there are none, the last is the lesser."""
@@ -227,7 +228,7 @@ class PostgresRules(TypeRules):
         if symbol not in ("=", "<>") or first == last:
             return super().compare(symbol, time, first if symbol in (">=", "<") else last)
         is_within = operators.between(time, first, last, TypeRules(self.calendar))
-        return is_within if symbol == "=" else computed_value(f"NOT {is_within.sql}", BOOLEAN)
+        return is_within if symbol == "=" else computed_value(Sql("NOT {}", is_within), BOOLEAN)
 
     def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str) -> SqlValue:
         return operators.with_each_row(symbol, is_all, value, self.comparable(value, column, symbol), relation)
@@ -298,9 +299,11 @@ class PostgresRules(TypeRules):
         if is_numeric(kind):
             return computed_value(numeric_text(value), NUMERIC)
         if kind is INTERVAL:  # Arrow's intervals count nanoseconds, which overflow after 292 years
-            months, days, micros = (part.sql for part in interval_parts(SqlValue("i", INTERVAL, is_repeatable=True)))
-            fields = f"struct_pack(months := {months}, days := {days}, micros := {micros})"
-            return computed_value(bind(f"CASE WHEN i IS NOT NULL THEN {fields} END", i=value.sql), INTERVAL)
+            months, days, micros = (
+                part.sql for part in interval_parts(SqlValue(Sql("i"), INTERVAL, is_repeatable=True))
+            )
+            fields = Sql("struct_pack(months := {}, days := {}, micros := {})", months, days, micros)
+            return computed_value(bind(Sql("CASE WHEN i IS NOT NULL THEN {} END", fields), i=value.sql), INTERVAL)
         if isinstance(kind, ArrayType):
             shown = (
                 self.cast(value, ArrayType(MICRO_TIMESTAMP))

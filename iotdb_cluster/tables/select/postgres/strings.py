@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.bind.expressions import SqlCompiler, call_funct
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
@@ -32,7 +33,7 @@ _BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
 def _printed(rules: TypeRules, value: SqlValue) -> SqlValue:
     """Return a value as a client would see it, which differs from its cast to text only for booleans."""
     text = rules.cast(value, STRING)
-    return computed_value(f"left({text.sql}, 1)", STRING) if value.type is BOOLEAN else text
+    return computed_value(Sql("left({}, 1)", text), STRING) if value.type is BOOLEAN else text
 
 
 def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
@@ -54,7 +55,7 @@ def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlVa
     if len(known) == 2:
         return _join(compiler, strings)
     if known and 4 * known[0] <= STRING_GROWTH_BYTES_MAX:
-        return computed_value(f"{strings[0].sql} || {strings[1].sql}", STRING)
+        return computed_value(Sql("{} || {}", strings[0], strings[1]), STRING)
     body = limit_growth("||", "strlen(a) + strlen(b) - greatest(strlen(a), strlen(b))", "a || b")
     return computed_value(bind(body, a=strings[0].sql, b=strings[1].sql), STRING)
 
@@ -77,39 +78,47 @@ def _substring(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return matching_substring(compiler.rules, *values)
 
 
-def _overlay(call: SqlCall) -> str:
-    text, inserted, start, length = (*call.sql, f"length({call.sql[1]})")[:4]
-    result = (
-        f"left({text}, {start} - 1) || {inserted} || substr({text}, if({start} + {length} < 1, 1, {start} + {length}))"
+def _overlay(call: SqlCall) -> Sql:
+    text, inserted, start, length = (*call.sql, Sql("length({})", call.sql[1]))[:4]
+    result = Sql(
+        "left({text}, {start} - 1) || {inserted} || substr({text}, if({start} + {length} < 1, 1, {start} + {length}))",
+        text,
+        start,
+        inserted,
+        length,
     )
     invalid = failure("the start of overlay must be positive", sqlstate="22011")
-    checked = f"if({start} < 1 AND {result} IS NOT NULL, {invalid}, {result})"
-    return limit_growth("overlay", f"least(strlen({text}), strlen({inserted}) - least({length}, 0))", checked)
+    checked = Sql("if({start} < 1 AND {result} IS NOT NULL, {invalid}, {result})", start, result, invalid)
+    return limit_growth("overlay", Sql("least(strlen({}), strlen({}) - least({}, 0))", text, inserted, length), checked)
 
 
-def _upper(call: SqlCall) -> str:
+def _upper(call: SqlCall) -> Sql:
     """Return SQL for upper that leaves ß unchanged."""
     text, sharp_s = call.sql[0], "chr(223)"
-    around = f"array_to_string(list_transform(string_split({text}, {sharp_s}), lambda w: upper(w)), {sharp_s})"
-    return f"if(contains({text}, {sharp_s}), {around}, upper({text}))"
+    around = Sql(
+        "array_to_string(list_transform(string_split({}, {sharp_s}), lambda w: upper(w)), {sharp_s})", text, sharp_s
+    )
+    return Sql("if(contains({text}, {sharp_s}), {around}, upper({text}))", text, sharp_s, around)
 
 
-def _trim(name: str, call: SqlCall) -> str:
+def _trim(name: str, call: SqlCall) -> Sql:
     """Return SQL that by default removes only plain spaces. DuckDB would also remove no-break spaces."""
-    return call.apply(name, *(*call.sql, "' '")[:2])
+    return call.apply(name, *(*call.sql, Sql("' '"))[:2])
 
 
-def _size(factor: int, call: SqlCall) -> str:
-    return f"CAST({factor} * {'octet_length' if call.values[0].type is BLOB else 'strlen'}({call.sql[0]}) AS INTEGER)"
+def _size(factor: int, call: SqlCall) -> Sql:
+    return Sql(
+        "CAST({} * {}({}) AS INTEGER)", factor, "octet_length" if call.values[0].type is BLOB else "strlen", call.sql[0]
+    )
 
 
-def _chr(call: SqlCall) -> str:
+def _chr(call: SqlCall) -> Sql:
     code, invalid = call.sql[0], failure("chr needs a valid code point other than 0", sqlstate="54000")
-    return f"if({code} NOT BETWEEN 1 AND {sys.maxunicode}, {invalid}, chr({code}))"
+    return Sql("if({code} NOT BETWEEN 1 AND {maxunicode}, {invalid}, chr({code}))", code, sys.maxunicode, invalid)
 
 
-def _to_hex(call: SqlCall) -> str:
-    return f"lower(right(hex(CAST({call.sql[0]} AS BIGINT)), {8 if call.values[0].type is INT32 else 16}))"
+def _to_hex(call: SqlCall) -> Sql:
+    return Sql("lower(right(hex(CAST({} AS BIGINT)), {}))", call.sql[0], 8 if call.values[0].type is INT32 else 16)
 
 
 _function = partial(TableSqlFunction, description="", example="")

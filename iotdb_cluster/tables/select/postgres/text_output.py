@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     FLOAT,
@@ -19,32 +20,32 @@ from iotdb_cluster.tables.select.expressions.values import SqlValue, bind
 from iotdb_cluster.tables.select.postgres.numerics import numeric_text
 
 
-def text_of(value: SqlValue, calendar: Calendar) -> str:
+def text_of(value: SqlValue, calendar: Calendar) -> Sql:
     """Return SQL for the text of a value that is not an interval or array. Instants must be in microseconds."""
     kind = value.type
     if kind is BLOB:
-        return rf"'\x' || lower(hex({value.sql}))"
+        return Sql(r"'\x' || lower(hex({}))", value)
     if kind in FLOATS:
         digits = _real_digits(value.sql) if kind is FLOAT else _double_digits(value.sql)
         return bind(_float_text(6 if kind is FLOAT else 15), t=digits)
     if kind is LOCAL_TIMESTAMP:
-        return f"CAST(make_timestamp({value.sql}) AS VARCHAR)"
+        return Sql("CAST(make_timestamp({}) AS VARCHAR)", value)
     if kind is TIME_OF_DAY:
-        return f"CAST(to_microseconds({value.sql}) AS VARCHAR)"
+        return Sql("CAST(to_microseconds({}) AS VARCHAR)", value)
     if kind is MICRO_TIMESTAMP:
         offset = "regexp_replace(CAST(to_microseconds(abs(epoch_us(w) - t)) AS VARCHAR), '(:00)+$', '')"
         text = f"CAST(w AS VARCHAR) || CASE WHEN epoch_us(w) < t THEN '-' ELSE '+' END || {offset}"
         return bind(bind(text, w=replace(calendar, precision="us").local("t")), t=value.sql)
-    return numeric_text(value) if kind is NUMERIC else f"CAST({value.sql} AS VARCHAR)"
+    return numeric_text(value) if kind is NUMERIC else Sql("CAST({} AS VARCHAR)", value)
 
 
-def _double_digits(double: str) -> str:
+def _double_digits(double: Sql) -> Sql:
     (low, high), text = MIDPOINT_RANGE, "CAST(d AS VARCHAR)"
     large = f"exact_numeric('double_digits', {text}, '0') || '.0'"
     return bind(f"if(abs(d) BETWEEN {low} AND {high}, {large}, {text})", d=double)
 
 
-def _real_digits(real: str) -> str:
+def _real_digits(real: Sql) -> Sql:
     """Return SQL for the shortest text that is nearer to a real than to any other.
 
     For the difficult cases, DuckDB's own cast prints all the digits of the equal double.

@@ -7,6 +7,7 @@ from sqlglot import exp
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.temporal.translations import POSTGRES_TIME_CALLS
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DATE,
@@ -34,7 +35,7 @@ def overlaps(compiler: SqlCompiler, node: exp.Overlaps) -> SqlValue:
         raise syntax_error("OVERLAPS needs a pair of values on each side")
     values = [compiler.value(bound) for period in periods for bound in period.expressions]
 
-    def test(*given: SqlValue) -> str:
+    def test(*given: SqlValue) -> Sql:
         bounds: list[SqlValue] = []
         for start, end in (given[:2], given[2:]):
             bounds += start, rules.arithmetic("+", start, end) if end.type is INTERVAL else end
@@ -71,7 +72,7 @@ def _is_finite(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     (value,) = compiler.arguments(node, 1)
     if value.type not in (*DATE_TIMES, INTERVAL):
         raise no_function(node.name, [value])
-    return computed_value(f"nullif({value.sql} IS NOT NULL, false)", BOOLEAN)  # no time here can be infinite
+    return computed_value(Sql("nullif({} IS NOT NULL, false)", value), BOOLEAN)  # no time here can be infinite
 
 
 OTHER_TIME_CALLS = {

@@ -37,11 +37,11 @@ def whole_row(compiler: SqlCompiler, node: exp.Column) -> WholeRow | None:
     ]
     if not fields or fields[0].is_whole_row:
         return None
-    names = {field.value.sql for field in fields}
+    names = {field.value.name for field in fields}
     for scan in compiler.workspace.scans:
         if names == scan.columns.keys():
             for field in fields:
-                if scan.columns[field.value.sql].category is Category.TIME:
+                if scan.columns[field.value.name].category is Category.TIME:
                     return WholeRow(fields, field.value)
     select = node.parent_select
     if select is None or any(join.side and join.parent_select is select for join in select.find_all(exp.Join)):

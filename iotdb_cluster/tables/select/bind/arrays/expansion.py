@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.expressions.arrays import element_type
+from iotdb_cluster.tables.select.expressions.tree import Sql, as_sql, joined
 from iotdb_cluster.tables.select.expressions.types import INT64, Type
 from iotdb_cluster.tables.select.expressions.values import SqlValue, failure
 from iotdb_cluster.tables.select.plan.nodes import Expand, PlanNode
@@ -26,22 +27,22 @@ class RowSet(NamedTuple):
 
     column: SqlValue
     operands: Sequence[SqlValue]
-    size: Callable[..., str]
-    element: Callable[..., str]
+    size: Callable[..., Sql]
+    element: Callable[..., Sql]
 
 
 def expand_rows(
-    workspace: Workspace, source: PlanNode, sets: Sequence[RowSet], resolve: Callable[[str], str] = str
-) -> tuple[Expand, str]:
+    workspace: Workspace, source: PlanNode, sets: Sequence[RowSet], resolve: Callable[[Sql], Sql] = as_sql
+) -> tuple[Expand, Sql]:
     """Return a node that adds the sets' columns to the rows of `source`, and the column of each row's position.
 
     Several sets advance together, and the shorter ones end in nulls. `resolve` rewrites the SQL of their operands.
     """
     node = Expand(source, {})
 
-    def add_column(sql: str, kind: Type = INT64) -> SqlValue:
+    def add_column(sql: Sql, kind: Type = INT64) -> SqlValue:
         column = workspace.new_column(kind)
-        node.columns[column.sql] = sql
+        node.columns[column.name] = sql
         return column
 
     operands = [
@@ -49,18 +50,27 @@ def expand_rows(
         for each in sets
     ]
     counts = [add_column(each.size(*values)).sql for each, values in zip(sets, operands, strict=True)]
-    longest = f"greatest(0, {', '.join(counts)})"
+    longest = Sql("greatest(0, {})", joined(counts))
     too_many = failure(f"a function may return at most {SET_ROWS_MAX:,} rows: use a shorter range or a larger step")
-    total = add_column(f"CASE WHEN {longest} > {SET_ROWS_MAX} THEN {too_many} ELSE CAST({longest} AS BIGINT) END").sql
-    position, end = "0", total
+    total = add_column(
+        Sql(
+            "CASE WHEN {longest} > {} THEN {too_many} ELSE CAST({longest} AS BIGINT) END",
+            longest,
+            SET_ROWS_MAX,
+            too_many,
+        )
+    ).sql
+    position, end = Sql("0"), total
     for stride in _STRIDES:
-        position = add_column(f"unnest(range({position}, {end}, {stride}))").sql
-        end = f"least({total}, {position} + {stride})"
+        position = add_column(Sql("unnest(range({}, {}, {}))", position, end, stride)).sql
+        end = Sql("least({}, {} + {})", total, position, stride)
     for each, values, count in zip(sets, operands, counts, strict=True):
-        node.columns[each.column.sql] = f"CASE WHEN {position} < {count} THEN {each.element(position, *values)} END"
+        node.columns[each.column.name] = Sql(
+            "CASE WHEN {} < {} THEN {} END", position, count, each.element(position, *values)
+        )
     return node, position
 
 
 def array_rows(workspace: Workspace, array: SqlValue) -> RowSet:
     column = workspace.new_column(element_type(array, "unnest"))
-    return RowSet(column, [array], lambda a: f"len({a.sql})", lambda position, a: f"{a.sql}[{position} + 1]")
+    return RowSet(column, [array], lambda a: Sql("len({})", a), lambda position, a: Sql("{}[{} + 1]", a, position))

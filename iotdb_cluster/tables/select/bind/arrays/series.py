@@ -8,6 +8,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet, array_rows
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     DATE,
     DURATION,
@@ -61,16 +62,16 @@ def generate_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step:
     return _decimal_series(workspace, values)
 
 
-def _count(workspace: Workspace, values: Sequence[SqlValue], scale: int = 0) -> str:
-    start, stop, step = (f"CAST({value.sql} * CAST({10**scale} AS HUGEINT) AS HUGEINT)" for value in values)
+def _count(workspace: Workspace, values: Sequence[SqlValue], scale: int = 0) -> Sql:
+    start, stop, step = (Sql("CAST({} * CAST({} AS HUGEINT) AS HUGEINT)", value, 10**scale) for value in values)
     zero = failure(_ZERO_STEP, sqlstate="22023" if workspace.dialect.is_postgres else "")
-    body = f"CASE WHEN step = 0 THEN {zero} WHEN span * sign(step) >= 0 THEN span // step END + 1"
-    return bind(body, span=f"{stop} - {start}", step=step)
+    body = Sql("CASE WHEN step = 0 THEN {} WHEN span * sign(step) >= 0 THEN span // step END + 1", zero)
+    return bind(body, span=Sql("{} - {}", stop, start), step=step)
 
 
 def _integer_series(workspace: Workspace, kind: Type, values: Sequence[SqlValue]) -> RowSet:
-    def element(position: str, start: SqlValue, _stop: SqlValue, step: SqlValue) -> str:
-        return f"CAST({start.sql} + CAST({position} AS HUGEINT) * {step.sql} AS {SQL_TYPES[kind]})"
+    def element(position: Sql, start: SqlValue, _stop: SqlValue, step: SqlValue) -> Sql:
+        return Sql("CAST({start} + CAST({position} AS HUGEINT) * {step} AS {})", start, position, step, SQL_TYPES[kind])
 
     return RowSet(workspace.new_column(kind), values, lambda *operands: _count(workspace, operands), element)
 
@@ -79,11 +80,11 @@ def _decimal_series(workspace: Workspace, values: Sequence[SqlValue]) -> RowSet:
     rules = workspace.rules
     scale = max(value.type.scale for value in values if isinstance(value.type, DecimalType))
 
-    def element(position: str, start: SqlValue, _stop: SqlValue, step: SqlValue) -> str:
-        later = rules.arithmetic("+", start, rules.arithmetic("*", column_value(position, INT64), step))
+    def element(position: Sql, start: SqlValue, _stop: SqlValue, step: SqlValue) -> Sql:
+        later = rules.arithmetic("+", start, rules.arithmetic("*", column_value(position.name, INT64), step))
         # The first number keeps its own scale.
-        return (
-            f"CASE WHEN {position} = 0 THEN {rules.cast(start, NUMERIC).sql} ELSE {rules.cast(later, NUMERIC).sql} END"
+        return Sql(
+            "CASE WHEN {} = 0 THEN {} ELSE {} END", position, rules.cast(start, NUMERIC), rules.cast(later, NUMERIC)
         )
 
     return RowSet(workspace.new_column(NUMERIC), values, lambda *operands: _count(workspace, operands, scale), element)
@@ -120,12 +121,17 @@ def _calendar_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step
     """Add the step repeatedly, like PostgreSQL: a monthly series from January 31 stays on the 28th after February."""
     rules, time = workspace.rules, workspace.new_column(start.type)
     following = rules.cast(rules.arithmetic("+", time, step), start.type).sql
-    is_within = f"{time.sql} {'<=' if ascends else '>='} stop"
+    is_within = Sql("{} {} stop", time, "<=" if ascends else ">=")
     too_many = failure(f"a series of days or months may have at most {CALENDAR_STEPS_MAX:,} rows: use a shorter range")
-    number = f"CASE WHEN n > {CALENDAR_STEPS_MAX} THEN {too_many} ELSE n + 1 END"
-    steps = (
-        f"SELECT {start.sql}, {stop.sql}, 1 UNION ALL SELECT {following}, stop, {number} FROM steps WHERE {is_within}"
+    number = Sql("CASE WHEN n > {} THEN {} ELSE n + 1 END", CALENDAR_STEPS_MAX, too_many)
+    steps = Sql(
+        "SELECT {start}, {stop}, 1 UNION ALL SELECT {following}, stop, {number} FROM steps WHERE {is_within}",
+        start,
+        stop,
+        following,
+        number,
+        is_within,
     )
-    times = f"SELECT list({time.sql} ORDER BY n) FROM steps WHERE {is_within}"
-    sql = f"WITH RECURSIVE steps({time.sql}, stop, n) AS ({steps}) {times}"
+    times = Sql("SELECT list({} ORDER BY n) FROM steps WHERE {}", time, is_within)
+    sql = Sql("WITH RECURSIVE steps({}, stop, n) AS ({}) {}", time, steps, times)
     return array_rows(workspace, computed_value(sql, ArrayType(start.type)))

@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.bind.arrays.series import generate_series
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.expressions.ordering import ascending
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import INT32, INT64
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.tables.select.functions.arrays import array_length, string_to_array
@@ -67,7 +68,7 @@ def function_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
     compiler = replace(compiler, clause="FROM")
     if not isinstance(function, SetFunction):
         value = compiler.value(call)
-        sets = [RowSet(workspace.new_column(value.type), [value], lambda _: "1", lambda _, result: result.sql)]
+        sets = [RowSet(workspace.new_column(value.type), [value], lambda _: Sql("1"), lambda _, result: result.sql)]
     elif name == "unnest" and len(call.expressions) > 1:
         sets = [function.rows(compiler, name, [array]) for array in call.expressions]
     else:
@@ -79,8 +80,8 @@ def function_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
     is_whole_row = len(sets) == 1 and not node.args.get("ordinality")
     fields = [RelationField(label, rows.column, (name,), is_whole_row=is_whole_row) for rows in sets]
     ordinality = workspace.new_column(INT64)
-    outputs = {rows.column.sql: rows.column for rows in sets}
-    outputs[ordinality.sql] = computed_value(f"{position} + 1", INT64)
+    outputs = {rows.column.name: rows.column for rows in sets}
+    outputs[ordinality.name] = computed_value(Sql("{} + 1", position), INT64)
     if node.args.get("ordinality"):
         fields.append(RelationField("ordinality", ordinality, (name,)))
     return Relation(Select(expanded, outputs), fields, [ascending(ordinality)])

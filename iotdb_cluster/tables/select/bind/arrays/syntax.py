@@ -24,6 +24,7 @@ from iotdb_cluster.tables.select.expressions.arrays import (
 )
 from iotdb_cluster.tables.select.expressions.operators import all_of, any_of, is_in
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INT32,
@@ -72,7 +73,7 @@ def with_arrays(dialect: SqlDialect) -> SqlDialect:
 def _constructor(compiler: SqlCompiler, node: exp.Array) -> SqlValue:
     if node.this is not None:
         column, relation = compiler.single_column(node.this)
-        return computed_value(f"ARRAY{relation}", array_type(column.type))
+        return computed_value(Sql("ARRAY{}", relation), array_type(column.type))
     if not node.expressions:
         if not isinstance(node.parent, Conversion):
             raise semantic_error("cannot determine the type of an empty array", "42P18")
@@ -87,7 +88,7 @@ def _constructor(compiler: SqlCompiler, node: exp.Array) -> SqlValue:
 
 
 def _subscript(compiler: SqlCompiler, node: exp.Bracket) -> SqlValue:
-    def position(index: exp.Expr) -> str:
+    def position(index: exp.Expr) -> Sql:
         return typed_argument(compiler.rules, compiler.value(index), INT32, "a subscript").sql
 
     if isinstance(node.this, exp.Bracket):
@@ -96,8 +97,8 @@ def _subscript(compiler: SqlCompiler, node: exp.Bracket) -> SqlValue:
     kind = element_type(array, "a subscript")
     # DuckDB counts negative positions from the end.
     if not isinstance(index, exp.Slice):
-        return computed_value(f"list_extract({array.sql}, greatest({position(index)}, 0))", kind)
-    low = "1" if index.this is None else position(index.this)
+        return computed_value(Sql("list_extract({}, greatest({}, 0))", array, position(index)), kind)
+    low = Sql("1") if index.this is None else position(index.this)
     high = str(2**31 - 1) if index.expression is None else position(index.expression)
     body = "CASE WHEN low IS NOT NULL AND high IS NOT NULL THEN list_slice(a, greatest(low, 1), greatest(high, 0)) END"
     return computed_value(bind(body, a=reserve_copy(array), low=low, high=high), array.type)
@@ -123,7 +124,7 @@ def _predicate(plain: _Translation, compiler: SqlCompiler, node: exp.Expr) -> Sq
         raise semantic_error(f"ANY and ALL need an array or a subquery, not {type_name(array.type)}", "42809")
     if symbol == ("<>" if is_all else "="):
         is_element = _is_element(rules, value, array)
-        return computed_value(f"NOT {is_element.sql}", BOOLEAN) if is_all else is_element
+        return computed_value(Sql("NOT {}", is_element), BOOLEAN) if is_all else is_element
     test = _operator_test(compiler, node) if symbol is None else partial(rules.compare, symbol)
     return _test_elements(test, value, array, is_all=is_all)
 
@@ -139,7 +140,7 @@ def _is_element(rules: TypeRules, value: SqlValue, array: SqlValue) -> SqlValue:
     """Translate = ANY. With a constant array this is IN, which scans can apply."""
     if array.constant:
         return is_in(value, constant_elements(array), rules)
-    subject, _ = rules.comparable(value, SqlValue("e", element_type(array)), "=")
+    subject, _ = rules.comparable(value, SqlValue(Sql("e"), element_type(array)), "=")
     elements = map_elements(array, lambda element: rules.comparable(value, element, "=")[1])
     is_absent = "len(a) = 0 OR (v IS NOT NULL AND list_count(a) = len(a))"
     body = f"CASE WHEN list_contains(a, v) THEN true WHEN {is_absent} THEN false END"
@@ -149,7 +150,7 @@ def _is_element(rules: TypeRules, value: SqlValue, array: SqlValue) -> SqlValue:
 def _test_elements(
     test: Callable[[SqlValue, SqlValue], SqlValue], value: SqlValue, array: SqlValue, *, is_all: bool
 ) -> SqlValue:
-    def template(subject: SqlValue, elements: SqlValue) -> str:
+    def template(subject: SqlValue, elements: SqlValue) -> Sql:
         if elements.constant:
             return (all_of if is_all else any_of)([test(subject, each) for each in constant_elements(elements)]).sql
         body = (

@@ -43,6 +43,7 @@ from iotdb_cluster.tables.select.expressions.temporal.units import (
 )
 from iotdb_cluster.tables.select.expressions.temporal.zones import zone_named
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     DATE,
     DOUBLE,
@@ -87,7 +88,7 @@ def _seconds_as_micros(seconds: SqlValue, base: int = 0) -> SqlValue:
     """Round a DOUBLE to microseconds, relative to `base` seconds."""
     if seconds.constant is not None and math.isfinite(micros := (seconds.constant - base) * 1e6):
         return checked_time(round(micros) + base * SECOND_US, INT64)
-    return computed_value(f"CAST(({seconds.sql} - {base}) * 1e6 AS BIGINT) + {base * SECOND_US}", INT64)
+    return computed_value(Sql("CAST(({} - {}) * 1e6 AS BIGINT) + {}", seconds, base, base * SECOND_US), INT64)
 
 
 def from_epoch(compiler: SqlCompiler, seconds: SqlValue) -> SqlValue:
@@ -101,7 +102,9 @@ def within(number: SqlValue, low: int, high: int, name: str, calendar: Calendar)
     """Return a field of a time, failing if it is outside a range."""
     message = f"the {name} of a date or time is out of range"
     if number.constant is None:
-        sql = f"CASE WHEN n NOT BETWEEN {low} AND {high} THEN {time_failure(message, calendar, '22008')} ELSE n END"
+        sql = Sql(
+            "CASE WHEN n NOT BETWEEN {} AND {} THEN {} ELSE n END", low, high, time_failure(message, calendar, "22008")
+        )
         return computed_value(bind(sql, n=number.sql), INT64)
     if not low <= number.constant <= high:
         raise semantic_error(message, "22008")
@@ -111,8 +114,8 @@ def within(number: SqlValue, low: int, high: int, name: str, calendar: Calendar)
 def date_from_fields(year: SqlValue, month: SqlValue, day: SqlValue, calendar: Calendar) -> SqlValue:
     year, message = within(year, 1, 9_999, "year", calendar), "the month or day of a date is out of range"
     if None in (year.constant, month.constant, day.constant):
-        refusal = f"CASE WHEN y + m + d IS NOT NULL THEN {time_failure(message, calendar, '22008')} END"
-        sql = bind(f"coalesce(TRY(make_date(y, m, d)), {refusal})", y=year.sql, m=month.sql, d=day.sql)
+        refusal = Sql("CASE WHEN y + m + d IS NOT NULL THEN {} END", time_failure(message, calendar, "22008"))
+        sql = bind(Sql("coalesce(TRY(make_date(y, m, d)), {})", refusal), y=year.sql, m=month.sql, d=day.sql)
         return computed_value(sql, DATE)
     try:
         return constant(date(year.constant, month.constant, day.constant), DATE)
@@ -186,16 +189,17 @@ def age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     convert = to_local if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS) else to_instant
 
     def build(end: SqlValue, start: SqlValue) -> SqlValue:
-        first, second = (f"make_timestamp({to_local(time, calendar).sql})" for time in (end, start))
-        is_negative = f"{micros_of(end, calendar).sql} < {micros_of(start, calendar).sql}"
+        first, second = (Sql("make_timestamp({})", to_local(time, calendar)) for time in (end, start))
+        is_negative = Sql("{} < {}", micros_of(end, calendar), micros_of(start, calendar))
         # The time since the start of the month borrows the length of the earlier month.
         rest = "(epoch_us(b) - epoch_us(date_trunc('month', b)) - epoch_us(a) + epoch_us(date_trunc('month', a)))"
         borrow = f"CAST({rest} < 0 AS BIGINT)"
         micros = f"({rest} + {borrow} * day(last_day(a)) * {DAY_US})"
         months = f"s * (date_diff('month', a, b) - {borrow})"
         sql = interval_sql(months, f"s * ({micros} // {DAY_US})", f"s * ({micros} % {DAY_US})")
-        earlier, later = f"if({is_negative}, {first}, {second})", f"if({is_negative}, {second}, {first})"
-        return computed_value(bind(sql, a=earlier, b=later, s=f"if({is_negative}, -1, 1)"), INTERVAL)
+        earlier = Sql("if({}, {}, {})", is_negative, first, second)
+        later = Sql("if({}, {}, {})", is_negative, second, first)
+        return computed_value(bind(sql, a=earlier, b=later, s=Sql("if({}, -1, 1)", is_negative)), INTERVAL)
 
     return with_repeatable([convert(time, calendar) for time in times], build)
 

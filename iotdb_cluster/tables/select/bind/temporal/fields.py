@@ -34,6 +34,7 @@ from iotdb_cluster.tables.select.expressions.temporal.units import (
     UNITS,
 )
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     DATE,
     DOUBLE,
@@ -114,7 +115,7 @@ def _field(workspace: Workspace, name: str, value: SqlValue, *, as_double: bool)
 def _quotient(number: SqlValue, divisor: int) -> SqlValue:
     if number.constant is not None:
         return constant(float(number.constant) / divisor, DOUBLE)
-    return computed_value(f"CAST({number.sql} AS DOUBLE) / {divisor}", DOUBLE)
+    return computed_value(Sql("CAST({} AS DOUBLE) / {}", number, divisor), DOUBLE)
 
 
 def _table_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
@@ -129,7 +130,7 @@ def _table_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
         value = to_instant(value, calendar)
     if name in _NANOSECOND_DIVISORS and value.type is not INTERVAL:
         nanos = (calendar if value.type is TIMESTAMP else calendar.in_micros).nanos(value.sql)
-        return computed_value(f"{nanos} // {_NANOSECOND_DIVISORS[name]} % 1000", INT64)
+        return computed_value(Sql("{} // {} % 1000", nanos, _NANOSECOND_DIVISORS[name]), INT64)
     name = _TABLE_NAMES.get(name) or UNITS.get(name, name)
     return combine(_unscaled_field(workspace, name, value), "//", 10 ** _SECOND_SCALES.get(name, 0))
 
@@ -149,7 +150,7 @@ def _unscaled_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValu
         number, unit = _clock_field(name, local if value.type is TIME_OF_DAY else modulo(local, DAY_US)), name
     elif name in _DATE_FIELDS and value.type is not TIME_OF_DAY:
         function, unit = _DATE_FIELDS[name]
-        sql = f"{function}(make_timestamp({local.sql}))"
+        sql = Sql("{}(make_timestamp({}))", function, local)
         if name.endswith("year") and calendar.is_postgres:  # there is no year 0
             sql = bind("y - CAST(y <= 0 AS BIGINT)", y=sql)
         number = computed_value(sql, INT64)
@@ -188,5 +189,7 @@ def _interval_field(name: str, interval: SqlValue) -> SqlValue:
 
 def _interval_seconds(interval: SqlValue) -> SqlValue:
     months, days, micros = (part.sql for part in interval_parts(interval))
-    calendar_part = f"{months} // 12 * {_YEAR_SECONDS} + {months} % 12 * {MONTH_DAYS * 86_400} + {days} * 86400"
-    return computed_value(f"{micros} / 1e6 + {calendar_part}", DOUBLE)
+    calendar_part = Sql(
+        "{months} // 12 * {} + {months} % 12 * {} + {days} * 86400", months, _YEAR_SECONDS, MONTH_DAYS * 86_400, days
+    )
+    return computed_value(Sql("{} / 1e6 + {}", micros, calendar_part), DOUBLE)

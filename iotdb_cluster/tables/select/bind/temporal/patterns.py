@@ -36,6 +36,7 @@ from iotdb_cluster.tables.select.expressions.temporal.conversions import (
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_of
 from iotdb_cluster.tables.select.expressions.temporal.units import HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     DATE,
     DURATION,
@@ -58,7 +59,6 @@ from iotdb_cluster.tables.select.expressions.values import (
     computed_value,
     constant,
     failure,
-    text_sql,
     widen,
 )
 
@@ -110,6 +110,7 @@ _OFFSETS = {
     "TZM": _OFFSET_MINUTES,
     "OF": f"{_OFFSET_HOURS} || if(o % {HOUR_US} = 0, '', ':' || {_OFFSET_MINUTES})",
 }
+_HOUR_FIELDS = {"HH", "HH12", "HH24", "AM", "PM", "A.M.", "P.M."}
 _INTERVAL_FIELDS = {*_CLOCK_NUMBERS, *_FRACTION_DIGITS, "YYYY", "MM", "DD"}
 _NAMES = (*_NUMBERS, *_WORDS, *_OFFSETS, "TZ", "RM", "FX", "Y,YYY")
 _SPELLINGS = sorted((*_NAMES, *map(str.lower, _NAMES), "Month", "Mon", "Day", "Dy"), key=len, reverse=True)
@@ -155,24 +156,24 @@ def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     tokens = [token for token in _TOKEN.finditer(_pattern(pattern, rules, "HH24:MI")) if token[0]]
     names = {token["name"].upper() for token in tokens if token["name"]}
     pieces = [
-        _format_field(token, value.type, calendar) if token["name"] else text_sql(_literal_text(token))
+        _format_field(token, value.type, calendar) if token["name"] else Literal(_literal_text(token))
         for token in tokens
     ]
     if not pieces:
         return widen(NULL, STRING)
-    text = f"WHEN w IS NOT NULL THEN concat({', '.join(pieces)})"
+    text = Sql("WHEN w IS NOT NULL THEN concat({})", joined(pieces))
     if value.type is INTERVAL:
-        return computed_value(bind(f"CASE {text} END", w=value.sql), STRING)
+        return computed_value(bind(Sql("CASE {} END", text), w=value.sql), STRING)
 
     def build(time: SqlValue) -> SqlValue:
         offset = utc_offset(time, calendar) if names & _OFFSETS.keys() else ZERO
-        sql = f"CASE WHEN year(w) < 1 THEN {failure('to_char does not support years before 1')} {text} END"
-        return computed_value(bind(sql, w=f"make_timestamp({to_local(time, calendar).sql})", o=offset.sql), STRING)
+        sql = Sql("CASE WHEN year(w) < 1 THEN {} {} END", failure("to_char does not support years before 1"), text)
+        return computed_value(bind(sql, w=Sql("make_timestamp({})", to_local(time, calendar)), o=offset.sql), STRING)
 
     result = with_repeatable([value], build)
     if names & {"SS", "SSSS", "SSSSS", *_FRACTION_DIGITS}:
         return result
-    unit = "minute" if "MI" in names else "hour" if any("hour(" in piece for piece in pieces) else "day"
+    unit = "minute" if "MI" in names else "hour" if names & _HOUR_FIELDS else "day"
     return compiler.workspace.time_keys.record_steps(result, value, unit_bins(unit, calendar, value.sql))
 
 
@@ -238,9 +239,9 @@ def _parsed_number(name: str, text: SqlValue, default: int) -> SqlValue:
     if digits is not None:
         number = words.index(digits) + 1 if words else int(digits.ljust(6, "0") if name in _FRACTION_DIGITS else digits)
         return constant(number, INT64)
-    sql = f"rpad({text.sql}, 6, '0')" if name in _FRACTION_DIGITS else text.sql
-    sql = f"list_position({words}, {sql})" if words else sql
-    return computed_value(f"CASE WHEN {text.sql} = '' THEN {default} ELSE CAST({sql} AS BIGINT) END", INT64)
+    sql = Sql("rpad({}, 6, '0')", text) if name in _FRACTION_DIGITS else text.sql
+    sql = Sql("list_position({}, {})", str(words), sql) if words else sql
+    return computed_value(Sql("CASE WHEN {} = '' THEN {} ELSE CAST({} AS BIGINT) END", text, default, sql), INT64)
 
 
 def _assemble(strings: Mapping[str, SqlValue], calendar: Calendar, *, as_date: bool) -> SqlValue:
@@ -266,7 +267,7 @@ def _assemble(strings: Mapping[str, SqlValue], calendar: Calendar, *, as_date: b
         return to_instant(local, calendar)
     hours, text = within(numbers["TZH"], -15, 15, "offset", calendar), strings["TZH"]
     sign = (
-        computed_value(f"if({text.sql}[1] = '-', -1, 1)", INT64)
+        computed_value(Sql("if({}[1] = '-', -1, 1)", text), INT64)
         if text.constant is None
         else int(text.constant[0] + "1")
     )
@@ -295,8 +296,10 @@ def parse_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
             raise semantic_error(message + shorten(text.constant), "22007")
         strings = [constant(group, STRING) for group in match.groups("")]
         return _assemble(dict(zip(names, strings, strict=True)), calendar, as_date=as_date)
-    result = _assemble({name: SqlValue(f"g['{name}']", STRING) for name in names}, calendar, as_date=as_date)
+    result = _assemble({name: SqlValue(Sql("g['{}']", name), STRING) for name in names}, calendar, as_date=as_date)
     refusal = time_failure(message, calendar, "22007", "v")
-    parsed = bind(result.sql, g=f"regexp_extract(v, {text_sql(syntax)}, {names})")
-    sql = f"CASE WHEN regexp_matches(v, {text_sql(syntax)}) THEN {parsed} WHEN v IS NOT NULL THEN {refusal} END"
-    return computed_value(bind(sql, v=f"regexp_replace(lower({text.sql}), ' +', ' ', 'g')"), result.type)
+    parsed = bind(result.sql, g=Sql("regexp_extract(v, {}, {})", Literal(syntax), str(names)))
+    sql = Sql(
+        "CASE WHEN regexp_matches(v, {}) THEN {} WHEN v IS NOT NULL THEN {} END", Literal(syntax), parsed, refusal
+    )
+    return computed_value(bind(sql, v=Sql("regexp_replace(lower({}), ' +', ' ', 'g')", text)), result.type)

@@ -33,6 +33,7 @@ from iotdb_cluster.tables.select.expressions.temporal.intervals import (
 )
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US, MONTH_DAYS, UNIT_MICROS, UNIT_MONTHS
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     DATE,
     DOUBLE,
@@ -117,7 +118,7 @@ def _difference(left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue
 
 def negate_interval(value: SqlValue) -> SqlValue:
     if value.constant is None:
-        return computed_value(f"- {value.sql}", INTERVAL)
+        return computed_value(Sql("- {}", value), INTERVAL)
     return constant(checked_interval(*(-part for part in value.constant)), INTERVAL)
 
 
@@ -125,7 +126,7 @@ def add_interval(value: SqlValue, interval: SqlValue, calendar: Calendar) -> Sql
     """Add an interval's months, then its days, both on the wall clock, and then its elapsed time."""
     if value.type is INTERVAL:
         if None in (value.constant, interval.constant):
-            return computed_value(f"{value.sql} + {interval.sql}", INTERVAL)
+            return computed_value(Sql("{} + {}", value, interval), INTERVAL)
         return constant(checked_interval(*map(operator.add, value.constant, interval.constant)), INTERVAL)
 
     def build(start: SqlValue, length: SqlValue) -> SqlValue:
@@ -154,7 +155,7 @@ def _add_months(local: SqlValue, months: SqlValue) -> SqlValue:
     is_constant = None not in (local.constant, months.constant)
     if is_constant and abs(months.constant) <= FOLDED_MONTHS_MAX and abs(local.constant) < INT64_MAX // 2:
         return constant(int(shift_months(local.constant, np.array([months.constant]))[0]), LOCAL_TIMESTAMP)
-    sql = f"epoch_us(make_timestamp({local.sql}) + to_months(CAST({months.sql} AS INTEGER)))"
+    sql = Sql("epoch_us(make_timestamp({}) + to_months(CAST({} AS INTEGER)))", local, months)
     return computed_value(sql, LOCAL_TIMESTAMP)
 
 
@@ -171,7 +172,7 @@ def _on_wall_clock(
             moved = combine(moved, "+", modulo(start, 1_000), TIMESTAMP)
         if count.constant is not None:
             return moved
-        return computed_value(f"CASE WHEN {count.sql} = 0 THEN {start.sql} ELSE {moved.sql} END", moved.type)
+        return computed_value(Sql("CASE WHEN {} = 0 THEN {} ELSE {} END", count, start, moved), moved.type)
 
     return instant if amount.constant == 0 else with_repeatable([instant, amount], build)
 
@@ -185,9 +186,9 @@ def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: 
         return constant(_carry_fractions(*scaled), INTERVAL)
 
     def build(length: SqlValue, number: SqlValue) -> SqlValue:
-        months, days, micros = (f"{part.sql} {symbol} {number.sql}" for part in interval_parts(length))
+        months, days, micros = (Sql("{} {} {}", part, symbol, number) for part in interval_parts(length))
         if length.constant is not None and not any(length.constant[:2]):
-            sql = f"to_microseconds(CAST({micros} AS BIGINT))"
+            sql = Sql("to_microseconds(CAST({} AS BIGINT))", micros)
         else:
             extra = f"(CAST((m - trunc(m)) * {MONTH_DAYS} * 1e6 AS BIGINT) / 1e6)"
             seconds = f"(CAST((d - trunc(d) + {extra} - trunc({extra})) * 86400 * 1e6 AS BIGINT) / 1e6)"
@@ -195,7 +196,13 @@ def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: 
             sql = bind(interval_sql("trunc(m)", whole, f"u + {seconds} % 86400 * 1e6"), m=months, d=days, u=micros)
         if symbol == "/" and not number.constant:
             refusal = time_failure("division by zero", calendar, "22012")
-            sql = f"CASE WHEN {number.sql} = 0 AND {length.sql} IS NOT NULL THEN {refusal} ELSE {sql} END"
+            sql = Sql(
+                "CASE WHEN {number} = 0 AND {length} IS NOT NULL THEN {refusal} ELSE {sql} END",
+                number,
+                length,
+                refusal,
+                sql,
+            )
         return computed_value(sql, INTERVAL)
 
     return with_repeatable([interval, factor], build)

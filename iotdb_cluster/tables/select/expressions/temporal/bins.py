@@ -19,6 +19,7 @@ from iotdb_cluster.tables.select.expressions.temporal.units import (
 )
 from iotdb_cluster.tables.select.expressions.temporal.zones import clock_changes, fixed_offset, offset_at
 from iotdb_cluster.tables.select.expressions.times import Calendar, bigint, floor_div, floor_mod
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, SqlText
 from iotdb_cluster.tables.select.expressions.values import bind
 
 LISTED_YEARS_MAX = 300  # calendar windows are listed only this close to 1970
@@ -52,7 +53,7 @@ class Bins:
     """
 
     calendar: Calendar
-    source: str
+    source: Sql
     months: int = 0
     width: int = 0
     origin: int = 0
@@ -137,17 +138,17 @@ class Bins:
         starts = shift_months(self.origin, np.arange(first - 1, last + 1) * self.months)
         return starts[np.searchsorted(starts, low, "right") - 1 : np.searchsorted(starts, high, "right")]
 
-    def label_sql(self, time: str) -> str:
+    def label_sql(self, time: Sql) -> Sql:
         """Return SQL for the label of the window that contains a time. The expression `time` may be repeated."""
         calendar = self.calendar
         if self.width:
             return _floor_sql(time, self.width, self.origin)
         if not self.keeps_offset:
             return calendar.instant(self._local_start(self._index(time)))
-        elapsed = floor_mod(f"(epoch_us({calendar.local(time)}) - {bigint(self.origin)})", self.span_us)
-        return calendar.from_micros(f"({calendar.to_micros(time)} - {elapsed})")
+        elapsed = floor_mod(Sql("(epoch_us({}) - {})", calendar.local(time), bigint(self.origin)), self.span_us)
+        return calendar.from_micros(Sql("({} - {})", calendar.to_micros(time), elapsed))
 
-    def unrolled_sql(self, low: int, high: int, now: int) -> str:
+    def unrolled_sql(self, low: int, high: int, now: int) -> Sql:
         """Return faster SQL for the labels of calendar windows, if `source` is a column within a range.
 
         Converting to local time costs far more than aggregating. In the last years of the range, the SQL instead
@@ -160,12 +161,16 @@ class Bins:
             return general
         if not self.keeps_offset and self.count(first, last) > UNROLLED_WINDOWS_MAX:
             return general
-        periods = [(low, "NULL")] * (first > low) + self._periods(first, last) + [(last + 1, "NULL")] * (last < high)
+        periods = (
+            [(low, Sql("NULL"))] * (first > low)
+            + self._periods(first, last)
+            + [(last + 1, Sql("NULL"))] * (last < high)
+        )
         merged = [periods[0], *(period for before, period in pairwise(periods) if period[1] != before[1])]
         sql = _search_sql(self.source, merged)
-        return sql if (first, last) == (low, high) else f"coalesce({sql}, {general})"
+        return sql if (first, last) == (low, high) else Sql("coalesce({}, {})", sql, general)
 
-    def _periods(self, low: int, high: int) -> list[tuple[int, str]]:
+    def _periods(self, low: int, high: int) -> list[tuple[int, Sql]]:
         """Return the first time, and the SQL of the labels, of each period of regular windows."""
         calendar, width = self.calendar, self.longest
         if self.keeps_offset:
@@ -177,36 +182,36 @@ class Bins:
         continues = is_regular[1:] & is_regular[:-1] & (np.diff(labels) % width == 0)
         periods = np.column_stack((starts, labels, is_regular))[np.append(True, ~continues)].tolist()
         return [
-            (first, _floor_sql(self.source, width, label) if regular else bigint(label))
+            (first, _floor_sql(self.source, width, label) if regular else Sql("{}", bigint(label)))
             for first, label, regular in periods
         ]
 
-    def labels_query(self, low: int, high: int, name: str) -> str:
+    def labels_query(self, low: int, high: int, column: ColumnRef) -> Sql:
         """Return a query for the labels of the windows that overlap a time range."""
         if self.width:
-            label = f"{bigint(self.label_of(low))} + n * {self.width}"
-            return f"SELECT {label} AS {name} FROM range({self.count(low, high)}) AS numbers(n)"
+            label = Sql("{} + n * {}", bigint(self.label_of(low)), self.width)
+            return Sql("SELECT {} AS {} FROM range({}) AS numbers(n)", label, column, self.count(low, high))
         if self.keeps_offset:  # a clock change can shorten a window, so each is sampled several times
             step = max(1, self.longest // 4)
-            label = self.label_sql(f"least({bigint(low)} + n * {step}, {bigint(high)})")
-            return f"SELECT DISTINCT {label} AS {name} FROM range({(high - low) // step + 2}) AS numbers(n)"
+            label = self.label_sql(Sql("least({} + n * {}, {})", bigint(low), step, bigint(high)))
+            return Sql("SELECT DISTINCT {} AS {} FROM range({}) AS numbers(n)", label, column, (high - low) // step + 2)
         label = self.calendar.instant(self._local_start("n"))
-        return f"SELECT DISTINCT {label} AS {name} FROM {self._indexes_sql(low, high)}"
+        return Sql("SELECT DISTINCT {} AS {} FROM {}", label, column, self._indexes_sql(low, high))
 
-    def _indexes_sql(self, low: int, high: int) -> str:
+    def _indexes_sql(self, low: int, high: int) -> Sql:
         """Return a relation with the index `n` of each calendar window in a time range.
 
         A clock change can skip windows, or go back to those before the window in which the range starts.
         """
         if low > high or not self.can_list(low, high):
-            return f"range({self._index(bigint(low))}, {self._index(bigint(high))} + 1) AS numbers(n)"
+            return Sql("range({}, {} + 1) AS numbers(n)", self._index(bigint(low)), self._index(bigint(high)))
         runs = sorted((self._index_at(start), self._index_at(end)) for start, end in self._offset_periods(low, high))
         (lowest, highest), tests = runs[0], ["true"]
         for first, last in runs:
             if first > highest + 1:
                 tests.append(f"n NOT BETWEEN {highest + 1} AND {first - 1}")
             highest = max(highest, last)
-        return f"range({lowest}, {highest + 1}) AS numbers(n) WHERE {' AND '.join(tests)}"
+        return Sql("range({}, {}) AS numbers(n) WHERE {}", lowest, highest + 1, " AND ".join(tests))
 
     def _index_at(self, micros: int) -> int:
         local = micros + offset_at(self.calendar.zone, micros)
@@ -214,20 +219,22 @@ class Bins:
             return (local - self.origin) // self.span_us
         return (_month_number(int(self._local_starts(local, local)[0])) - _month_number(self.origin)) // self.months
 
-    def _local_start(self, index: str) -> str:
+    def _local_start(self, index: SqlText) -> Sql:
         if self.span_us:
-            return f"make_timestamp({bigint(self.origin)} + {index} * {self.span_us})"
-        return f"(make_timestamp({bigint(self.origin)}) + to_months(CAST({index} * {self.months} AS INTEGER)))"
+            return Sql("make_timestamp({} + {} * {})", bigint(self.origin), index, self.span_us)
+        return Sql(
+            "(make_timestamp({}) + to_months(CAST({} * {} AS INTEGER)))", bigint(self.origin), index, self.months
+        )
 
-    def _index(self, timestamp: str) -> str:
+    def _index(self, timestamp: SqlText) -> Sql:
         local, origin = self.calendar.local(timestamp), bigint(self.origin)
         if self.span_us:
-            return floor_div(f"epoch_us({local}) - {origin}", self.span_us)
+            return floor_div(Sql("epoch_us({}) - {}", local, origin), self.span_us)
         index = f"CAST(floor(date_diff('month', make_timestamp({origin}), w) / {self.months}) AS BIGINT)"
-        return bind(f"{index} - CAST({self._local_start(index)} > w AS BIGINT)", w=local)
+        return bind(Sql("{} - CAST({} > w AS BIGINT)", index, self._local_start(index)), w=local)
 
 
-def unit_bins(unit: str, calendar: Calendar, source: str) -> Bins:
+def unit_bins(unit: str, calendar: Calendar, source: Sql) -> Bins:
     """Return the windows of one unit, such as local days. Weeks start on Monday, and centuries in the year 1."""
     if unit in UNIT_MONTHS:
         origin = YEAR_2000_US + 366 * DAY_US * (unit in ("century", "millennium"))
@@ -237,14 +244,14 @@ def unit_bins(unit: str, calendar: Calendar, source: str) -> Bins:
     return Bins(calendar, source, span_us=UNIT_MICROS[unit], keeps_offset=True)
 
 
-def _floor_sql(time: str, width: int, origin: int) -> str:
+def _floor_sql(time: Sql, width: int, origin: int) -> Sql:
     shift = origin % width
-    return f"{time} - {floor_mod(f'({time} - {shift})' if shift else time, width)}"
+    return Sql("{} - {}", time, floor_mod(Sql("({} - {})", time, shift) if shift else time, width))
 
 
-def _search_sql(time: str, periods: Sequence[tuple[int, str]]) -> str:
+def _search_sql(time: Sql, periods: Sequence[tuple[int, Sql]]) -> Sql:
     """Return a binary search for the SQL of the period that contains a time."""
     if not (middle := len(periods) // 2):
         return periods[0][1]
     earlier, later = _search_sql(time, periods[:middle]), _search_sql(time, periods[middle:])
-    return f"CASE WHEN {time} < {periods[middle][0]} THEN {earlier} ELSE {later} END"
+    return Sql("CASE WHEN {time} < {} THEN {earlier} ELSE {later} END", time, periods[middle][0], earlier, later)

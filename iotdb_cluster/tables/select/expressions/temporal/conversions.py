@@ -14,6 +14,7 @@ from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US, MONTH_DAYS
 from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset, offset_at
 from iotdb_cluster.tables.select.expressions.times import Calendar, floor_div, floor_mod
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     DATE,
     DURATION,
@@ -60,7 +61,7 @@ def combine(left: SqlValue, symbol: str, right: SqlValue | int, kind: Type = INT
         return checked_time(_INTEGER_OPERATORS[symbol](left.constant, right.constant), kind)
     if symbol != "%" and right.constant == (0 if symbol in "+-" else 1):
         return SqlValue(left.sql, kind, is_repeatable=left.is_repeatable)
-    return SqlValue(f"({left.sql} {symbol} {right.sql})", kind, is_repeatable=left.is_column and right.is_repeatable)
+    return SqlValue(Sql("({} {} {})", left, symbol, right), kind, is_repeatable=left.is_column and right.is_repeatable)
 
 
 def modulo(value: SqlValue, divisor: int, kind: Type = INT64) -> SqlValue:
@@ -77,7 +78,7 @@ def with_repeatable(values: Sequence[SqlValue], build: Callable[..., SqlValue]) 
     operands = {f"q{index}": value.sql for index, value in enumerate(values) if value.constant is None}
     result = build(
         *(
-            value if value.constant is not None else SqlValue(f"q{index}", value.type, is_repeatable=True)
+            value if value.constant is not None else SqlValue(Sql("q{}", index), value.type, is_repeatable=True)
             for index, value in enumerate(values)
         )
     )
@@ -89,7 +90,7 @@ def micros_of(value: SqlValue, calendar: Calendar) -> SqlValue:
     if value.type is DATE:
         if value.constant is not None:
             return constant((value.constant - EPOCH_DAY).days * DAY_US, INT64)
-        return computed_value(f"epoch_us({value.sql})", INT64)
+        return computed_value(Sql("epoch_us({})", value), INT64)
     if value.type is INTERVAL:
         return with_repeatable([value], _interval_length)
     if value.type not in (TIMESTAMP, DURATION) or calendar.precision == "us":
@@ -126,7 +127,7 @@ def to_local(value: SqlValue, calendar: Calendar) -> SqlValue:
     micros = micros_of(value, calendar)
     offset = fixed_offset(calendar.zone) if value.type in INSTANTS else 0
     if offset is None and micros.constant is None:
-        return computed_value(f"epoch_us({calendar.in_micros.local(micros.sql)})", LOCAL_TIMESTAMP)
+        return computed_value(Sql("epoch_us({})", calendar.in_micros.local(micros.sql)), LOCAL_TIMESTAMP)
     return combine(
         micros, "+", offset_at(calendar.zone, micros.constant) if offset is None else offset, LOCAL_TIMESTAMP
     )
@@ -139,7 +140,7 @@ def to_instant(value: SqlValue, calendar: Calendar) -> SqlValue:
     local = micros_of(value, calendar)
     if local.constant is not None:
         return instant_from(checked_time(calendar.instant_of(local.constant), INT64), calendar)
-    return instant_from(computed_value(calendar.in_micros.instant(f"make_timestamp({local.sql})"), INT64), calendar)
+    return instant_from(computed_value(calendar.in_micros.instant(Sql("make_timestamp({})", local)), INT64), calendar)
 
 
 def date_of(local: SqlValue) -> SqlValue:
@@ -148,7 +149,7 @@ def date_of(local: SqlValue) -> SqlValue:
         if not 1 <= ordinal <= date.max.toordinal():
             raise semantic_error("the resulting DATE is outside the years 1 to 9999")
         return constant(date.fromordinal(ordinal), DATE)
-    return computed_value(f"CAST(make_timestamp({local.sql}) AS DATE)", DATE)
+    return computed_value(Sql("CAST(make_timestamp({}) AS DATE)", local), DATE)
 
 
 def scaled_decimal(number: SqlValue, scale: int) -> SqlValue:
@@ -156,9 +157,9 @@ def scaled_decimal(number: SqlValue, scale: int) -> SqlValue:
     kind = DecimalType(scale)
     if number.constant is not None:
         return constant(Decimal(number.constant).scaleb(-scale), kind)
-    sql = f"CAST({number.sql} AS DECIMAL(19, 0)) * {Decimal(1).scaleb(-scale):f}" if scale else number.sql
-    return computed_value(f"CAST({sql} AS {SQL_TYPES[kind]})", kind)
+    sql = Sql("CAST({} AS DECIMAL(19, 0)) * {}", number, f"{Decimal(1).scaleb(-scale):f}") if scale else number.sql
+    return computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[kind]), kind)
 
 
-def time_failure(message: str, calendar: Calendar, sqlstate: str, shown: str = "") -> str:
+def time_failure(message: str, calendar: Calendar, sqlstate: str, shown: str = "") -> Sql:
     return failure(message, shown, sqlstate if calendar.is_postgres else "")

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.expressions.temporal.units import (
     UNIT_MONTHS,
     UNITS,
 )
+from iotdb_cluster.tables.select.expressions.tree import Sql, SqlText
 from iotdb_cluster.tables.select.expressions.types import INT32, INT64, INTERVAL, Interval, fits
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant
 
@@ -90,16 +91,20 @@ def interval_parts(value: SqlValue) -> tuple[SqlValue, SqlValue, SqlValue]:
         return months, days, micros
     sql = value.sql
     return (
-        computed_value(f"year({sql}) * 12 + month({sql})", INT64),
-        computed_value(f"day({sql})", INT64),
-        computed_value(f"hour({sql}) * {HOUR_US} + minute({sql}) * {MINUTE_US} + microsecond({sql})", INT64),
+        computed_value(Sql("year({sql}) * 12 + month({sql})", sql), INT64),
+        computed_value(Sql("day({})", sql), INT64),
+        computed_value(
+            Sql("hour({sql}) * {} + minute({sql}) * {} + microsecond({sql})", sql, HOUR_US, MINUTE_US), INT64
+        ),
     )
 
 
-def interval_sql(months: str, days: str, micros: str) -> str:
-    return (
-        f"to_months(CAST({months} AS INTEGER)) + to_days(CAST({days} AS INTEGER)) "
-        f"+ to_microseconds(CAST({micros} AS BIGINT))"
+def interval_sql(months: SqlText, days: SqlText, micros: SqlText) -> Sql:
+    return Sql(
+        "to_months(CAST({} AS INTEGER)) + to_days(CAST({} AS INTEGER)) + to_microseconds(CAST({} AS BIGINT))",
+        months,
+        days,
+        micros,
     )
 
 
@@ -109,7 +114,7 @@ def interval_of(months: SqlValue, days: SqlValue, micros: SqlValue) -> SqlValue:
     return constant(checked_interval(months.constant, days.constant, micros.constant), INTERVAL)
 
 
-def interval_text_sql(sql: str) -> str:
+def interval_text_sql(sql: Sql) -> Sql:
     """Return SQL for an interval's text in PostgreSQL's default style, such as `1 mon -2 days +03:00:00`."""
     pieces, previous = [], "0"
     for name, unit in (("y", "year"), ("m", "mon"), ("d", "day")):
@@ -119,5 +124,5 @@ def interval_text_sql(sql: str) -> str:
     clock = f"concat(CASE WHEN u < 0 THEN '-' WHEN {previous} < 0 THEN '+' END, to_microseconds(abs(u)))"
     pieces.append(f"CASE WHEN u <> 0 OR {previous} = 0 THEN {clock} END")
     text = f"CASE WHEN u IS NOT NULL THEN concat_ws(' ', {', '.join(pieces)}) END"
-    micros = interval_parts(SqlValue("i", INTERVAL))[2].sql
+    micros = interval_parts(SqlValue(Sql("i"), INTERVAL))[2].sql
     return bind(bind(text, y="year(i)", m="month(i)", d="day(i)", u=micros), i=sql)

@@ -11,8 +11,9 @@ from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins, unit_bins
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
-from iotdb_cluster.tables.select.expressions.values import NULL, ConditionFacts, SqlValue, substitute
+from iotdb_cluster.tables.select.expressions.values import NULL, ConditionFacts, SqlValue
 
 
 @dataclass(slots=True)
@@ -24,23 +25,24 @@ class TimeKeys:
     wall-clock time to its instant and zone, and `dates` a local date to its instant.
     """
 
-    bins: dict[str, Bins] = field(default_factory=dict)
-    steps: dict[str, Bins] = field(default_factory=dict)
-    epochs: dict[str, SqlValue] = field(default_factory=dict)
-    local_times: dict[str, tuple[str, Calendar]] = field(default_factory=dict)
-    dates: dict[str, str] = field(default_factory=dict)
+    bins: dict[Sql, Bins] = field(default_factory=dict)
+    steps: dict[Sql, Bins] = field(default_factory=dict)
+    epochs: dict[Sql, SqlValue] = field(default_factory=dict)
+    local_times: dict[Sql, tuple[Sql, Calendar]] = field(default_factory=dict)
+    dates: dict[Sql, Sql] = field(default_factory=dict)
     needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
 
-    def common_windows(self, sql: str, time: str) -> tuple[Bins | None, str]:
+    def common_windows(self, sql: Sql, time: str) -> tuple[Bins | None, Sql]:
         """Return windows within which all steps of the column `time` in `sql` are constant, and the remaining SQL."""
-        used = {step: bins for step, bins in self.steps.items() if bins.source == time and step in sql}
+        parts = set(sql.walk())
+        used = {step: bins for step, bins in self.steps.items() if bins.source.name == time and step in parts}
         finest = next((bins for bins in used.values() if all(map(bins.refines, used.values()))), None)
         if finest is None:
             return None, sql
         unit = max(1, finest.calendar.micros_of(1))
         if not finest.width and (finest.span_us % unit or finest.origin % unit):
             return None, sql
-        return finest.simplified(), substitute(sql, dict.fromkeys(used, "NULL"))
+        return finest.simplified(), sql.replaced(dict.fromkeys(used, NULL.sql))
 
     def record_steps(self, value: SqlValue, time: SqlValue, bins: Bins) -> SqlValue:
         """Record that a value is constant within each of the wall-clock `bins` of a time, and return the value."""
@@ -93,5 +95,6 @@ class TimeKeys:
             INT64_MAX if symbol[0] == ">" else time + length + margin,
         )
         ranges = dict(test.facts.ranges)
-        narrow_bounds(ranges, source, *span)
+        if source.name:
+            narrow_bounds(ranges, source.name, *span)
         return replace(test, facts=ConditionFacts(ranges))

@@ -12,6 +12,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     aggregate_function,
 )
 from iotdb_cluster.tables.select.expressions.picks import RowPick
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import AS_TIME, TIMESTAMP
 
 _TIME = Parameter("time", AS_TIME, TIMESTAMP, optional=True)
@@ -24,7 +25,7 @@ def _by_time(
     def pick(call: SqlCall) -> RowPick:
         return call.pick(side, call.sql[0], call.sql[-1], call.sql[-2])
 
-    def from_states(call: SqlCall, states: States) -> str | RowPick | None:
+    def from_states(call: SqlCall, states: States) -> Sql | RowPick | None:
         *values, time = call.values
         return states.end(_ENDS[side], values[0], values[-1], call) if states.is_time(time) else None
 
@@ -37,7 +38,7 @@ def _by_value(side: str, description: str, example: str) -> TableSqlFunction:
     def pick(call: SqlCall) -> RowPick:
         return call.pick(side, *call.sql)
 
-    def from_states(call: SqlCall, states: States) -> str | RowPick | None:
+    def from_states(call: SqlCall, states: States) -> Sql | RowPick | None:
         value, key = call.values
         return states.end(_ENDS[side], value, key, call) if states.is_time(key) else None
 

@@ -15,34 +15,35 @@ from iotdb_cluster.tables.select.expressions.calls import (
     aggregate_function,
 )
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import FLOATS, INT64, NUMERIC
 from iotdb_cluster.tables.select.expressions.values import comparison_key
 
 
-def _count_if(call: SqlCall) -> str:
-    return call.apply("count", f"CASE WHEN {call.sql[0]} THEN 1 END")
+def _count_if(call: SqlCall) -> Sql:
+    return call.apply("count", Sql("CASE WHEN {} THEN 1 END", call.sql[0]))
 
 
-def _count(call: SqlCall) -> str:
+def _count(call: SqlCall) -> Sql:
     return call.apply("count", *call.sql)
 
 
-def _split_count(build: Callable[[SqlCall], str], call: SqlCall, partials: Partials) -> str:
-    return f"CAST(coalesce(sum({partials.aggregate(f'({build(call)})', INT64)}), 0) AS BIGINT)"
+def _split_count(build: Callable[[SqlCall], Sql], call: SqlCall, partials: Partials) -> Sql:
+    return Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", partials.aggregate(Sql("({})", build(call)), INT64))
 
 
-def _count_distinct(call: SqlCall) -> str:
+def _count_distinct(call: SqlCall) -> Sql:
     return replace(call, distinct=True).apply("count", call.sql[0])
 
 
-def _mode(call: SqlCall) -> str:
+def _mode(call: SqlCall) -> Sql:
     if call.distinct or call.over:
         return call.apply("min" if call.distinct else "mode", *call.sql)
     (value,) = call.sql
     if call.values[0].type is NUMERIC:  # equal numbers may have different scales
-        value = call.window(GroupWindow(f"min({value})", partition=(comparison_key(value, NUMERIC),)))
+        value = call.window(GroupWindow(Sql("min({})", value), partition=(comparison_key(value, NUMERIC),)))
     # DuckDB returns the first of several modes, so the order makes the result repeatable.
-    return f"mode() WITHIN GROUP (ORDER BY {call.apply_filter(value)}{' DESC' * call.descending})"
+    return Sql("mode() WITHIN GROUP (ORDER BY {}{})", call.apply_filter(value), " DESC" * call.descending)
 
 
 # fmt: off

@@ -17,35 +17,36 @@ from iotdb_cluster.tables.select.expressions.calls import (
     X,
     aggregate_function,
 )
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, FLOATS
 from iotdb_cluster.tables.select.expressions.values import SqlValue, widen
 
 
-def _split(side: str, call: SqlCall, partials: Partials) -> str:
-    return f"{side}({partials.aggregate(call.apply(side, *call.sql), call.values[0].type)})"
+def _split(side: str, call: SqlCall, partials: Partials) -> Sql:
+    return Sql("{}({})", side, partials.aggregate(call.apply(side, *call.sql), call.values[0].type))
 
 
-def _from_states(side: str, call: SqlCall, states: States) -> str | None:
+def _from_states(side: str, call: SqlCall, states: States) -> Sql | None:
     (value,) = call.values
     if states.is_time(value):
         return states.merge(side, states.column("first_time" if side == "min" else "last_time"))
     return states.merge(side, states.column(side, value, Needs.EXTREMES)) if states.is_number_field(value) else None
 
 
-def _farthest(call: SqlCall, lowest: str, highest: str) -> str:
-    opposite = f"-{lowest}" if call.values[0].type in FLOATS else f"-CAST({lowest} AS HUGEINT)"
-    return f"CASE WHEN {highest} >= {opposite} THEN {highest} ELSE {lowest} END"
+def _farthest(call: SqlCall, lowest: Sql, highest: Sql) -> Sql:
+    opposite = Sql("-{}", lowest) if call.values[0].type in FLOATS else Sql("-CAST({} AS HUGEINT)", lowest)
+    return Sql("CASE WHEN {highest} >= {opposite} THEN {highest} ELSE {lowest} END", highest, opposite, lowest)
 
 
-def _extreme(call: SqlCall) -> str:
+def _extreme(call: SqlCall) -> Sql:
     return _farthest(call, call.apply("min", *call.sql), call.apply("max", *call.sql))
 
 
-def _split_extreme(call: SqlCall, partials: Partials) -> str:
+def _split_extreme(call: SqlCall, partials: Partials) -> Sql:
     return _farthest(call, _split("min", call, partials), _split("max", call, partials))
 
 
-def _extreme_from_states(call: SqlCall, states: States) -> str | None:
+def _extreme_from_states(call: SqlCall, states: States) -> Sql | None:
     lowest, highest = (_from_states(side, call, states) for side in ("min", "max"))
     return _farthest(call, lowest, highest) if lowest and highest else None
 

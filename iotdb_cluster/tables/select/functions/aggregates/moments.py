@@ -12,6 +12,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     aggregate_function,
 )
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE, INT64
 
 _PAIR = (replace(REAL, name="y"), REAL)
@@ -24,40 +25,48 @@ class _Moments:
         self._call = call
         self._partials = partials
         x, y = call.sql[0], call.sql[-1]
-        self.x = x if x == y else f"CASE WHEN {y} IS NOT NULL THEN {x} END"
-        self.y = y if x == y else f"CASE WHEN {x} IS NOT NULL THEN {y} END"
+        self.x = x if x == y else Sql("CASE WHEN {} IS NOT NULL THEN {} END", y, x)
+        self.y = y if x == y else Sql("CASE WHEN {} IS NOT NULL THEN {} END", x, y)
         self.count = partials.aggregate(call.apply("count", self.x), INT64)
 
-    def comoment(self, first: str, second: str) -> str:
+    def comoment(self, first: Sql, second: Sql) -> Sql:
         """Return SQL for the sum of the products of two arguments' deviations from their means."""
         call, count = self._call, self.count
         within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)
         within = self._partials.aggregate(within, DOUBLE)
         a, b = self._deviation(first), self._deviation(second)
-        total = f"sum({count} * ({within} + {a} * {b})) - sum({count} * {a}) * (sum({count} * {b}) / sum({count}))"
-        return f"CASE WHEN count({within}) = 1 THEN sum({count} * {within}) ELSE {total} END"
+        total = Sql(
+            "sum({count} * ({within} + {a} * {b})) - sum({count} * {a}) * (sum({count} * {b}) / sum({count}))",
+            count,
+            within,
+            a,
+            b,
+        )
+        return Sql("CASE WHEN count({within}) = 1 THEN sum({count} * {within}) ELSE {total} END", within, count, total)
 
-    def _deviation(self, sql: str) -> str:
+    def _deviation(self, sql: Sql) -> Sql:
         # Means are taken relative to that of the largest part, because sums of their squares would cancel.
         low, high, mean = (self._call.apply(function, sql) for function in ("min", "max", "favg"))
-        column = self._partials.aggregate(f"CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", DOUBLE)
-        return self._partials.window(GroupWindow(f"{column} - arg_max({column}, {self.count})"))
+        column = self._partials.aggregate(
+            Sql("CASE WHEN {low} = {high} THEN {low} ELSE {mean} END", low, high, mean), DOUBLE
+        )
+        return self._partials.window(GroupWindow(Sql("{column} - arg_max({column}, {})", column, self.count)))
 
 
-def _covariance(correction: int, call: SqlCall, partials: Partials) -> str:
+def _covariance(correction: int, call: SqlCall, partials: Partials) -> Sql:
     """Merge a variance or covariance. The `correction` of the count is 1 for a sample, and 0 for a population."""
     moments = _Moments(call, partials)
-    return f"{moments.comoment(moments.x, moments.y)} / nullif(sum({moments.count}) - {correction}, 0)"
+    return Sql("{} / nullif(sum({}) - {}, 0)", moments.comoment(moments.x, moments.y), moments.count, correction)
 
 
-def _standard_deviation(correction: int, call: SqlCall, partials: Partials) -> str:
-    return f"sqrt({_covariance(correction, call, partials)})"
+def _standard_deviation(correction: int, call: SqlCall, partials: Partials) -> Sql:
+    return Sql("sqrt({})", _covariance(correction, call, partials))
 
 
-def _correlation(call: SqlCall, partials: Partials) -> str:
+def _correlation(call: SqlCall, partials: Partials) -> Sql:
     moments = _Moments(call, partials)
     x, y = moments.x, moments.y
-    return f"{moments.comoment(x, y)} / (sqrt({moments.comoment(x, x)}) * sqrt({moments.comoment(y, y)}))"
+    return Sql("{} / (sqrt({}) * sqrt({}))", moments.comoment(x, y), moments.comoment(x, x), moments.comoment(y, y))
 
 
 # fmt: off

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
 )
 from iotdb_cluster.tables.select.expressions.group_windows import WHOLE_PARTITION, GroupWindow
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import scale_interval
+from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     AS_NUMBER,
     DOUBLE,
@@ -36,59 +37,78 @@ from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, compu
 _VALUE = Parameter("x", (*AS_NUMBER, TIMESTAMP))
 
 
-def _ranked(call: SqlCall) -> tuple[str, str, str]:
+def _ranked(call: SqlCall) -> tuple[Sql, Sql, Sql]:
     """Return each row's value, the weight of the rows up to it in the sort order, and the weight of its group."""
     value = call.apply_filter(call.sql[0])
     if call.distinct:
-        value = f"CASE WHEN {call.window(GroupWindow('row_number()', partition=(value,)))} = 1 THEN {value} END"
-    order = f" ORDER BY {value}{' DESC' * call.descending}"
+        value = Sql(
+            "CASE WHEN {} = 1 THEN {} END", call.window(GroupWindow(Sql("row_number()"), partition=(value,))), value
+        )
+    order = Sql(" ORDER BY {}{}", value, " DESC" * call.descending)
     if len(call.values) == 1:
         return (
             value,
-            call.window(GroupWindow("row_number()", order)),
-            call.window(GroupWindow(f"count({value})", order + WHOLE_PARTITION)),
+            call.window(GroupWindow(Sql("row_number()"), order)),
+            call.window(GroupWindow(Sql("count({})", value), order + WHOLE_PARTITION)),
         )
     weight, refusal = call.sql[1], failure("the weight of a percentile must not be negative")
-    total = f"sum(CASE WHEN {value} IS NULL THEN NULL WHEN {weight} < 0 THEN {refusal} ELSE {weight} END)"
+    total = Sql(
+        "sum(CASE WHEN {value} IS NULL THEN NULL WHEN {weight} < 0 THEN {refusal} ELSE {weight} END)",
+        value,
+        weight,
+        refusal,
+    )
     rank, count = (
         call.window(GroupWindow(total, order + frame)) for frame in (" ROWS UNBOUNDED PRECEDING", WHOLE_PARTITION)
     )
-    return f"CASE WHEN {weight} > 0 THEN {value} END", rank, count
+    return Sql("CASE WHEN {} > 0 THEN {} END", weight, value), rank, count
 
 
-def _moving(function: str, fraction: str, call: SqlCall) -> str:
+def _moving(function: str, fraction: Sql, call: SqlCall) -> Sql:
     if call.descending or len(call.values) > 1:
         raise unsupported("a descending or weighted percentile with OVER")
-    return f"{function}({'DISTINCT ' * call.distinct}{call.apply_filter(call.sql[0])}, {fraction}){call.over}"
+    return Sql(
+        "{function}({}{}, {fraction}){over}",
+        function,
+        "DISTINCT " * call.distinct,
+        call.apply_filter(call.sql[0]),
+        fraction,
+        call.over,
+    )
 
 
-def _discrete(fraction: str, call: SqlCall) -> str:
+def _discrete(fraction: Sql, call: SqlCall) -> Sql:
     if call.over:
         return _moving("quantile_disc", fraction, call)
     value, rank, count = _ranked(call)
-    return f"min(CASE WHEN {rank} = greatest(1, ceil({fraction} * {count})) THEN {value} END)"
+    return Sql(
+        "min(CASE WHEN {rank} = greatest(1, ceil({fraction} * {count})) THEN {value} END)", rank, fraction, count, value
+    )
 
 
-def _continuous(fraction: str, call: SqlCall) -> str:
+def _continuous(fraction: Sql, call: SqlCall) -> Sql:
     kind = call.values[0].type
     if call.over:
         sql = _moving("quantile_cont", fraction, call)
-        return sql if kind in (*FLOATS, INTERVAL) else f"CAST(floor({sql}) AS {SQL_TYPES[kind]})"
+        return sql if kind in (*FLOATS, INTERVAL) else Sql("CAST(floor({}) AS {})", sql, SQL_TYPES[kind])
     value, rank, count = _ranked(call)
-    position, first = f"{fraction} * ({count} - 1)", "max" if call.descending else "min"
-    low, high = (f"{first}(CASE WHEN {rank} > {side}({position}) THEN {value} END)" for side in ("floor", "ceil"))
+    position, first = Sql("{} * ({} - 1)", fraction, count), "max" if call.descending else "min"
+    low, high = (
+        Sql("{first}(CASE WHEN {rank} > {side}({position}) THEN {value} END)", first, rank, side, position, value)
+        for side in ("floor", "ceil")
+    )
     if kind is INTERVAL:
-        step = scale_interval(SqlValue("(b - a)", INTERVAL), "*", SqlValue("f", DOUBLE), call.calendar).sql
+        step = scale_interval(SqlValue(Sql("(b - a)"), INTERVAL), "*", SqlValue(Sql("f"), DOUBLE), call.calendar).sql
     else:
-        step = "f * (b - a)" if kind in FLOATS else "CAST(floor(f * (CAST(b AS HUGEINT) - a)) AS HUGEINT)"
+        step = Sql("f * (b - a)") if kind in FLOATS else Sql("CAST(floor(f * (CAST(b AS HUGEINT) - a)) AS HUGEINT)")
     if kind in FLOATS and not call.calendar.is_postgres:  # PostgreSQL gives NaN between infinite values
-        step = f"if(isinf(a), b, {step})"
-    result = f"CASE WHEN f = 0 THEN a ELSE CAST(a + {step} AS {SQL_TYPES[kind]}) END"
-    return bind(result, a=low, b=high, f=f"max({position}) % 1")
+        step = Sql("if(isinf(a), b, {})", step)
+    result = Sql("CASE WHEN f = 0 THEN a ELSE CAST(a + {} AS {}) END", step, SQL_TYPES[kind])
+    return bind(result, a=low, b=high, f=Sql("max({}) % 1", position))
 
 
 def _percentiles(
-    build: Callable[[str, SqlCall], str], rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]
+    build: Callable[[Sql, SqlCall], Sql], rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]
 ) -> SqlValue:
     """Apply a percentile to `values`, of which the last is a fraction or an array of fractions."""
     *arguments, fractions = values
@@ -103,7 +123,7 @@ def _percentiles(
         return apply(internal_aggregate("percentile", kind, sql), widen(arguments[0], kind or STRING), *arguments[1:])
 
     if isinstance(fractions.type, ArrayType) and fractions.constant:
-        return computed_value(f"[{', '.join(percentile(each).sql for each in fractions.constant)}]", ArrayType(kind))
+        return computed_value(Sql("[{}]", joined(percentile(each).sql for each in fractions.constant)), ArrayType(kind))
     return percentile((rules.cast(fractions, DOUBLE) if fractions.is_untyped else fractions).constant)
 
 

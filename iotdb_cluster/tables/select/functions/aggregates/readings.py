@@ -9,6 +9,7 @@ from typing import NamedTuple
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction, aggregate_function
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import AS_NUMBER, AS_TIME, DOUBLE, FLOATS, MICRO_TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import bind, failure
 
@@ -19,41 +20,48 @@ _VALUE, _TIME = Parameter("x", AS_NUMBER), Parameter("time", (*AS_TIME, MICRO_TI
 class _Step(NamedTuple):
     """The SQL of a reading, of the previous one, and of the time between them."""
 
-    value: str
-    previous: str
-    elapsed: str
+    value: Sql
+    previous: Sql
+    elapsed: Sql
 
 
 def _step(call: SqlCall) -> _Step:
     value, time = call.apply_filter(call.sql[0]), call.sql[-1]
-    value, order = f"CASE WHEN {time} IS NOT NULL THEN {value} END", f" ORDER BY {time}"
+    value, order = Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, value), Sql(" ORDER BY {}", time)
     previous, previous_time = (
-        call.window(GroupWindow(f"lag({sql} IGNORE NULLS)", order, call.device))
-        for sql in (value, f"CASE WHEN {value} IS NOT NULL THEN {time} END")
+        call.window(GroupWindow(Sql("lag({} IGNORE NULLS)", sql), order, call.device))
+        for sql in (value, Sql("CASE WHEN {} IS NOT NULL THEN {} END", value, time))
     )
     refusal = failure("two different readings have the same time: group the rows by device")
-    checked = f"CASE WHEN {time} = {previous_time} AND {value} <> {previous} THEN {refusal} ELSE {previous} END"
-    return _Step(value, checked, f"CASE WHEN {value} IS NOT NULL THEN {time} - {previous_time} END")
+    checked = Sql(
+        "CASE WHEN {time} = {previous_time} AND {value} <> {previous} THEN {refusal} ELSE {previous} END",
+        time,
+        previous_time,
+        value,
+        previous,
+        refusal,
+    )
+    return _Step(value, checked, Sql("CASE WHEN {} IS NOT NULL THEN {} - {} END", value, time, previous_time))
 
 
-def counter_step(call: SqlCall) -> str:
+def counter_step(call: SqlCall) -> Sql:
     """Return SQL for a counter's increase since the previous reading. Integers are subtracted exactly."""
     value, previous, _ = _step(call)
     exact = "DOUBLE" if call.values[0].type in FLOATS else "HUGEINT"
     return bind(f"CAST(CASE WHEN v < p THEN v ELSE CAST(v AS {exact}) - p END AS DOUBLE)", v=value, p=previous)
 
 
-def _increase(call: SqlCall) -> str:
-    return f"coalesce(sum({counter_step(call)}), CASE WHEN count({_step(call).value}) > 0 THEN 0 END)"
+def _increase(call: SqlCall) -> Sql:
+    return Sql("coalesce(sum({}), CASE WHEN count({}) > 0 THEN 0 END)", counter_step(call), _step(call).value)
 
 
-def _time_weighted_average(call: SqlCall) -> str:
+def _time_weighted_average(call: SqlCall) -> Sql:
     method = call.values[1].constant if len(call.values) == 3 else "linear"
     if not isinstance(method, str) or method.lower() not in _METHODS:
         raise semantic_error("the method of time_weighted_avg must be 'linear' or 'previous'")
     value, previous, elapsed = _step(call)
-    height = f"({previous} + {value}) / 2" if method.lower() == "linear" else previous
-    return f"coalesce(sum({height} * {elapsed}) / nullif(sum({elapsed}), 0), avg({value}))"
+    height = Sql("({} + {}) / 2", previous, value) if method.lower() == "linear" else previous
+    return Sql("coalesce(sum({height} * {elapsed}) / nullif(sum({elapsed}), 0), avg({value}))", height, elapsed, value)
 
 
 _aggregate = partial(aggregate_function, refuses=("DISTINCT", "OVER"), is_per_device=True)

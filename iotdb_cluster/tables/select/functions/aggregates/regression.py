@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import AS_NUMBER, DOUBLE, INT64, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, widen
 from iotdb_cluster.tables.select.functions.aggregates.counts import COUNT
@@ -20,19 +21,20 @@ _SLOPE = "{xy} / nullif({xx}, 0)"
 
 def _regression(formula: str, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
     def paired(value: SqlValue, other: SqlValue) -> SqlValue:
-        return computed_value(f"CASE WHEN {other.sql} IS NOT NULL THEN {widen(value, DOUBLE).sql} END", DOUBLE)
+        return computed_value(Sql("CASE WHEN {} IS NOT NULL THEN {} END", other, widen(value, DOUBLE)), DOUBLE)
 
     sides = {"y": paired(*values), "x": paired(*reversed(values))}
     if formula == "{n}":
         return apply(COUNT, sides["x"])
 
-    def term(name: re.Match[str]) -> str:
-        if name[1] == "n":
+    def term(name: str) -> Sql:
+        if name == "n":
             return apply(COUNT, sides["x"]).sql
-        function = AVG if len(name[1]) == 1 else COVAR_POP
-        return apply(function, *(sides[letter] for letter in name[1])).sql
+        function = AVG if len(name) == 1 else COVAR_POP
+        return apply(function, *(sides[letter] for letter in name)).sql
 
-    return computed_value(re.sub(r"\{(\w+)\}", term, formula), DOUBLE)
+    labels = dict.fromkeys(re.findall(r"\{(\w+)\}", formula))
+    return computed_value(Sql(formula, *map(term, labels)), DOUBLE)
 
 
 def _entry(name: str, formula: str, description: str, result: float) -> TableSqlFunction:

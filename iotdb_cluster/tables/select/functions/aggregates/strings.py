@@ -8,33 +8,34 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, aggregate_function
 from iotdb_cluster.tables.select.expressions.casts import cast
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import INTEGERS, STRING, client_type
-from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, failure, names_in
+from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, failure
 from iotdb_cluster.tables.select.functions.strings import STRING_GROWTH_BYTES_MAX, string_parameter
 
 FREQUENT_VALUES_MAX = 10_000
 
 
-def _string_agg(call: SqlCall) -> str:
+def _string_agg(call: SqlCall) -> Sql:
     separator = call.values[1]
-    if names_in(separator.sql):
+    if not separator.sql.is_fixed:
         raise semantic_error("the separator of string_agg must be a constant")
-    return call.collect("string_agg", f"coalesce({separator.sql}, '')")
+    return call.collect("string_agg", Sql("coalesce({}, '')", separator))
 
 
-def _most_frequent(call: SqlCall) -> str:
+def _most_frequent(call: SqlCall) -> Sql:
     if not all((size.constant or 0) > 0 for size in call.values[1:]) or call.values[1].constant > FREQUENT_VALUES_MAX:
         raise semantic_error(
             f"approx_most_frequent needs positive constants, and k may be at most {FREQUENT_VALUES_MAX}"
         )
     value = computed_value(call.apply_filter(call.sql[0]), client_type(call.values[0].type))
     count, number = (
-        call.window(GroupWindow(sql, partition=(value.sql,))) for sql in (f"count({value.sql})", "row_number()")
+        call.window(GroupWindow(sql, partition=(value.sql,))) for sql in (Sql("count({})", value), Sql("row_number()"))
     )
-    rank = call.window(GroupWindow("dense_rank()", f" ORDER BY {count} DESC, {value.sql}"))
-    entry = f"to_json({cast(value, STRING, call.calendar).sql}) || ':' || {count}"
-    is_listed = f"{number} = 1 AND {count} > 0 AND {rank} <= {call.sql[1]}"
-    return f"'{{' || string_agg({entry}, ',' ORDER BY {rank}) FILTER (WHERE {is_listed}) || '}}'"
+    rank = call.window(GroupWindow(Sql("dense_rank()"), Sql(" ORDER BY {} DESC, {}", count, value)))
+    entry = Sql("to_json({}) || ':' || {}", cast(value, STRING, call.calendar), count)
+    is_listed = Sql("{number} = 1 AND {count} > 0 AND {rank} <= {}", number, count, rank, call.sql[1])
+    return Sql("'{{' || string_agg({}, ',' ORDER BY {}) FILTER (WHERE {}) || '}}'", entry, rank, is_listed)
 
 
 def is_result_column(call: exp.Expr) -> bool:
@@ -47,7 +48,7 @@ def is_result_column(call: exp.Expr) -> bool:
 
 def limit_length(name: str, value: SqlValue) -> SqlValue:
     refusal = failure(f"{name} may return at most {STRING_GROWTH_BYTES_MAX} bytes, unless it is a column of the result")
-    sql = f"CASE WHEN strlen({value.sql}) > {STRING_GROWTH_BYTES_MAX} THEN {refusal} ELSE {value.sql} END"
+    sql = Sql("CASE WHEN strlen({value}) > {} THEN {refusal} ELSE {value} END", value, STRING_GROWTH_BYTES_MAX, refusal)
     return computed_value(sql, value.type)
 
 

@@ -13,41 +13,42 @@ from iotdb_cluster.tables.select.expressions.calls import (
     States,
     aggregate_function,
 )
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE, INT64, INTEGERS
 from iotdb_cluster.tables.select.expressions.values import widen
 
 
-def _sum(call: SqlCall) -> str:
+def _sum(call: SqlCall) -> Sql:
     (value,) = call.values
     if value.type in INTEGERS:
-        return f"CAST({call.apply('sum', value.sql)} AS DOUBLE)"
+        return Sql("CAST({} AS DOUBLE)", call.apply("sum", value.sql))
     return call.apply("sum", widen(value, DOUBLE).sql)
 
 
-def _avg(call: SqlCall) -> str:
+def _avg(call: SqlCall) -> Sql:
     (value,) = call.values
     if value.type in INTEGERS:  # DuckDB's own average would round differently from a merged one
-        return f"({_sum(call)} / {call.apply('count', value.sql)})"
+        return Sql("({} / {})", _sum(call), call.apply("count", value.sql))
     return call.apply("avg", widen(value, DOUBLE).sql)
 
 
-def _merged_integer_sum(rounded: str, remainder: str) -> str:
-    return f"CAST(sum(CAST({rounded} AS HUGEINT) + CAST({remainder} AS HUGEINT)) AS DOUBLE)"
+def _merged_integer_sum(rounded: Sql, remainder: Sql) -> Sql:
+    return Sql("CAST(sum(CAST({} AS HUGEINT) + CAST({} AS HUGEINT)) AS DOUBLE)", rounded, remainder)
 
 
-def _split_sum(call: SqlCall, partials: Partials) -> str:
+def _split_sum(call: SqlCall, partials: Partials) -> Sql:
     rounded = partials.aggregate(_sum(call), DOUBLE)
     if call.values[0].type not in INTEGERS:
-        return f"sum({rounded})"
-    remainder = f"CAST({call.apply('sum', *call.sql)} - CAST({_sum(call)} AS HUGEINT) AS DOUBLE)"
+        return Sql("sum({})", rounded)
+    remainder = Sql("CAST({} - CAST({} AS HUGEINT) AS DOUBLE)", call.apply("sum", *call.sql), _sum(call))
     return _merged_integer_sum(rounded, partials.aggregate(remainder, DOUBLE))
 
 
-def _split_avg(call: SqlCall, partials: Partials) -> str:
-    return f"{_split_sum(call, partials)} / sum({partials.aggregate(call.apply('count', *call.sql), INT64)})"
+def _split_avg(call: SqlCall, partials: Partials) -> Sql:
+    return Sql("{} / sum({})", _split_sum(call, partials), partials.aggregate(call.apply("count", *call.sql), INT64))
 
 
-def _sum_from_states(call: SqlCall, states: States) -> str | None:
+def _sum_from_states(call: SqlCall, states: States) -> Sql | None:
     (value,) = call.values
     if not states.is_number_field(value):
         return None
@@ -57,7 +58,7 @@ def _sum_from_states(call: SqlCall, states: States) -> str | None:
     return states.merge("sum", rounded)
 
 
-def _avg_from_states(call: SqlCall, states: States) -> str | None:
+def _avg_from_states(call: SqlCall, states: States) -> Sql | None:
     total = _sum_from_states(call, states)
     count = total and states.count(call.values[0])
     return states.quotient(total, count) if total and count else None

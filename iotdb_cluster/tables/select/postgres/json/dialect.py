@@ -19,6 +19,7 @@ from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import build_array, constant_elements, map_elements
 from iotdb_cluster.tables.select.expressions.calls import Parameter
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INT32,
@@ -45,7 +46,7 @@ _TAKE_ROWS = ("row_to_json", "to_json", "to_jsonb", "json_agg", "jsonb_agg")
 
 
 def _enclose(opening: str, inside: SqlValue, closing: str) -> SqlValue:
-    return computed_value(f"'{opening}' || {inside.sql} || '{closing}'", JSON)
+    return computed_value(Sql("'{}' || {} || '{}'", opening, inside, closing), JSON)
 
 
 def _join(rules: JsonRules, array: SqlValue, comma: str) -> SqlValue:
@@ -61,9 +62,9 @@ def _to_json(rules: JsonRules, value: SqlValue) -> SqlValue:
         return _enclose("[", _join(rules, value, ","), "]")
     text = rules.cast(value, STRING)
     if value.type is BOOLEAN or is_number(value.type):
-        return computed_value(rf"""regexp_replace({text.sql}, 'NaN|-?Infinity', '"\0"')""", JSON)
+        return computed_value(Sql(r"""regexp_replace({}, 'NaN|-?Infinity', '"\0"')""", text), JSON)
     if value.type in DATE_TIMES:
-        iso = rf"regexp_replace(replace({text.sql}, ' ', 'T'), 'T.*[-+]\d\d$', '\0:00')"
+        iso = Sql(r"regexp_replace(replace({}, ' ', 'T'), 'T.*[-+]\d\d$', '\0:00')", text)
         return _enclose('"', computed_value(iso, STRING), '"')
     return rules.apply(documents.quote, JSON, text)
 
@@ -84,7 +85,7 @@ def _column(of_value: Callable[..., SqlValue], compiler: SqlCompiler, node: exp.
         value for field in row.fields for value in (constant(decode_names(field.label or ""), STRING), field.value)
     ]
     document = _enclose("{", _members(typing.cast("JsonRules", compiler.rules), values, ":", ","), "}")
-    return computed_value(f"CASE WHEN {row.witness.sql} IS NOT NULL THEN {document.sql} END", JSON_ROW)
+    return computed_value(Sql("CASE WHEN {} IS NOT NULL THEN {} END", row.witness, document), JSON_ROW)
 
 
 def _build_array(rules: JsonRules, *values: SqlValue) -> SqlValue:
@@ -109,8 +110,8 @@ def _aggregate(kind: Type, rules: JsonRules, values: Sequence[SqlValue], apply: 
         values = [replace(_to_json(rules, values[0]), type=JSON_ROW)]
     items = apply(ARRAY_AGG, *values)
     if values[0].type is JSON_ROW:  # every row but the first starts a new line
-        lines = map_elements(items, lambda row: computed_value(f"chr(10) || ' ' || {row.sql}", JSON))
-        inside = computed_value(f"ltrim({_join(rules, lines, ', ').sql}, chr(10) || ' ')", STRING)
+        lines = map_elements(items, lambda row: computed_value(Sql("chr(10) || ' ' || {}", row), JSON))
+        inside = computed_value(Sql("ltrim({}, chr(10) || ' ')", _join(rules, lines, ", ")), STRING)
     else:
         inside = _join(rules, items, ", ")
     return rules.cast(_enclose("[", inside, "]"), kind)
@@ -180,7 +181,7 @@ def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, do
 # Each of these exists with the prefixes json_ and jsonb_.
 _READERS: dict[str, Callable[..., SqlValue]] = {
     "typeof": lambda rules, document: rules.apply(documents.kind_of, STRING, document),
-    "array_length": lambda *arguments: computed_value(f"CAST(len({_elements(*arguments).sql}) AS INTEGER)", INT32),
+    "array_length": lambda *arguments: computed_value(Sql("CAST(len({}) AS INTEGER)", _elements(*arguments)), INT32),
     "extract_path": _follow_path,
     "extract_path_text": lambda rules, *values: _as_text(rules, _follow_path(rules, *values)),
 }

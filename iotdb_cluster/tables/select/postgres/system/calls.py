@@ -19,6 +19,7 @@ from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import element_type, output_text
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     INDEXED_ELEMENT,
     INT16,
@@ -95,8 +96,8 @@ def _expand_array(workspace: Workspace, array: SqlValue) -> RowSet:
     if element_type(array) is not INT16:
         raise unsupported("_pg_expandarray of this type")
 
-    def element(position: str, numbers: SqlValue) -> str:
-        return f"struct_pack(x := {numbers.sql}[{position} + 1], n := CAST({position} + 1 AS INTEGER))"
+    def element(position: Sql, numbers: SqlValue) -> Sql:
+        return Sql("struct_pack(x := {}[{position} + 1], n := CAST({position} + 1 AS INTEGER))", numbers, position)
 
     return array_rows(workspace, array)._replace(column=workspace.new_column(INDEXED_ELEMENT), element=element)
 
@@ -120,7 +121,7 @@ def qualified_value(compiler: SqlCompiler, node: exp.Dot) -> SqlValue:
     if isinstance(node.this, exp.Paren) and node.name in _RECORD_FIELDS:
         record = compiler.value(node.this)
         if record.type is INDEXED_ELEMENT:
-            return computed_value(f"struct_extract({record.sql}, '{node.name}')", _RECORD_FIELDS[node.name])
+            return computed_value(Sql("struct_extract({}, '{}')", record, node.name), _RECORD_FIELDS[node.name])
     raise unsupported(f"the field or function {node.name}")
 
 

@@ -10,6 +10,7 @@ from iotdb_cluster.tables.pg_catalog.object_names import OBJECT_CLASSES
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import build_array, reserve_copy
 from iotdb_cluster.tables.select.expressions.temporal.intervals import parse_interval
+from iotdb_cluster.tables.select.expressions.tree import COORDINATOR, RESERVES_VECTOR, EngineFunction, Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INDEXED_ELEMENT,
@@ -24,6 +25,8 @@ from iotdb_cluster.tables.select.expressions.types import (
 from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, widen
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type
+
+_CALL_PYTHON = EngineFunction("call_python", COORDINATOR | RESERVES_VECTOR)
 
 
 class CatalogRules(PostgresRules):
@@ -48,10 +51,10 @@ class CatalogRules(PostgresRules):
             return None if strict and None in strings else _encode(compute(catalog, *map(_decode, strings, kinds)))
 
         name = self.system.register((compute, kinds), evaluate)
-        arguments = build_array([computed_value(f"CAST({value.sql} AS VARCHAR)", STRING) for value in values], STRING)
+        arguments = build_array([computed_value(Sql("CAST({} AS VARCHAR)", value), STRING) for value in values], STRING)
         has_strings = any(value.type in STRING_TYPES and value.constant is None for value in values)
-        sql = f"call_python('{name}', {reserve_copy(arguments) if has_strings else arguments.sql})"
-        return computed_value(f"CAST({sql} AS {SQL_TYPES[returns]})", returns)
+        sql = Sql("{}('{}', {})", _CALL_PYTHON, name, reserve_copy(arguments) if has_strings else arguments)
+        return computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[returns]), returns)
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
         source = value.type

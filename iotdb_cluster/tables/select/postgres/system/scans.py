@@ -17,6 +17,7 @@ from iotdb_cluster.tables.pg_catalog.rows import KEYWORD_RELATION, column_batche
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.scopes import Relation, RelationField, Workspace
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import INTERVAL, OID, SQL_TYPES, STRING, ArrayType, client_type
 from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.parse.parser import allow_only
@@ -58,9 +59,9 @@ def _scan(workspace: Workspace, relation: CatalogRelation) -> Relation:
     for name, kind in types.items():
         stored = STRING if isinstance(kind, ArrayType) or kind is INTERVAL else client_type(kind)
         value = workspace.new_column(kind)
-        columns[value.sql] = TableColumn(name, stored, Category.ATTRIBUTE)
+        columns[value.name] = TableColumn(name, stored, Category.ATTRIBUTE)
         if SQL_TYPES[stored] != SQL_TYPES[kind]:
-            value = SqlValue(f"(CAST({value.sql} AS {SQL_TYPES[kind]}))", kind, is_repeatable=True)
+            value = SqlValue(Sql("(CAST({} AS {}))", value, SQL_TYPES[kind]), kind, is_repeatable=True)
         is_system, qualifier = name == "tableoid", (relation.schema, relation.name)
         fields.append(RelationField(name, value, qualifier, hidden=is_system, is_system=is_system))
     table = Table(relation.schema, relation.name, tuple(columns.values()))
