@@ -168,6 +168,7 @@ class Execution:
         footprint = Footprint(query, inputs)
         sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
         self._connection.python_functions = query.python_functions
+        self._connection.vector_count = query.vector_count
         self._connection.start(sql, footprint.track_inputs(sources), footprint.profile())
 
     def has_buffered(self, rows: int) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
-from iotdb_cluster.tables.select.expressions.tree import ColumnRef
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE, TIMESTAMP, DecimalType
 from iotdb_cluster.tables.select.optimize.states import unmerged_columns
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Select, TableRead
@@ -51,7 +51,7 @@ def _window_read(plan: QueryPlan, root: Select, groups: Aggregate, scan: ScanPla
         and value.type in (DOUBLE, DecimalType(0))
         and value.sql == sql.replaced({partials.key: window})
     ]
-    columns = {
+    columns: dict[Sql, tuple[str, str | None] | None] = {
         next(iter(seconds), window): (time, None),
         **{call.column.sql: unmerged_columns(plan, scan, partials, call) for call in groups.calls},
         **{ColumnRef(label): (label, None) for label in labels},

@@ -230,7 +230,7 @@ class PostgresRules(TypeRules):
         is_within = operators.between(time, first, last, TypeRules(self.calendar))
         return is_within if symbol == "=" else computed_value(Sql("NOT {}", is_within), BOOLEAN)
 
-    def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str) -> SqlValue:
+    def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: Sql) -> SqlValue:
         return operators.with_each_row(symbol, is_all, value, self.comparable(value, column, symbol), relation)
 
     def condition(self, value: SqlValue, context: str) -> SqlValue:

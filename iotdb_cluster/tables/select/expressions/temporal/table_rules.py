@@ -20,6 +20,7 @@ from iotdb_cluster.tables.select.expressions.temporal.conversions import (
 )
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_of, interval_text_sql, parse_interval
 from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
     DATE,
@@ -102,7 +103,7 @@ class TableRules(TypeRules):
     def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         return super().compare(symbol, *self._sides(left, right))
 
-    def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: str) -> SqlValue:
+    def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: Sql) -> SqlValue:
         return super().quantified(symbol, is_all, *self._sides(value, column), relation)
 
     def arithmetic(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
