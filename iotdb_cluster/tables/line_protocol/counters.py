@@ -18,7 +18,7 @@ EXAMPLE_CHARS_MAX = 300
 
 REMEDIES = {
     "syntax": "correct the sender's lines, or the precision of its requests",
-    "type": "send the field with the type of its column, or rename the field in the sender",
+    "type": "send values that fit the column, widen the column, or rename the field in the sender",
     "name": "rename the database, measurement, tag or field in the sender",
     "limit": "check the sender's clock, and keep its lines within the limits in docs/limits.md",
     "ttl": "correct the sender's clock or precision, or raise the table's TTL",

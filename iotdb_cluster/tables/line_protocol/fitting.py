@@ -11,7 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import client_shape
-from iotdb_cluster.common.columns import Array, Column, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.precision import PER_MS
@@ -27,6 +27,8 @@ from iotdb_cluster.tables.rows import TableRows
 
 CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
 _DAY_MS = 86_400_000
+_EXACT_INTEGER_MAX = (1 << 53) - 1  # a larger float may have been rounded by the parser
+_NARROW_TYPES = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT)
 _TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
 
 
@@ -77,8 +79,30 @@ def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
         yield by_line[bounds[rows[0]] : bounds[rows[0] + 1]].tolist(), rows
 
 
+def _narrows(column: TableColumn, key: LineKey) -> bool:
+    """Return whether a column stores only those numbers of a field that fit its type.
+
+    A column that line protocol created follows InfluxDB instead, for which 1 and 1i have different types.
+    """
+    is_predefined = column.spelling is None or column.typed_weeks == ()
+    is_number = key.type in (ClientType.INT64, ClientType.DOUBLE)
+    return is_predefined and is_number and column.type in _NARROW_TYPES and column.type is not key.type
+
+
 def _accepts(column: TableColumn, key: LineKey) -> bool:
-    return accepts_type(column.type, key.type, CURRENT_DIALECT)
+    return accepts_type(column.type, key.type, CURRENT_DIALECT) or _narrows(column, key)
+
+
+def _fitting_values(values: Int64Array, written: ClientType, stored: ClientType) -> BoolArray:
+    """Find the numbers that a narrower type can store. Only a float may be rounded, and only to FLOAT."""
+    numbers = values.view(np.float64) if written is ClientType.DOUBLE else values.astype(np.float64)
+    is_exact = np.abs(numbers) <= _EXACT_INTEGER_MAX
+    if stored is ClientType.FLOAT:
+        with np.errstate(over="ignore"):
+            rounded = numbers.astype(np.float32)
+        return np.asarray(np.isfinite(rounded) if written is ClientType.DOUBLE else is_exact & (rounded == numbers))
+    bounds = np.iinfo(np.int32) if stored is ClientType.INT32 else np.iinfo(np.int64)
+    return np.asarray(is_exact & (numbers == np.trunc(numbers)) & (numbers >= bounds.min) & (numbers <= bounds.max))
 
 
 def _type_conflict(column: TableColumn, key: LineKey) -> CallerError:
@@ -105,7 +129,10 @@ class _Fitter:
     def fit(self, rejections: Rejections) -> ColumnMapping:
         lines = self._lines
         if (columns := self._existing_columns()) is not None:
+            self._reject_misfits(columns, rejections)
             return ColumnMapping(columns)
+        expected = {key: column for key in lines.keys if (column := self._existing(key) or self._unused(key))}
+        self._reject_misfits(expected, rejections)  # before such a line can add columns
         first, last = np.full(len(lines.keys), INT64_MAX), np.full(len(lines.keys), INT64_MIN)
         accepted = lines.accepted[lines.rows]
         for extreme, weeks in (np.minimum, first), (np.maximum, last):
@@ -121,7 +148,22 @@ class _Fitter:
                     self._assign(keys)
             except CallerError as error:
                 lines.reject(rows, error.with_traceback(None), rejections)
+        self._reject_misfits(self._chosen, rejections)
         return ColumnMapping(self._chosen, tuple(self._declared))
+
+    def _reject_misfits(self, columns: Mapping[LineKey, TableColumn], rejections: Rejections) -> None:
+        """Reject the lines with a number that its column cannot hold."""
+        lines = self._lines
+        for index, key in enumerate(lines.keys):
+            if (column := columns.get(key)) is not None and _narrows(column, key):
+                cells = np.flatnonzero(lines.columns == index)
+                if len(misfits := cells[~_fitting_values(lines.values[cells], key.type, column.type)]):
+                    lines.reject(lines.rows[misfits], _type_conflict(column, key), rejections)
+
+    def _unused(self, key: LineKey) -> TableColumn | None:
+        """Return the column with the name of a new key, if line protocol has not written to it yet."""
+        column = self._columns.get(key.name.lower())
+        return column if column is not None and column.spelling is None and not self._variants(key) else None
 
     def _existing_columns(self) -> dict[LineKey, TableColumn] | None:
         """Return the columns if all lines fit the table as it is."""
@@ -229,8 +271,11 @@ def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mappin
     for index in np.flatnonzero(np.bincount(keys)).tolist():
         key = lines.keys[index]
         offsets[index] = positions.setdefault(columns[key], len(positions)) * len(indexes)
-        if key.type is ClientType.INT64 and columns[key].type is ClientType.DOUBLE:
+        if key.type is ClientType.INT64 and columns[key].type in (ClientType.DOUBLE, ClientType.FLOAT):
             values = np.where(keys == index, values.astype(np.float64).view(np.int64), values)
+        elif key.type is ClientType.DOUBLE and columns[key].type in (ClientType.INT32, ClientType.INT64):
+            values = values.copy()
+            values[keys == index] = values[keys == index].view(np.float64)
     cells, valid = (
         np.zeros((len(positions), len(indexes)), np.int64),
         np.zeros((len(positions), len(indexes)), np.bool_),
@@ -251,5 +296,5 @@ def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mappin
 def _column(lines: Lines, kind: ClientType, cells: Int64Array, valid: Array | None) -> Column:
     if not kind.stored_type.width:
         return Column(kind.stored_type, lines.strings(cells), valid)
-    values = cells.view(np.float64) if kind is ClientType.DOUBLE else cells
+    values = cells.view(np.float64) if kind in (ClientType.DOUBLE, ClientType.FLOAT) else cells
     return Column(kind.stored_type, values.astype(kind.stored_type.dtype, copy=False), valid)

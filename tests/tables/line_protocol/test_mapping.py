@@ -135,6 +135,18 @@ def test_field_type_change_is_rejected_in_first_week_or_for_sql_column(trial: Tr
     assert contents(trial) == {"m": [{"v": 1, "w": 1}, {"v__double": 2.5}]}
 
 
+def test_predefined_columns_store_the_numbers_that_fit(trial: Trial) -> None:
+    SqlSession(trial)("CREATE DATABASE plant")
+    SqlSession(trial)("CREATE TABLE m (i INT32, n INT64, f FLOAT)")
+    misfits = ["i=0.4,extra=1", "i=2147483648i", "n=1e19", "n=9007199254740993", "f=1e39", "f=16777217i"]
+    fitting = ["i=1i,n=2,f=3i", "i=-2147483648,n=9007199254740993i,f=0.5"]
+    body = "\n".join(f"m {fields} {day * DAY_NS}" for day, fields in enumerate(misfits + fitting))
+    for _ in range(2):
+        assert sorted(send(trial, 1, body)) == [1, 2, 3, 4, 5, 6]
+    assert contents(trial) == {"m": [{"i": 1, "n": 2, "f": 3}, {"i": -(2**31), "n": 2**53 + 1, "f": 0.5}]}
+    assert "extra" not in trial.state().tables.get("plant", "m").by_name
+
+
 def test_a_rejected_line_does_not_change_the_catalog(trial: Trial) -> None:
     SqlSession(trial)("CREATE DATABASE plant WITH (TTL=86400000)")
     SqlSession(trial)("CREATE TABLE m (k TAG)")
