@@ -113,6 +113,7 @@ def export_command(
     compact: bool,
 ) -> None:
     """Write the result of QUERY as CSV, JSON lines or Parquet. A path such as root.plant means all series below it."""
+    from iotdb_cluster.cli.import_export.export_categories import result_categories
     from iotdb_cluster.cli.import_export.export_dialects import dialect_note
     from iotdb_cluster.cli.import_export.export_types import current_pages
     from iotdb_cluster.cli.import_export.exporter import output_format, write_pages
@@ -141,8 +142,11 @@ def export_command(
                 if isinstance(results, RemoteResultSet)
                 else results
             )
+            file_format = output_format(form, output)
+            has_types = types or file_format == "parquet"
+            categories = result_categories(connection, statement) if database and has_types else {}
             with closing(pages):
-                rows, escaped = write_pages(pages, output, output_format(form, output), style)
+                rows, escaped = write_pages(pages, output, file_format, style, categories)
     except (RequestRefused, DataFileError, OSError) as error:
         click.echo(str(error), err=True)
         sys.exit(BAD_ARGUMENTS)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import io
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import IO, Any, cast
 
 from iotdb_cluster.cli.client.connection import ResultPage
 from iotdb_cluster.cli.import_export.files import ExportField, ExportStyle, create_writer, wrap_compressor
+from iotdb_cluster.tables.catalog import Category
 
 _FORMATS_BY_SUFFIX = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
 
@@ -52,11 +53,20 @@ class _DetachableFile(io.RawIOBase):
 
 
 def write_pages(
-    pages: Iterator[ResultPage], output: Path | None, file_format: str, style: ExportStyle
+    pages: Iterator[ResultPage],
+    output: Path | None,
+    file_format: str,
+    style: ExportStyle,
+    categories: Mapping[str, Category] | None = None,
 ) -> tuple[int, int]:
     """Write pages, of which the first gives only the header. Return the numbers of rows and of escaped formulas."""
     rows = 0
-    fields = [ExportField(column.name, column.client_type, column.is_time) for column in next(pages).columns]
+    fields = [
+        ExportField(
+            column.name, column.client_type, column.is_time, (categories or {}).get(column.name.lower(), Category.FIELD)
+        )
+        for column in next(pages).columns
+    ]
     with _open_output(output) as file:
         target = wrap_compressor(file, output.name if output is not None else "")
         compressor = nullcontext() if target is file else closing(target)

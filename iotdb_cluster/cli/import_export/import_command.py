@@ -74,7 +74,7 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--file-tag", "file_tags", multiple=True, metavar="NAME[=REGEX]", help="Tag from each file's name.")
 @click.option("--sheet-tag", "sheet_tags", multiple=True, metavar="NAME[=REGEX]", help="Tag from each sheet's name.")
 @click.option("--measurement-column", help="Column with the quantity that each row measures.")
-@click.option("--wide", is_flag=True, help="Do not detect tag columns: store every column as a series.")
+@click.option("--wide", is_flag=True, help="Do not detect tag columns: store every column as a series or field.")
 @click.option("--time", help="Time column, or several separated by commas, such as date,clock.")
 @click.option("--time-format", help="s, ms, us, ns, excel, day-first, month-first, or a pattern such as %d-%b-%Y.")
 @click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")

@@ -16,6 +16,7 @@ from iotdb_cluster.cli.import_export.files import (
 from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES, has_suffix
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.line_input import line_inputs
+from iotdb_cluster.cli.import_export.server_table import ServerTable
 from iotdb_cluster.cli.import_export.tsfile_input import TsFileInput
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.directory import find_tsfiles
@@ -41,5 +42,5 @@ def plan_inputs(
         return line_inputs(sources, options, catalog, screen)
     if any(is_lines):
         raise DataFileError(f"{sources[is_lines.index(True)].title} is line protocol: import it separately")
-    existing = catalog.columns(options.database, options.table) if options.database and options.table else None
-    return column_inputs(sources, options, screen, catalog, existing)
+    table = ServerTable(catalog, options.database, options.table) if options.database and options.table else None
+    return column_inputs(sources, options, screen, catalog, table)

@@ -136,7 +136,7 @@ class ImportSession(ReconnectingSession):
         return self._retry(attempt)
 
     def query(self, statement: str) -> list[tuple[Any, ...]]:
-        """Return the rows of a SHOW statement; none if it is permanently refused, as for a missing privilege."""
+        """Return the rows of a small result; none if it is permanently refused, as for a missing privilege."""
 
         def attempt(connection: ServerConnection) -> list[tuple[Any, ...]]:
             try:

@@ -1,16 +1,23 @@
 """Fixtures that import files, with and without a server."""
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
 from iotdb_cluster.cli.import_export.files import (
     Options,
 )
+from iotdb_cluster.dialects import V1_0
+from tests.cli.import_export.import_database import ImportDatabase
 from tests.cli.import_export.offline_import import ImportedData, load_files
 from tests.support.processes import Processes
+
+DATABASES = count()
 
 
 @pytest.fixture
@@ -35,3 +42,18 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with Processes(tmp_path_factory.mktemp("files"), nodes=1) as cluster:
         yield str(cluster.ports[0])
     assert cluster.complaints() == []
+
+
+@pytest.fixture(scope="module")
+def connections(port: str) -> Iterator[tuple[ServerConnection, ServerConnection]]:
+    login = LoginOptions("127.0.0.1", int(port), "root", "root", "+00:00")
+    with closing(login.connect(V1_0)) as tree, closing(login.connect(V1_0, True)) as tables:
+        yield tree, tables
+
+
+@pytest.fixture
+def db(
+    connections: tuple[ServerConnection, ServerConnection], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> ImportDatabase:
+    monkeypatch.chdir(tmp_path)
+    return ImportDatabase(f"db{next(DATABASES)}", *connections)

@@ -3,11 +3,10 @@
 import json
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
-from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -16,87 +15,22 @@ import openpyxl
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from click.testing import CliRunner, Result
 
-from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, ServerConnection
+from iotdb_cluster.cli.client.connection import Disconnected, ServerConnection
 from iotdb_cluster.cli.import_export import line_survey, tablet_sender, tsfile_input
 from iotdb_cluster.cli.import_export.files import ImportReporter, Options, hashes, records
 from iotdb_cluster.cli.import_export.files.formats import parquet
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
-from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.cli.import_export.importer import import_files
 from iotdb_cluster.dialects import V1_0
+from tests.cli.import_export.import_database import ImportDatabase, fetch, write_lines
 from tests.support.tsfile_writer import write_tsfile
 
 pytestmark = pytest.mark.slow(seconds=22)
 
 T0, DAY = 1_741_939_200_000, 86_400_000  # 2025-03-14T08:00Z
 NS = T0 * 10**6
-DATABASES = count()
 SiteRows = list[tuple[int, str, float]]  # time, site, v
-
-
-def fetch(connection: ServerConnection, query: str) -> list[tuple[Any, ...]]:
-    return [
-        tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row)
-        for page in connection.execute(query).pages()
-        for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)
-    ]
-
-
-@dataclass
-class ImportDatabase:
-    """A database name that is unique to one test, with connections for the tree and table models."""
-
-    name: str
-    tree: ServerConnection
-    tables: ServerConnection
-
-    def run(self, *options: object, code: int = 0) -> Result:
-        arguments = ["-p", str(self.tree.port), "--retry-seconds", "20", *map(str, options)]
-        result = CliRunner().invoke(import_command, arguments, catch_exceptions=False)
-        assert result.exit_code == code, result.output
-        return result
-
-    def load(self, *arguments: object, code: int = 0) -> str:
-        return self.run("--database", self.name, *arguments, code=code).output
-
-    def load_table(self, *arguments: object, code: int = 0) -> str:
-        return self.load("--table", "m", *arguments, code=code)
-
-    def create(self, definition: str) -> None:
-        self.tables.execute(f"CREATE DATABASE {self.name}")
-        self.tables.execute(f"CREATE TABLE {self.name}.m {definition}")
-
-    def select(self, columns: str, table: str = "m") -> list[tuple[Any, ...]]:
-        return fetch(self.tables, f"SELECT {columns} FROM {self.name}.{table} ORDER BY {columns}")
-
-    def types(self) -> dict[str, str]:
-        return {name: kind for name, kind, _ in fetch(self.tables, f"DESC {self.name}.m") if name != "time"}
-
-    def exists(self) -> bool:
-        names = [row[0] for model in (self.tree, self.tables) for row in fetch(model, "SHOW DATABASES")]
-        return self.name in names or f"root.{self.name}" in names
-
-
-@pytest.fixture(scope="module")
-def connections(port: str) -> Iterator[tuple[ServerConnection, ServerConnection]]:
-    login = LoginOptions("127.0.0.1", int(port), "root", "root", "+00:00")
-    with closing(login.connect(V1_0)) as tree, closing(login.connect(V1_0, True)) as tables:
-        yield tree, tables
-
-
-@pytest.fixture
-def db(
-    connections: tuple[ServerConnection, ServerConnection], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> ImportDatabase:
-    monkeypatch.chdir(tmp_path)
-    return ImportDatabase(f"db{next(DATABASES)}", *connections)
-
-
-def write_lines(name: str, *lines: str) -> str:
-    Path(name).write_text("".join(f"{line}\n" for line in lines))
-    return name
 
 
 def workbook(name: str, **sheets: list[Any]) -> str:
@@ -325,7 +259,7 @@ def test_repeated_import_maps_headers_to_the_same_columns(
 
 
 def test_overwrite_error_names_the_lines_and_suggests_a_tag(db: ImportDatabase) -> None:
-    file = write_lines("f.csv", "time,site,v", f"{T0},a,1.5", f"{T0 + 1},a,2.5", f"{T0},a,1.5")
+    file = write_lines("f.csv", "time,mode,v", f"{T0},a,1.5", f"{T0 + 1},a,2.5", f"{T0},a,1.5")
     assert "2 values are exact duplicates" in db.load_table(file)
     assert db.select("time, v") == [(T0, 1.5), (T0 + 1, 2.5)]
     message = db.load_table(write_lines("g.csv", "time,line,v", f"{T0},a,1.5", f"{T0},b,2.5"), code=1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import cast
+from typing import Protocol, cast
 
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch
 from iotdb_cluster.cli.import_export.files.conflicts import likely_cause
@@ -26,9 +26,22 @@ from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnNames,
     ColumnsByName,
+    explicit_definition,
     overlapping_in_table,
     reconcile_table_plans,
 )
+from iotdb_cluster.tables.catalog import TableColumn
+
+
+class ImportTable(Protocol):
+    """The table that an import writes to. It has no columns if it does not exist yet."""
+
+    columns: ColumnsByName
+
+    def create(self, columns: Sequence[TableColumn]) -> None: ...
+
+    def overlap_notes(self, plan: ImportPlan) -> list[str]:
+        """Return a warning if the table has values that the file may replace."""
 
 
 def column_inputs(
@@ -36,9 +49,10 @@ def column_inputs(
     options: Options,
     screen: ImportReporter,
     series_lookup: SeriesLookup,
-    existing: ColumnsByName | None = None,
+    table: ImportTable | None = None,
 ) -> list[PlannedInput]:
-    """Plan all files of an import together. `existing` holds the target table's columns, or None for the tree."""
+    """Plan all files of an import together. Without a `table`, they go into the tree."""
+    existing = None if table is None else table.columns
     names = ColumnNames()
     plans = _plan_files(sources, options, screen, existing, names)
     if names.has_changed:
@@ -49,7 +63,10 @@ def column_inputs(
     check_rounding(plans, series_lookup)
     check_units(plans, series_lookup)
     overlapping = overlapping_in_tree(plans, series_lookup) if existing is None else overlapping_in_table(plans)
-    return [_ColumnInput(plan, series_lookup, may_overwrite=number in overlapping) for number, plan in enumerate(plans)]
+    return [
+        _ColumnInput(plan, series_lookup, table, may_overwrite=number in overlapping)
+        for number, plan in enumerate(plans)
+    ]
 
 
 def _plan_files(
@@ -76,13 +93,18 @@ def _plan_files(
 
 
 class _ColumnInput(PlannedInput):
-    def __init__(self, plan: ImportPlan, series_lookup: SeriesLookup, *, may_overwrite: bool) -> None:
+    def __init__(
+        self, plan: ImportPlan, series_lookup: SeriesLookup, table: ImportTable | None, *, may_overwrite: bool
+    ) -> None:
+        self._table = table
         self._plan, self._series_lookup = plan, series_lookup
         self.source, self.header, self.is_plain = plan.source, plan.layout.header_line, plan.is_plain
         self.device_rows = plan.rows * len({target.device for target in plan.targets})
         self.may_overwrite = may_overwrite
 
     def batches(self, scan: InputScan) -> Iterator[ImportBatch]:
+        if scan.writes and self._table is not None and (definition := explicit_definition(self._plan)):
+            self._table.create(definition)
         parts = (numbered for numbered in enumerate(self._plan.parts(scan.progress)) if scan.includes(numbered[0]))
         return (batch for _, batch in prefetch_map(parts, self._convert))
 
@@ -92,7 +114,8 @@ class _ColumnInput(PlannedInput):
         return batch
 
     def describe(self) -> list[str]:
-        return describe_plan(self._plan, self._series_lookup)
+        notes = [] if self._table is None else self._table.overlap_notes(self._plan)
+        return describe_plan(self._plan, self._series_lookup) + notes
 
     def conflict_cause(self, first: InputCell, second: InputCell) -> str:
         return likely_cause(self._plan, *((cast(PartBatch, cell.batch).cells, cell.row) for cell in (first, second)))

@@ -9,16 +9,20 @@ from enum import IntEnum
 from iotdb_cluster.cli.import_export.files.headers import (
     allows_numeric_times,
     date_parts,
+    declared_categories,
+    is_complete_date,
     is_date_header,
     is_time_header,
     is_time_of_day_header,
     mentions_time,
+    packed_clock_digits,
     parse_header,
     time_rank,
 )
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.paths import is_series_path
+from iotdb_cluster.tables.catalog import Category
 
 _CLOCK = r"\d{1,2}(?:[:.h]\d{2}|\s?(?:[AaPp]\.?[Mm]|Uhr))(?:[:.]\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?"
 _DAY = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])"
@@ -88,6 +92,9 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
         return tuple(resolve_column(text, layout.names, "--time") for text in options.time)
     if is_export_header(layout.names):
         return (0,)
+    for index, category in declared_categories(layout.names).items():
+        if category is Category.TIME:
+            return (index,)
     names = [parse_header(name).text for name in layout.names]
     ranks = {index: rank for index, name in enumerate(names) if (rank := time_rank(name)) is not None}
     ranked = sorted(ranks, key=ranks.__getitem__)
@@ -134,6 +141,11 @@ def _guess_time_columns(
         choice = ", ".join(names[index] for index in full)
         raise DataFileError(f"{choice} all contain times: select the time column, such as --time '{names[full[0]]}'")
     parts = tuple(date_parts(names))
+    if is_complete_date([names[index] for index in parts]):
+        clocks = [index for index, name in enumerate(names) if is_time_of_day_header(name)]
+        parts += tuple(
+            index for index in clocks if shapes[index] is CellShape.TIME_OF_DAY or is_packed_clock(layout, index)
+        )[:1]
     if full or named_date or len(parts) > 2:
         return tuple(full) or named_date or parts
     dates = [index for index, shape in enumerate(shapes) if shape is CellShape.DATE]
@@ -161,6 +173,17 @@ def _date_and_clock(layout: FileLayout, shapes: Sequence[CellShape], dates: Sequ
         if shape is CellShape.TIME_OF_DAY and ":" in _sample_cells(layout, index)[0]
     ]
     return (date, clocks[0]) if clocks else (date,)
+
+
+def is_packed_clock(layout: FileLayout, index: int) -> bool:
+    """Return whether a column has times of day without separators, such as 930 for 09:30, instead of hours."""
+    cells = _sample_cells(layout, index)
+    numbers = [int(match[1]) for cell in cells if (match := re.fullmatch(r"([0-9]{1,6})(?:\.0)?", cell))]
+    if 2 * len(numbers) <= len(cells):
+        return False
+    if packed_clock_digits(layout.names[index]):
+        return True
+    return sum(number >= 100 for number in numbers) * 10 > len(numbers) and all(number % 100 < 60 for number in numbers)
 
 
 def _sample_cells(layout: FileLayout, index: int) -> list[str]:

@@ -17,6 +17,7 @@ from iotdb_cluster.cli.import_export.files.overwrites import ValueConflict, Valu
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan
 from iotdb_cluster.cli.import_export.files.planned_input import InputCell, InputScan
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
+from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.tags import is_value_name, tag_strings
 
 CANDIDATES_MAX = 12  # columns that are tried as tags, alone and in pairs
@@ -74,17 +75,20 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
                 "use a cluster with a finer timestamp_precision"
             )
         return f"{times[0]} and {times[1]} are the same instant at this precision ({precision}): check --zone"
-    indexes = _distinguishing_columns(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]])
+    indexes, remaining = _distinguishing_columns(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]])
     if not indexes:
         return "no column distinguishes the rows: correct the times"
     names = [plan.layout.names[index] for index in indexes]
     option = "--device-column" if plan.target_table is None else "--tag"
     advice = " ".join(f"{option} '{plan.layout.names[index]}'" for index in (*plan.tags.devices, *indexes))
-    return f"{' and '.join(names)} {'distinguish' if len(names) > 1 else 'distinguishes'} the rows: use {advice}"
+    subject = f"{' and '.join(names)} {'distinguish' if len(names) > 1 else 'distinguishes'}"
+    if remaining:
+        return f"{subject} most of the rows: first use {advice}; for the rest, correct the times"
+    return f"{subject} the rows: use {advice}"
 
 
-def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tuple[int, ...]:
-    """Return the fewest value columns that, as tags, make all different rows of these parts unique."""
+def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tuple[tuple[int, ...], int]:
+    """Return the value columns that, as tags, resolve most conflicts of these parts, and the number that remain."""
     columns = {
         index: pa.concat_arrays([tag_strings(cells.columns[index]) for cells in parts])
         for index in range(plan.layout.width)
@@ -92,27 +96,43 @@ def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tup
     key = [columns[index] for index in (*plan.time_reader.columns.all_indexes, *plan.tags.indexes)]
     different_rows = _count_distinct([*key, *(columns[target.column_index] for target in plan.targets)])
 
-    def has_letters(index: int) -> bool:
-        return bool(pc.any(pc.match_substring_regex(columns[index], r"\pL")).as_py())
+    conflicts = different_rows - _count_distinct(key)
+    rows = len(key[0])
+
+    def count_matches(index: int, pattern: str) -> int:
+        return int(pc.sum(pc.match_substring_regex(columns[index], pattern)).as_py())
 
     candidates = [
         target.column_index
         for target in plan.targets
         if target.header
         and not is_value_name(target.header, state=True)
-        and not pc.any(pc.match_substring_regex(columns[target.column_index], r"^$|^-?\d*[.,]\d+$")).as_py()
+        and not count_matches(target.column_index, r"^-?\d*[.,]\d+$")
+        and count_matches(target.column_index, "^$") * 10 < rows
     ]
-    candidates.sort(key=lambda index: (not has_letters(index), pc.count_distinct(columns[index]).as_py()))
-    for indexes in sorted(
-        (indexes for size in (1, 2) for indexes in combinations(candidates[:CANDIDATES_MAX], size)),
-        key=lambda indexes: not all(map(has_letters, indexes)),
-    ):
+    sizes = {index: pc.count_distinct(columns[index]).as_py() for index in candidates}
+    labels = {
+        index
+        for index in candidates
+        if count_matches(index, r"\pL") or (is_identifier_name(plan.layout.names[index]) and sizes[index] < rows)
+    }
+    candidates.sort(key=lambda index: (index not in labels, sizes[index]))
+    choices = [indexes for size in (1, 2) for indexes in combinations(candidates[:CANDIDATES_MAX], size)]
+    resolved = {}
+    for indexes in sorted(choices, key=lambda indexes: not labels.issuperset(indexes)):
         tags = [columns[index] for index in indexes]
         # A column of many different integers is a reading, even if it happens to make the rows unique.
-        is_plausible = all(map(has_letters, indexes)) or _count_distinct(tags) <= max(100, len(tags[0]) // 2)
-        if len(indexes) < len(plan.targets) and is_plausible and _count_distinct([*key, *tags]) == different_rows:
-            return tuple(sorted(indexes))
-    return ()
+        is_repeated = _count_distinct(tags) <= max(100, rows // 2)
+        if len(indexes) < len(plan.targets) and (is_repeated or labels.issuperset(indexes)):
+            resolved[indexes] = conflicts - different_rows + _count_distinct([*key, *tags])
+            if resolved[indexes] == conflicts and is_repeated and labels.issuperset(indexes):
+                return tuple(sorted(indexes)), 0
+    best = max(resolved.values(), default=0)
+    if 2 * best <= conflicts:
+        return (), conflicts
+    # A second column often resolves a few more by chance, so the simplest choice that is nearly as good wins.
+    indexes = next(indexes for indexes, count in resolved.items() if count >= 0.9 * best)
+    return tuple(sorted(indexes)), conflicts - resolved[indexes]
 
 
 def _count_distinct(columns: Sequence[Any]) -> int:

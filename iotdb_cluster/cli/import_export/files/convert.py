@@ -54,7 +54,8 @@ def convert_part(plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup)
     _refuse_times(plan, batch, times, has_time, present)
     tags = {}
     if plan.target_table is not None:
-        tags, groups = _table_tags(plan, plan.target_table, cells, groups), _group_by_measurement(plan, cells)
+        tags = _table_tags(plan, plan.target_table, cells, groups)
+        groups = _group_by_columns(plan, groups)
     routes = [plan.destinations(key, series_lookup) for key in groups.keys]
     untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
     names = ", ".join(plan.layout.names[column_index] for column_index in plan.tags.indexes)
@@ -70,15 +71,17 @@ def convert_part(plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup)
         order = order[np.argsort(groups.codes[order], kind="stable")]
     bounds = np.flatnonzero(np.diff(groups.codes[order], prepend=-1, append=-1)).tolist()
     for start, stop in pairwise(bounds):
-        by_device: dict[str, list[SeriesDestination]] = {}
-        for destination in routes[groups.codes[order[start]]] or ():
-            by_device.setdefault(destination.device, []).append(destination)
-        for destinations in by_device.values():
-            if plan.target_table is None:
-                _add_tablets(batch, destinations, times, columns, order[start:stop])
-            else:
-                values = [columns[destination.target, destination.data_type] for destination in destinations]
-                _add_table_rows(batch, plan.target_table, destinations, times, tags, values, order[start:stop])
+        rows = order[start:stop]
+        route = routes[groups.codes[rows[0]]] or []
+        if plan.target_table is None:
+            by_device: dict[str, list[SeriesDestination]] = {}
+            for destination in route:
+                by_device.setdefault(destination.device, []).append(destination)
+            for destinations in by_device.values():
+                _add_tablets(batch, destinations, times, columns, rows)
+        elif route or not plan.targets:  # an exported table may have only tags
+            values = [columns[destination.target, destination.data_type] for destination in route]
+            _add_table_rows(batch, plan.target_table, route, times, tags, values, rows)
     check(
         batch.counts.is_balanced, "the value counts from line %d onward are inconsistent: %s", part.line, batch.counts
     )
@@ -183,11 +186,12 @@ def _count_values(plan: ImportPlan, batch: PartBatch, present: BoolArray, filled
         counts.rejected += max(1, fields - other_columns)
 
 
-def _group_by_measurement(plan: ImportPlan, cells: PartCells) -> RowsByTags:
-    """Group rows regardless of their device, because all devices of a table have the same columns."""
-    devices = len(plan.tags.devices)
-    keys, codes = group_rows(cells, plan.tags.indexes[devices:], formulas=plan.formulas)
-    return RowsByTags([("",) * devices + key for key in keys], codes)
+def _group_by_columns(plan: ImportPlan, groups: RowsByTags) -> RowsByTags:
+    """Merge the groups whose rows go to the same columns of a table. Each keeps the key of one member."""
+    layouts = [plan.layout_key(key) for key in groups.keys]
+    members = dict(zip(layouts, groups.keys, strict=True))
+    codes = {layout: code for code, layout in enumerate(members)}
+    return RowsByTags(list(members.values()), np.array([codes[layout] for layout in layouts], np.int64)[groups.codes])
 
 
 def _table_tags(plan: ImportPlan, target_table: TargetTable, cells: PartCells, groups: RowsByTags) -> dict[str, Column]:

@@ -67,7 +67,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
     }
     keys: Iterable[TagKey] = plan.keys
     if plan.target_table is not None:
-        keys = {key[len(plan.tags.devices) :]: key for key in keys}.values()
+        keys = {plan.layout_key(key): key for key in keys}.values()
     series = (destination for key in keys for destination in plan.destinations(key, series_lookup) or ())
     for destination in islice(series, SERIES_SHOWN_MAX):
         index, device, measurement, data_type = destination

@@ -53,6 +53,7 @@ class ColumnEvidence:
     booleans: int = 0  # the words true and false
     has_decimals: bool = False
     is_long: bool = False  # an integer exceeds INT32
+    is_huge: bool = False  # an integer exceeds the range in which DOUBLE is exact
     has_codes: bool = False  # 007, or too many digits for a number
     is_single: bool = False  # a typed file declares the column as FLOAT
     in_quotes: int = 0
@@ -104,7 +105,9 @@ class ColumnEvidence:
             self.booleans += len(column) - column.null_count
         elif pa.types.is_integer(column.type) or pa.types.is_floating(column.type):
             self.numbers += len(column) - column.null_count
-            self.is_long |= column.type == pa.int64()
+            if column.type == pa.int64():
+                self.is_long = True
+                self._add_integers(column)
             self.has_decimals |= pa.types.is_floating(column.type)
             self.is_single |= column.type == pa.float32()
         else:
@@ -116,8 +119,7 @@ class ColumnEvidence:
             return True
         numbers = None if self.has_decimals else try_cast(column, pa.int64())
         if numbers is not None:
-            extent = pc.min_max(numbers).as_py()
-            self.is_long |= extent["max"] > _INT32_MAX or extent["min"] < -_INT32_MAX - 1
+            self._add_integers(numbers)
             self.has_codes = self.has_codes or bool(pc.any(pc.match_substring_regex(column, CODE)).as_py())
         else:
             numbers = try_cast(column, pa.float64()) if cell_format.decimal == "." else None
@@ -128,6 +130,11 @@ class ColumnEvidence:
         self.cells += count
         self.numbers += count
         return True
+
+    def _add_integers(self, integers: Any) -> None:
+        extent = pc.min_max(integers).as_py()
+        self.is_long |= extent["max"] > _INT32_MAX or extent["min"] < -_INT32_MAX - 1
+        self.is_huge |= max(extent["max"], -extent["min"]) > 1 << 53
 
     def _add_decimals(self, strings: Any, numbers: Any) -> None:
         extent = pc.min_max(numbers).as_py()
@@ -168,8 +175,7 @@ class ColumnEvidence:
             if integers is None:
                 self.has_decimals = True
             else:
-                extent = pc.min_max(integers).as_py()
-                self.is_long |= extent["max"] > _INT32_MAX or extent["min"] < -_INT32_MAX - 1
+                self._add_integers(integers)
         if numbers < count:
             self._add_non_numeric(cleaned, is_number, count - numbers, first_row)
 

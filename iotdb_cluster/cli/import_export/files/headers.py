@@ -8,10 +8,13 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.catalog import Category
 
 # The newer types must be in upper case, because "(date)" or "(timestamp)" in a header is usually a description.
 _TYPED = re.compile(
-    r"(.*?)\s*[(（]\s*((?i:BOOLEAN|INT32|INT64|FLOAT|DOUBLE|TEXT)|TIMESTAMP|DATE|BLOB|STRING)\s*[)）]\s*\Z", re.DOTALL
+    r"(.*?)\s*[(（]\s*((?i:BOOLEAN|INT32|INT64|FLOAT|DOUBLE|TEXT)|TIMESTAMP|DATE|BLOB|STRING)"
+    r"(?: (TIME|TAG|ATTRIBUTE|FIELD))?\s*[)）]\s*\Z",
+    re.DOTALL,
 )
 # Headers of time columns, in order of preference: full timestamps, then dates, then times of day.
 _TIMESTAMP_WORDS = """
@@ -23,6 +26,7 @@ logged_at last_changed last_updated valid time_stamp _time @timestamp dates time
 _DATE_WORDS = "date datum day fecha data jour dato pvm дата 日期 日付 날짜 tag dteday"
 _CLOCK_WORDS = "time zeit uhrzeit hora heure ora tijd godzina klockan время 时间 時刻 시각 clock hour hr stunde"
 _TIMESTAMP, _DATE, _CLOCK = _TIMESTAMP_WORDS.split(), _DATE_WORDS.split(), _CLOCK_WORDS.split()
+_PACKED_CLOCK_DIGITS = {"hhmm": 4, "hrmn": 4, "hrmin": 4, "hourmin": 4, "hourminute": 4, "hhmmss": 6}
 _YEAR = ("year", "yr", "jahr", "año", "anno", "annee", "année")
 _QUARTER = ("quarter", "qtr", "quartal", "trimestre")
 _MONTH = ("month", "mo", "mon", "monat", "mes", "mese", "mois")
@@ -41,16 +45,26 @@ _TIME_TOKEN = re.compile(r"(?:^|[_.@])(?:time|timestamp|ts|epoch|unix|zeit)(?:$|
 
 
 class ColumnHeader(NamedTuple):
-    """A column header split into its name and the type that follows it, if any."""
+    """A column header split into its name and the type and table category that follow it, if any."""
 
     text: str
     declared: ClientType | None
+    category: Category | None = None
 
 
 def parse_header(cell: str) -> ColumnHeader:
-    """Split a header such as `x(DOUBLE)` into its name and declared type."""
+    """Split a header such as `x(DOUBLE)` or `site(STRING TAG)` into its parts."""
     typed = _TYPED.match(cell)
-    return ColumnHeader(typed[1], ClientType[typed[2].upper()]) if typed else ColumnHeader(cell, None)
+    if typed is None:
+        return ColumnHeader(cell, None)
+    return ColumnHeader(typed[1], ClientType[typed[2].upper()], Category[typed[3]] if typed[3] else None)
+
+
+def declared_categories(names: Sequence[str]) -> dict[int, Category]:
+    """Return the categories that the headers declare, by column index."""
+    return {
+        index: category for index, name in enumerate(names) if (category := parse_header(name).category) is not None
+    }
 
 
 def normalize_header(text: str) -> str:
@@ -90,7 +104,18 @@ def is_date_header(text: str) -> bool:
 
 
 def is_time_of_day_header(text: str) -> bool:
-    return normalize_header(text) in _CLOCK
+    return normalize_header(text) in _CLOCK or bool(packed_clock_digits(text))
+
+
+def packed_clock_digits(text: str) -> int:
+    """Return 4 for a header such as `HHMM` or `Time (hhmm)`, 6 for `HHMMSS`, and 0 for any other."""
+    letters = re.sub(r"[\W_]", "", text.lower())
+    return _PACKED_CLOCK_DIGITS.get(letters.removeprefix("time"), 0)
+
+
+def is_complete_date(names: Sequence[str]) -> bool:
+    """Return whether these headers are exactly year, month and day, or year and day of the year."""
+    return time_separators(names) in (["", "-", "-"], ["", DAY_OF_YEAR])
 
 
 def date_parts(names: Iterable[str]) -> dict[int, str]:

@@ -9,21 +9,26 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from iotdb_cluster.cli.import_export.files.headers import date_parts, parse_header, time_rank
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
 from iotdb_cluster.cli.import_export.files.records import CsvDialect, RecordBlock, without_quote_padding
 
 SAMPLE_ROWS = 500
 _SEPARATORS = ("\t", ";", "|", ",")  # the first wins a tie: a comma may be the decimal separator of every value
 _SEPARATOR_WORDS = {"tab": "\t", "\\t": "\t", "space": " ", "blank": " ", "comma": ",", "semicolon": ";", "pipe": "|"}
-_DATE = re.compile(r"\d{1,4}([-/.])\d{1,2}\1\d{1,4}\b|(?:19|20)\d{6,12}\Z")
 _FIELD_WIDTH = re.compile(r"\d+[sdn]")  # USGS tables have a row of these below the header
 _HINT = re.compile(r"sep=(.)\r?\n?", re.IGNORECASE)
 _EXPORT_HEADER = re.compile(r'Time,"?(?:Device[,(]|root\.)')
-_TABLE_EXPORT = re.compile(r"time,[^;\t|\n]+\n\d[\d:.TZ+-]*,")
+_TABLE_EXPORT = re.compile(r"time,[^;\t|\n]+\n\d[\d:.TZ+-]*,|[^\n]*\(TIMESTAMP TIME\),")
 _UNIT = re.compile(
     r"[(\[].*[)\]]|[^/]{0,4}/[^/]{1,4}|[°%].?|deg[CFT]?|[khmM]?(?:Pa|Wh?|Hz|bar)|k?[VAm]|mm|cm|sec|ft|n?mi|yr|hr|mn"
 )
 _MONTHS = r"(?:jan|feb|fév|m[aä]r|apr|avr|abr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])"
+_DATE = re.compile(
+    r"\d{1,4}([-/.])\d{1,2}\1\d{1,4}(?:\b|T)|(?:19|20)\d{6}(?:T?\d{1,6}Z?)?\Z|\d{9,19}(?:\.\d+)?\Z"
+    rf"|(?:\w+,? )?(?:\d{{1,4}}\.?[-/ ]?{_MONTHS}\w*\.?|{_MONTHS}\w*\.?[- ]\d{{1,2}})[-/, ]+\d\d",
+    re.IGNORECASE,
+)
 _VALUE = re.compile(
     rf"[+\-−(]?[.,]?\d(?!\w*[^\W\d]{{3}})|{_MONTHS}\w*\.?[ -]\d|(?:true|false|n/?a|nan|null|none)\Z"
     r"|#(?:N/?A|[A-Z/0]+[!?])\Z",
@@ -51,7 +56,7 @@ class FileLayout:
     offset: int
     line: int
     sample: list[list[str]]  # the first data records
-    preamble: list[str]  # the fields above the header
+    preamble: list[list[str]]  # the rows above the header
     units: Sequence[Sequence[str]] = ()  # the rows between the header and the data
 
     @property
@@ -131,10 +136,10 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
                 f"use --names time,{','.join(f'x{index}' for index in range(1, len(rows[0].cells)))}"
             )
         data_offset, line, names, text = body[0].offset, body[0].line, list(options.names), ""
-        preamble: list[str] = []
+        preamble = [row.cells for row in rows if row.line < line]
     else:
         row = rows[header_index]
-        preamble = [cell.strip() for other_row in rows[:header_index] for cell in other_row.cells]
+        preamble = [other_row.cells for other_row in rows[:header_index]]
         text = data[row.offset : row.end].decode()
         names = [cell.strip() for cell in row.cells]
         names[0] = names[0].lstrip("#").strip()
@@ -157,7 +162,8 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
         return None
     if options.skip_rows is not None:
         return next((index for index, row in enumerate(rows) if row.line > options.skip_rows), None)
-    if _EXPORT_HEADER.match(",".join(rows[0].cells)):
+    is_typed = len(rows[0].cells) > 1 and all(parse_header(cell).declared is not None for cell in rows[0].cells)
+    if is_typed or _EXPORT_HEADER.match(",".join(rows[0].cells)):
         return 0
     usual_width = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
     uncommented = [index for index, row in enumerate(rows) if not row.cells[0].startswith("#")]
@@ -182,12 +188,12 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
             longest, earlier = end - stop, candidates[stop:end][-1:]
             best = max(candidates[index:stop], key=lambda row_index: _header_score(rows[row_index]))
         index = end
-    if best is None:  # names such as 69928_00060, above a column of dates
-        width = min((len(rows[row_index].cells) for row_index in candidates), default=0)
-        for column in range(width):
-            dates = [bool(_DATE.match(rows[row_index].cells[column].strip())) for row_index in candidates]
-            if sum(dates) * 2 >= len(dates) and not dates[0]:
-                return candidates[0]
+    if best is None or not _time_name_columns(rows[best]) or _unit_count(rows[best]):
+        full = [row_index for row_index in candidates if len(rows[row_index].cells) >= max(usual_width - 1, 2)]
+        numbered = _header_with_numbers(
+            rows, full, needs_time_name=best is not None and len(rows[best].cells) >= usual_width
+        )
+        best = best if numbered is None else numbered
     if best is None:  # a header that starts with the comment character
         commented = [
             row_index
@@ -200,6 +206,26 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
             commented.pop()
         best = commented[-1] if commented else None
     return best
+
+
+def _time_name_columns(row: SampleRow) -> list[int]:
+    parts = list(date_parts(row.cells))
+    return parts if len(parts) > 1 else [index for index, cell in enumerate(row.cells) if time_rank(cell) is not None]
+
+
+def _header_with_numbers(rows: list[SampleRow], candidates: list[int], *, needs_time_name: bool) -> int | None:
+    """Find a header whose names look like values, such as 21TI1001, by the column of times below it."""
+    for column in range(min((len(rows[index].cells) for index in candidates), default=0)):
+        cells = [rows[index].cells[column].strip() for index in candidates]
+        first_value = next((number for number, cell in enumerate(cells) if _VALUE.match(cell) or _DATE.match(cell)), 0)
+        above = [index for index in candidates[:first_value] if not any(map(_DATE.match, rows[index].cells))]
+        named = [index for index in above if column in _time_name_columns(rows[index])]
+        if not named and not needs_time_name and 2 * sum(bool(_DATE.match(cell)) for cell in cells) >= len(cells):
+            named = above
+        if named:
+            header = max(reversed(named), key=lambda index: (_header_score(rows[index]), -_unit_count(rows[index])))
+            return None if _is_header_like(rows[header]) else header
+    return None
 
 
 def _unit_count(row: SampleRow) -> int:

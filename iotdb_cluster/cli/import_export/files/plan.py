@@ -24,6 +24,8 @@ from iotdb_cluster.tables.catalog import TableColumn
 # Returns a device's existing series on the server: measurement or alias -> (measurement, type).
 SeriesLookup: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
 FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
+NUMBER_TYPES = (ClientType.INT32, ClientType.INT64, *FLOATING_TYPES)
+TEXT_SUFFIX = "__text"  # names the table column for the devices that have words where others have numbers
 _NO_TAG = "_"  # the node for an empty tag between two others
 
 
@@ -45,6 +47,7 @@ class ColumnTarget:
     exact_name: str  # the unsimplified name, which is used if such a series exists
     data_type: ClientType | None
     cell_format: CellFormat
+    may_widen: bool = False  # its integers can go into a new DOUBLE column of a table
 
 
 class SeriesDestination(NamedTuple):
@@ -73,6 +76,7 @@ class TargetTable(NamedTuple):
     tags: tuple[str, ...]  # the table's column for each of the plan's `tags.devices`
     name_tags: Mapping[str, str]  # the values of the tags that come from the name of the file or sheet
     columns: Mapping[str, TableColumn]
+    split_columns: frozenset[str] = frozenset()  # those that have a companion with `TEXT_SUFFIX`
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,15 +138,29 @@ class ImportPlan:
                 destinations.append(SeriesDestination(index, parent, measurement, data_type))
         return destinations
 
-    def column_name(self, key: TagKey, target: ColumnTarget) -> str:
-        """Return the table column for an input column and a row's tags; "" if the measurement tag is missing."""
+    def data_type(self, key: TagKey, index: int) -> ClientType | None:
+        """Return the type of the values of `targets[index]` in the rows with these tags."""
+        data_types = self.keys[key].data_types
+        return self.targets[index].data_type if data_types is None else data_types[index]
+
+    def layout_key(self, key: TagKey) -> TagKey:
+        """Return a value that is equal for all tags whose rows go to the same columns of the table."""
+        if self.target_table is None or not self.target_table.split_columns:
+            return key[len(self.tags.devices) :]
+        return tuple(self.column_name(key, index) for index in range(len(self.targets)))
+
+    def column_name(self, key: TagKey, index: int) -> str:
+        """Return the table column for `targets[index]` and a row's tags; "" if the measurement tag is missing."""
+        target = self.targets[index]
         if self.tags.quantity is None:
-            return target.measurement
+            is_split = self.target_table is not None and target.measurement in self.target_table.split_columns
+            has_words = is_split and self.data_type(key, index) not in (None, *NUMBER_TYPES)
+            return target.measurement + TEXT_SUFFIX if has_words else target.measurement
         quantity = self.nodes.get(key[len(self.tags.devices)], "")
         return f"{quantity}_{target.measurement}" if quantity and len(self.targets) > 1 else quantity
 
     def _table_destinations(self, target_table: TargetTable, key: TagKey) -> list[SeriesDestination] | None:
-        names = [self.column_name(key, target) for target in self.targets]
+        names = [self.column_name(key, index) for index in range(len(self.targets))]
         if "" in names:
             return None
         return [

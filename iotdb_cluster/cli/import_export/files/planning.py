@@ -17,7 +17,7 @@ from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
 from iotdb_cluster.cli.import_export.files.formats.registry import open_table
-from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.inputs import stem_of
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
@@ -46,12 +46,14 @@ from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnsByName,
     column_names,
     find_table_time_columns,
+    is_split_column,
     table_tag_columns,
 )
+from iotdb_cluster.cli.import_export.files.table_tags import possible_tags
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
-from iotdb_cluster.cli.import_export.files.time_rules import check_times, choose_time_rule, needs_zone
+from iotdb_cluster.cli.import_export.files.time_rules import check_times, choose_time_rule, needs_zone, time_columns_of
 from iotdb_cluster.cli.import_export.files.values import CellFormat
 from iotdb_cluster.cli.import_export.files.zones import default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
@@ -99,6 +101,7 @@ class _Planner:
     types: dict[int, ClientType]  # from --type
     columns: dict[int, str] | None  # the names in the target table; None for the tree
     stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
+    suspects: dict[int, str]  # the value columns that may be tags, each with the option that makes it one
 
     @classmethod
     def of(cls, table: InputTable, options: Options, existing: ColumnsByName | None, shared: ColumnNames) -> _Planner:
@@ -115,7 +118,8 @@ class _Planner:
             time_columns = find_time_columns(layout, classify_columns(layout), options)
         else:
             time_columns = find_table_time_columns(layout, renamed, existing, options)
-        check_times(layout, time_columns, options)
+        time = time_columns_of(table, time_columns, options)
+        check_times(layout, time, options)
         unassigned = [
             column_index
             for column_index in range(layout.width)
@@ -127,25 +131,30 @@ class _Planner:
         else:
             columns = column_names(layout, renamed, time_columns, existing, shared)
             tags = table_tag_columns(
-                table, {column_index: columns[column_index] for column_index in unassigned}, existing, options
+                table,
+                {column_index: columns[column_index] for column_index in unassigned},
+                existing,
+                options,
+                shared,
+                types,
             )
             if tags.quantity is None:
                 stored = {
-                    column_index: existing[name].type for column_index, name in columns.items() if name in existing
+                    column_index: existing[name].type
+                    for column_index, name in columns.items()
+                    if name in existing and not is_split_column(name, existing)
                 }
-            options = replace(options, wide=True)
         values = [column_index for column_index in unassigned if column_index not in tags.indexes]
         zone = None
-        if not is_export_header(names) and needs_zone(layout, time_columns):
+        if not is_export_header(names) and needs_zone(layout, time):
             zone = find_zone_column(layout, sorted(set(values) - {*renamed, *types, *stored}))
-        time = TimeColumns(
-            time_columns,
-            tuple(names[column_index] for column_index in time_columns),
-            zone,
-            "" if zone is None else names[zone],
-        )
+        time = replace(time, zone=zone, zone_header="" if zone is None else names[zone])
         values = [column_index for column_index in values if column_index != zone]
-        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored)
+        if existing is None:
+            suspects = suspected_tags(table, values, tags, options)
+        else:
+            suspects = {} if existing else dict.fromkeys(possible_tags(table, values, tags, options), "--tag")
+        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects)
 
     @property
     def layout(self) -> FileLayout:
@@ -167,7 +176,8 @@ class _Planner:
         prefix = device_prefix(source, self.options)
         targets = self._targets(survey, "" if self.tags.indexes else prefix)
         keys = self._summarize_keys(survey, targets)
-        if not any(
+        is_exported_table = self.columns is not None and bool(declared_categories(self.layout.names))
+        if not (is_exported_table and self.tags.devices) and not any(
             any(data_type is not None for data_type in summary.data_types or [target.data_type for target in targets])
             for summary in keys.values()
         ):
@@ -209,7 +219,7 @@ class _Planner:
 
     @property
     def _zone_name(self) -> str:
-        return default_zone(self.layout, self.time.indexes, self.options)[1]
+        return default_zone(self.layout, self.time.indexes, self.options, is_needed=False)[1]
 
     def _final_survey(self, progress: ProgressCallback) -> tuple[FileSurvey, TimeReader]:
         """Survey the file with the cell formats that its first part suggests, and again if the rest changes them."""
@@ -237,11 +247,7 @@ class _Planner:
             and (tags.quantity is not None or len(self.values) == 1 or is_value_name(names[column_index], state=True))
         ]
         repeats = {} if self.is_export else redundancy_candidates(self.layout, classify_columns(self.layout), untouched)
-        suspects = [
-            column_index
-            for column_index in suspected_tags(self.table, self.values, tags, self.options)
-            if column_index in untouched
-        ]
+        suspects = [column_index for column_index in self.suspects if column_index in untouched]
         tag_types = {column_index: TagTypes() for column_index in per_key}
         first_cells: dict[int, dict[tuple[str, ...], str]] = {column_index: {} for column_index in suspects}
         return FileSurvey(
@@ -249,21 +255,33 @@ class _Planner:
         )
 
     def _time_reader(self, survey: FileSurvey) -> TimeReader:
-        zone, evidence = default_zone(self.layout, self.time.indexes, self.options)[0], survey.time_evidence
+        evidence = survey.time_evidence
+        has_local_times = (
+            bool(evidence.without_zone or 2 * evidence.compact > evidence.cells) or self.options.time_format == "excel"
+        )
+        zone, _ = default_zone(
+            self.layout, self.time.indexes, self.options, is_needed=has_local_times and self.time.zone is None
+        )
         rule = choose_time_rule(self.layout, self.time, evidence, zone, self.options)
         is_local = rule.compact or rule.number_unit == "excel" or evidence.without_zone >= max(1, evidence.cells)
         return TimeReader(self.time, rule, is_local, self.options)
 
     def _check_suspects(self, survey: FileSurvey) -> None:
-        options = suspected_tags(self.table, self.values, self.tags, self.options)
+        options = self.suspects
         for column_index, (first, second) in sorted(survey.varying.items()):
             name = self.layout.names[column_index]
             devices = (
                 [self.layout.names[index] for index in self.tags.devices]
-                if options[column_index] == "--device-column"
+                if options[column_index] != "--measurement-column"
                 else []
             )
             advice = " ".join(f"{options[column_index]} '{column}'" for column in [*devices, name])
+            if self.columns is not None:
+                others = " ".join(f"--tag '{column}'" for column in devices) or "--wide"
+                raise DataFileError(
+                    f"column {name} may identify devices, such as '{first}' and '{second}': use {advice} to keep "
+                    f"them apart, or {others} to store {name} as a field"
+                )
             raise DataFileError(
                 f"column {name} has tags such as '{first}' and '{second}', whose values would be mixed in one series: "
                 f"use {advice} for one series per tag, or --wide to store {name} as a separate series"
@@ -331,7 +349,11 @@ class _Planner:
             elif self.is_export and text.isidentifier():
                 measurement = exact
             cell_format = replace(survey.cell_formats[column_index], quotes_mark_strings=quotes_mark_strings)
-            targets.append(ColumnTarget(column_index, header, parent, measurement, exact, data_type, cell_format))
+            is_declared = self._declared_type(column_index) is not None or self.tags.type is not None
+            may_widen = not (is_declared or self.table.schema_classes or survey.columns[column_index].is_huge)
+            targets.append(
+                ColumnTarget(column_index, header, parent, measurement, exact, data_type, cell_format, may_widen)
+            )
         if self.columns is not None:
             return targets
         return _with_shared_names(targets) if self.is_export and not device else _with_distinct_names(targets)

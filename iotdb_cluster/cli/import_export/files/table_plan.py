@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
 from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns, find_time_columns
-from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.plan import ImportPlan, TargetTable
-from iotdb_cluster.cli.import_export.files.tags import TagColumns, tag_columns
+from iotdb_cluster.cli.import_export.files.plan import NUMBER_TYPES, TEXT_SUFFIX, ImportPlan, TargetTable
+from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
+from iotdb_cluster.cli.import_export.files.table_tags import detect_tags
+from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, tag_columns
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
@@ -23,6 +25,12 @@ ColumnsByName: TypeAlias = Mapping[str, TableColumn]  # by name; empty if the ta
 
 def time_name(columns: ColumnsByName) -> str:
     return next((name for name, column in columns.items() if column.category is Category.TIME), TIME_COLUMN)
+
+
+def declared_time_name(layout: FileLayout) -> str:
+    """Return the name for the time column of a new table."""
+    headers = map(parse_header, layout.names)
+    return next((header.text.lower() for header in headers if header.category is Category.TIME), TIME_COLUMN)
 
 
 def numbered_names(names: Sequence[str], reserved: Sequence[str]) -> list[str]:
@@ -55,6 +63,7 @@ class ColumnNames:
     def __init__(self) -> None:
         self._columns: dict[tuple[str, int], str] = {}  # by spelling and occurrence within a file
         self._case_sensitive: set[str] = set()
+        self._is_tag: dict[str, bool] = {}
         self.has_changed = False  # a later file has changed the columns of an earlier one
 
     def assign(self, names: Sequence[str], time: str) -> list[str]:
@@ -75,6 +84,13 @@ class ColumnNames:
         self._columns = columns
         return [columns[header] for header in headers]
 
+    def share_tags(self, names: Mapping[int, str], tags: Collection[int]) -> list[int]:
+        """Record the tags of one file. Return the indexes of its columns that are tags in any file."""
+        for index, name in names.items():
+            self.has_changed |= index in tags and self._is_tag.get(name) is False
+            self._is_tag[name] = index in tags or self._is_tag.get(name, False)
+        return [index for index, name in names.items() if self._is_tag[name]]
+
 
 def column_names(
     layout: FileLayout, renamed: Mapping[int, str], time: Sequence[int], existing: ColumnsByName, shared: ColumnNames
@@ -83,7 +99,8 @@ def column_names(
     names = {index: name for index, name in enumerate(_header_names(layout, renamed)) if index not in time}
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
     indexes = sorted(names, key=lambda index: not renamed.get(index))
-    return dict(zip(indexes, shared.assign([names[index] for index in indexes], time_name(existing)), strict=True))
+    reserved = time_name(existing) if existing else declared_time_name(layout)
+    return dict(zip(indexes, shared.assign([names[index] for index in indexes], reserved), strict=True))
 
 
 def find_table_time_columns(
@@ -105,38 +122,114 @@ def find_table_time_columns(
 
 
 def table_tag_columns(
-    table: InputTable, names: Mapping[int, str], existing: ColumnsByName, options: Options
+    table: InputTable,
+    names: Mapping[int, str],
+    existing: ColumnsByName,
+    options: Options,
+    shared: ColumnNames,
+    typed: Collection[int],
 ) -> TagColumns:
-    """Choose the tags among `names`: by the options, the format and the table. Headers are not used for guessing."""
+    """Choose the tags among `names`: by the options, the format and the table. Only a new table's tags are guessed.
+
+    The columns in `typed` have a type from an option, so they are meant as fields.
+    """
     tags = tag_columns(table, list(names), replace(options, wide=True))
     # If the table or an option names these columns, InfluxDB's CSV is stored as it is, with one value per row.
     if table.tags and {"_value", "_field"}.isdisjoint((*existing, *options.device_columns, *options.rename)):
         unassigned = [index for index, name in names.items() if name not in existing or index in tags.indexes]
         tags = tag_columns(table, unassigned, options)
+    chosen = {index for index, category in declared_categories(table.layout.names).items() if category is Category.TAG}
+    if not existing:
+        chosen |= detect_tags(table, list(names), options)
+    others = {index: name for index, name in names.items() if index not in tags.indexes}
+    new_tags = shared.share_tags(
+        {index: name for index, name in others.items() if name not in existing}, chosen.difference(typed)
+    )
     existing_tags = [
-        index for index, name in names.items() if name in existing and existing[name].category is Category.TAG
+        index for index, name in others.items() if name in existing and existing[name].category is Category.TAG
     ]
-    return replace(tags, devices=(*tags.devices, *(index for index in existing_tags if index not in tags.indexes)))
+    return replace(tags, devices=(*tags.devices, *existing_tags, *new_tags))
+
+
+def is_split_column(name: str, existing: ColumnsByName) -> bool:
+    """Return whether an earlier import has divided a column's values into numbers and words."""
+    return name + TEXT_SUFFIX in existing and name in existing and existing[name].type in NUMBER_TYPES
 
 
 def _with_tables(plans: Sequence[ImportPlan]) -> list[tuple[ImportPlan, TargetTable]]:
     return [(plan, plan.target_table) for plan in plans if plan.target_table is not None]
 
 
-def _field_types(plan: ImportPlan) -> Iterator[tuple[str, ClientType]]:
-    if plan.tags.quantity is None:
-        yield from ((target.measurement, target.data_type) for target in plan.targets if target.data_type is not None)
-        return
-    for key, summary in plan.keys.items():
+def _field_types(plan: ImportPlan) -> Iterator[tuple[str, ClientType, bool]]:
+    """Yield the fields that a file writes, the types of their values, and whether integers may be stored as DOUBLE."""
+    rounded = {plan.column_name(key, index) for key, summary in plan.keys.items() for index in summary.rounded}
+    split = () if plan.target_table is None else plan.target_table.split_columns
+    for key in {(plan.layout_key(key), summary.data_types): key for key, summary in plan.keys.items()}.values():
         for index, target in enumerate(plan.targets):
-            data_type = target.data_type if summary.data_types is None else summary.data_types[index]
-            if data_type is not None and (name := plan.column_name(key, target)):
-                yield name, data_type
+            is_per_key = plan.tags.quantity is not None or target.measurement in split
+            data_type = plan.data_type(key, index) if is_per_key else target.data_type
+            if data_type is not None and (name := plan.column_name(key, index)):
+                yield name, data_type, target.may_widen and name not in rounded
+
+
+def _split_columns(plans: Sequence[ImportPlan], existing: ColumnsByName) -> frozenset[str]:
+    """Return the generic value columns in which some devices have numbers and others words."""
+    names = {target.measurement for plan in plans for target in plan.targets}
+    are_numbers: dict[str, set[bool]] = {}
+    for plan in plans:
+        for index, target in enumerate(plan.targets) if plan.tags.devices and plan.tags.quantity is None else ():
+            if is_value_name(target.header, state=True) and target.measurement + TEXT_SUFFIX not in names:
+                data_types = {plan.data_type(key, index) for key in plan.keys} - {None}
+                are_numbers.setdefault(target.measurement, set()).update(kind in NUMBER_TYPES for kind in data_types)
+    return frozenset(
+        name for name, kinds in are_numbers.items() if (is_split_column(name, existing) if existing else len(kinds) > 1)
+    )
+
+
+def _value_columns(plans: Sequence[ImportPlan], split: Collection[str]) -> Iterator[TableColumn]:
+    """Yield the fields and attributes that the files write, as a new table would define them."""
+    types: dict[str, set[ClientType]] = {}
+    exact, attributes = set(), set()
+    for plan in plans:
+        for name, data_type, may_widen in _field_types(plan):
+            types.setdefault(name, set()).add(data_type)
+            if not may_widen:
+                exact.add(name)
+    for plan in plans:
+        for target in plan.targets if plan.tags.quantity is None else ():
+            if parse_header(target.header).category is Category.ATTRIBUTE and target.data_type is ClientType.STRING:
+                attributes.add(target.measurement)
+            if plan.schema_types and target.measurement not in types:
+                types[target.measurement] = {plan.schema_types[target.column_index]}
+                exact.add(target.measurement)
+    types |= {name + TEXT_SUFFIX: {ClientType.TEXT} for name in sorted(split)}
+    for name, data_types in types.items():
+        data_type = common_type(data_types)
+        if data_type in (ClientType.INT32, ClientType.INT64) and name not in exact:
+            # Whole numbers so far say nothing about the next file, or about the collector that continues the history.
+            data_type = ClientType.INT64 if is_identifier_name(name) else ClientType.DOUBLE
+        yield (
+            TableColumn(name, ClientType.STRING, Category.ATTRIBUTE)
+            if name in attributes
+            else TableColumn(name, data_type, Category.FIELD)
+        )
+
+
+def explicit_definition(plan: ImportPlan) -> list[TableColumn]:
+    """Return the columns of a new table in order, if its first rows would create it differently; otherwise none."""
+    if plan.target_table is None or not (plan.target_table.split_columns or declared_categories(plan.layout.names)):
+        return []
+    positions = {target.measurement: target.column_index for target in plan.targets}
+    positions |= zip(plan.target_table.tags, plan.tags.devices, strict=True)
+    is_declared = Category.TIME in declared_categories(plan.layout.names).values()
+    positions[time_name(plan.target_table.columns)] = plan.time_reader.columns.indexes[0] if is_declared else -1
+    return sorted(plan.target_table.columns.values(), key=lambda column: positions.get(column.name, plan.layout.width))
 
 
 def reconcile_table_plans(plans: Sequence[ImportPlan], existing: ColumnsByName) -> list[ImportPlan]:
     """Return the plans with one definition of the table, in which a new column fits the values of all files."""
-    columns = dict(existing) or {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME)}
+    time = declared_time_name(plans[0].layout)
+    columns = dict(existing) or {time: TableColumn(time, ClientType.TIMESTAMP, Category.TIME)}
     for plan, target_table in _with_tables(plans):
         for name in (*target_table.name_tags, *target_table.tags):
             category = columns.setdefault(name, TableColumn(name, ClientType.STRING, Category.TAG)).category
@@ -148,19 +241,17 @@ def reconcile_table_plans(plans: Sequence[ImportPlan], existing: ColumnsByName) 
     narrow = [plan for plan in plans if plan.tags.quantity is not None]
     quantities = sorted({key[len(plan.tags.devices)] for plan in narrow for key in plan.keys} - {""}, reverse=True)
     nodes = dict(zip(quantities, numbered_names(quantities, reserved), strict=True))
-    plans = [replace(plan, nodes=nodes) for plan in plans]
-    types: dict[str, set[ClientType]] = {}
-    for plan in plans:
-        for name, data_type in _field_types(plan):
-            types.setdefault(name, set()).add(data_type)
+    split = _split_columns(plans, existing)
+    plans = [
+        replace(plan, nodes=nodes, target_table=table._replace(split_columns=split))
+        for plan, table in _with_tables(plans)
+    ]
     for plan in plans:
         for target in plan.targets if plan.tags.quantity is None else ():
             if target.measurement in reserved:
                 raise DataFileError(f"{plan.source.title}: column {target.header} has the name of a tag: use --rename")
-            if plan.schema_types:
-                types.setdefault(target.measurement, {plan.schema_types[target.column_index]})
-    for name, data_types in types.items():
-        columns.setdefault(name, TableColumn(name, common_type(data_types), Category.FIELD))
+    for column in _value_columns(plans, split):
+        columns.setdefault(column.name, column)
     return [
         replace(plan, target_table=target_table._replace(columns=columns)) for plan, target_table in _with_tables(plans)
     ]

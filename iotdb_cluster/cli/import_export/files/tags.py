@@ -13,13 +13,19 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.column_roles import is_export_header, resolve_column
 from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
-from iotdb_cluster.cli.import_export.files.headers import is_device_header, normalize_header, parse_header
+from iotdb_cluster.cli.import_export.files.headers import (
+    declared_categories,
+    is_device_header,
+    normalize_header,
+    parse_header,
+)
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings, quoted_mask
 from iotdb_cluster.cli.import_export.files.values import trim_cells
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.catalog import Category
 
 TagKey: TypeAlias = tuple[str, ...]  # the cells of the tag columns in one row
 
@@ -103,6 +109,9 @@ def tag_columns(table: InputTable, unassigned: Sequence[int], options: Options) 
         return TagColumns(tuple(devices), quantity)
     if table.tags:
         devices += [index for name in table.tags if (index := names.index(name)) in words]
+    elif categories := declared_categories(names):
+        declared = [index for index in words if categories.get(index) is Category.TAG]
+        return TagColumns(tuple(devices or declared), quantity)
     elif not devices:
         devices = [index for index in words if is_device_header(names[index])][:1]
     values = [index for index in unassigned if is_value_name(names[index], state=True)]

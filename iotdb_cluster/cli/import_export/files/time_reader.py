@@ -20,13 +20,13 @@ from iotdb_cluster.cli.import_export.files.repeated_hour import (
 )
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
-from iotdb_cluster.cli.import_export.files.values import trim_cells
+from iotdb_cluster.cli.import_export.files.values import replace_with_null, trim_cells
 from iotdb_cluster.cli.import_export.files.zones import zone_of_cell
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.precision import PER_SECOND
 
 
-def join_time_cells(columns: Sequence[Any], names: Sequence[str]) -> Any:
+def _join_cells(columns: Sequence[Any], names: Sequence[str]) -> Any:
     """Join the cells of the time columns into one string per row."""
     if len(columns) == 1:
         return columns[0]
@@ -48,13 +48,27 @@ class TimeColumns:
     names: tuple[str, ...]
     zone: int | None = None
     zone_header: str = ""
+    clock_digits: int | None = None  # if the last column is the time of day: 4 for HHMM, 6 for HHMMSS, 0 for HH:MM
 
     @property
     def all_indexes(self) -> tuple[int, ...]:
         return self.indexes if self.zone is None else (*self.indexes, self.zone)
 
     def strings(self, cells: PartCells) -> Any:
-        return join_time_cells([cells.columns[index] for index in self.indexes], self.names)
+        return self.join([cells.columns[index] for index in self.indexes])
+
+    def join(self, columns: Sequence[Any]) -> Any:
+        """Return one time per row, given the cells of each time column."""
+        if self.clock_digits is None:
+            return _join_cells(columns, self.names)
+        dates = trim_cells(_join_cells(columns[:-1], self.names[:-1]))
+        dates = pc.replace_substring_regex(dates, r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3")
+        clocks = replace_with_null(trim_cells(columns[-1]), ("",))
+        if self.clock_digits:
+            digits = pc.utf8_lpad(pc.replace_substring_regex(clocks, r"\.0$", ""), self.clock_digits, "0")
+            separated = r"\1:\2" if self.clock_digits == 4 else r"\1:\2:\3"
+            clocks = pc.replace_substring_regex(digits, "^" + r"(\d\d)" * (self.clock_digits // 2) + "$", separated)
+        return pc.binary_join_element_wise(dates, clocks, " ")
 
 
 class RowTimes(NamedTuple):

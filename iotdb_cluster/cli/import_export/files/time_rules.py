@@ -7,41 +7,72 @@ from datetime import UTC, tzinfo
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from iotdb_cluster.cli.import_export.files.column_roles import classify_columns, is_export_header
+from iotdb_cluster.cli.import_export.files.column_roles import (
+    CellShape,
+    classify_columns,
+    is_export_header,
+    is_packed_clock,
+)
+from iotdb_cluster.cli.import_export.files.headers import is_complete_date, packed_clock_digits
+from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.redundant_columns import infer_day_first
-from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, join_time_cells
+from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns
 from iotdb_cluster.cli.import_export.files.times import TimeEvidence, TimeRule, add_time_evidence, parse_times
+from iotdb_cluster.cli.import_export.files.values import trim_cells
 from iotdb_cluster.common.precision import PER_SECOND
 
 _RECENT_SECONDS = (1e9, 2.2e9)  # Unix seconds of 2001 and of 2039
 _PER_SECOND = (1, *PER_SECOND.values())
 
 
-def _sample(layout: FileLayout, time: tuple[int, ...]) -> Any:
+def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Options) -> TimeColumns:
+    """Decide how the cells of these columns are joined into times."""
+    names = tuple(table.layout.names[index] for index in indexes)
+    time = TimeColumns(indexes, names)
+    if len(indexes) == 1 or "%" in (options.time_format or ""):
+        return time
+    shapes = classify_columns(table.layout)
+    has_date_parts = is_complete_date(names[:-1])
+    has_date = has_date_parts or (len(indexes) == 2 and shapes[indexes[0]] is CellShape.DATE)
+    if has_date and is_packed_clock(table.layout, indexes[-1]):
+        return replace(time, clock_digits=packed_clock_digits(names[-1]) or _clock_digits(table, indexes[-1]))
+    return replace(time, clock_digits=0) if has_date_parts and shapes[indexes[-1]] is CellShape.TIME_OF_DAY else time
+
+
+def _clock_digits(table: InputTable, index: int) -> int:
+    """Tell HHMM from HHMMSS. This reads the whole file, because they look the same just after midnight."""
+    with_seconds = r"^(?:[0-2]?\d[0-5]\d|2[5-9]|[3-5]\d)[0-5]\d(?:\.0)?$"
+    columns = (trim_cells(part.cells(table.layout.width).columns[index]) for part in table.parts(lambda _: None))
+    return 6 if any(pc.any(pc.match_substring_regex(cells, with_seconds)).as_py() for cells in columns) else 4
+
+
+def _sample(layout: FileLayout, time: TimeColumns) -> Any:
     columns = [
-        pa.array([row[index] if index < len(row) else "" for row in layout.sample], pa.string()) for index in time
+        pa.array([row[index] if index < len(row) else "" for row in layout.sample], pa.string())
+        for index in time.indexes
     ]
-    return join_time_cells(columns, [layout.names[index] for index in time])
+    return time.join(columns)
 
 
-def needs_zone(layout: FileLayout, time: tuple[int, ...]) -> bool:
+def needs_zone(layout: FileLayout, time: TimeColumns) -> bool:
     """Return whether most of the sampled times have no UTC offset."""
     evidence = TimeEvidence()
     add_time_evidence(_sample(layout, time), evidence)
     return 2 * (evidence.without_zone + evidence.compact) > evidence.cells
 
 
-def check_times(layout: FileLayout, time: tuple[int, ...], options: Options) -> None:
+def check_times(layout: FileLayout, time: TimeColumns, options: Options) -> None:
     """Raise `DataFileError` unless at least half of the sampled time cells parse with one of the candidate formats."""
     strings = _sample(layout, time)
     rules = [TimeRule(UTC, day_first=day_first) for day_first in (True, False)]
     if options.time_format and "%" in options.time_format:
         rules = [TimeRule(UTC, pattern=options.time_format)]
     if all(2 * int(parse_times(strings, rule)[1].sum()) < len(strings) for rule in rules):
-        name = " and ".join(layout.names[index] for index in time)
+        name = " and ".join(time.names)
         raise DataFileError(
             f"column {name}: '{strings[0]}' is not in a known time format: use --time for another column, or "
             "--time-format with a pattern such as %d-%b-%Y"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
@@ -194,7 +195,9 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         return (_to_utc(values, rule) if column.type.tz is None else values), valid & to_mask(pc.is_valid(column))
     column = plain_strings(column)
     if rule.pattern:
-        parsed = pc.strptime(trim_cells(column), rule.pattern, "us", error_is_null=True)
+        parsed = pc.strptime(
+            _with_padded_clock(trim_cells(column), rule.pattern), rule.pattern, "us", error_is_null=True
+        )
         return parse_times(parsed, replace(rule, pattern=""))
     fast_result = _try_parse_uniform(column, rule)
     if fast_result is not None:
@@ -213,6 +216,15 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     rest = ~is_number & ~valid & to_mask(pc.is_valid(cells))
     _assign(times, valid, rest, _parse_dates(_filter(cells, rest), rule))
     return times, valid
+
+
+def _with_padded_clock(cells: Any, pattern: str) -> Any:
+    """Restore the leading zeros of a final HHMM or HHMMSS, without which strptime would read 30 as 03:00."""
+    clock = re.search(r"(?<!%)[^%\d]%H%M(%S)?$", pattern)
+    if clock is None:
+        return cells
+    parts = _extract_groups(cells, r"^(?P<date>.*\D)(?P<clock>\d+)$")
+    return pc.binary_join_element_wise(parts["date"], pc.utf8_lpad(parts["clock"], 6 if clock[1] else 4, "0"), "")
 
 
 def _filter(cells: Any, mask: BoolArray) -> Any:

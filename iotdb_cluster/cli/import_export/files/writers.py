@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet
 import zstandard
 
-from iotdb_cluster.cli.import_export.files.formats.parquet import TYPE_KEY
+from iotdb_cluster.cli.import_export.files.formats.parquet import CATEGORY_KEY, TYPE_KEY
 from iotdb_cluster.cli.import_export.files.formulas import escape_formulas
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import csv_field
@@ -24,6 +24,7 @@ from iotdb_cluster.common.columns import Column, Int64Array, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.tables.catalog import Category
 
 _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
 _YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999, the range of ISO 8601
@@ -36,6 +37,7 @@ class ExportField:
     name: str
     type: ClientType
     is_time: bool = False
+    category: Category = Category.FIELD
 
     @property
     def holds_times(self) -> bool:
@@ -46,7 +48,9 @@ class ExportField:
         return self.type in (ClientType.TEXT, ClientType.STRING)
 
     def header(self, style: ExportStyle) -> str:
-        suffix = f"({self.type.name})"
+        suffix = (
+            f"({self.type.name})" if self.category is Category.FIELD else f"({self.type.name} {self.category.name})"
+        )
         return self.name.removesuffix(suffix) + suffix if style.types and not self.is_time else self.name
 
 
@@ -266,6 +270,12 @@ _PARQUET_TYPES = {
 }
 
 
+def _parquet_metadata(field: ExportField) -> dict[bytes, str] | None:
+    if field.category is not Category.FIELD:
+        return {TYPE_KEY: field.type.name, CATEGORY_KEY: field.category.name}
+    return {TYPE_KEY: field.type.name} if field.type > ClientType.TEXT else None
+
+
 class _ParquetWriter:
     """Writes Parquet with its native types. DATE, TIMESTAMP, BLOB and STRING are also named in the field metadata."""
 
@@ -277,7 +287,7 @@ class _ParquetWriter:
             pa.field(
                 field.name,
                 time if field.holds_times else _PARQUET_TYPES[field.type],
-                metadata={TYPE_KEY: field.type.name} if field.type > ClientType.TEXT else None,
+                metadata=_parquet_metadata(field),
             )
             for field in fields
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from zoneinfo import ZoneInfo
@@ -60,6 +60,11 @@ _REGION = re.compile(r"[A-Z][A-Za-z]+/[A-Z][A-Za-z_/+\d-]+")
 _IN_HEADER = re.compile(
     rf"(?<![A-Za-z])(?:(?i:UTC|GMT)(?:\s?[+-]\d{{1,2}}(?::?\d\d)?)?|{_REGION.pattern}|[A-Z]{{3,4}})(?![A-Za-z])"
 )
+_ZONE_LABEL = re.compile(
+    r"(?i:\b(?:time[ _-]?zone(?:[ _]offset)?|tz|zeitzone|fuseau horaire|zona horaria|(?:utc|gmt)[ _-]?offset)\b)"
+    r"(?:\s*[(\[]h\w*[)\]])?\s*(?:[:=]|is\b)?"
+)
+_TIMES_ARE_IN = re.compile(r"(?i:\b(?:time|time ?stamp|date)s?(?: (?:are|is|given|shown|reported|recorded|in))+ )")
 _HOURS_MAX = 14
 
 
@@ -108,8 +113,39 @@ def find_zone_column(layout: FileLayout, others: Sequence[int]) -> int | None:
     return None
 
 
-def default_zone(layout: FileLayout, time: Sequence[int], options: Options) -> tuple[tzinfo, str]:
-    """Return the zone of times without an offset, and a description of where it comes from."""
+def _zone_statements(preamble: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Yield the texts above a table that say in which zone its times are."""
+    for row, below in zip(preamble, [*preamble[1:], ()], strict=False):
+        cells = [cell.strip(" #\t") for cell in row]
+        for index, cell in enumerate(cells):
+            following = " ".join(cells[index + 1 : index + 2])
+            if "/" in cell and _parse_zone(cell) is not None:
+                yield cell
+            elif label := _ZONE_LABEL.search(cell):
+                is_heading = len(below) == len(cells) and index > 0 and _stated_zone(following) is None
+                value = cell[label.end() :].strip() or (below[index].strip() if is_heading else following)
+                if value:
+                    yield value
+            elif phrase := _TIMES_ARE_IN.search(cell):
+                name = _IN_HEADER.match(cell, phrase.end())
+                if name and (name[0] in _AMBIGUOUS or _parse_zone(name[0]) is not None):
+                    yield cell[phrase.end() :]
+
+
+def _stated_zone(text: str) -> tzinfo | None:
+    """Parse a statement of a zone. Return None if it leaves daylight saving time open, as `(UTC+01:00) Rome` does."""
+    regions = [zone for name in _REGION.findall(text) if (zone := _parse_zone(name)) is not None]
+    text = re.sub(r"(?i:coordinated universal time)", "", text).strip(" .()[]\"'") or text
+    if _HOURS.fullmatch(text) and abs(float(text)) <= _HOURS_MAX:
+        return timezone(timedelta(hours=float(text)))
+    return regions[0] if regions else _parse_zone(text)
+
+
+def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, is_needed: bool) -> tuple[tzinfo, str]:
+    """Return the zone of times without an offset, and a description of where it comes from.
+
+    If the file has such times (`is_needed`), an unclear statement above the table raises `DataFileError`.
+    """
     if options.zone_given:
         return options.zone, options.zone_name
     headers = [row[index] for row in (layout.names, *layout.units) for index in time if index < len(row)]
@@ -119,7 +155,13 @@ def default_zone(layout: FileLayout, time: Sequence[int], options: Options) -> t
                 raise DataFileError(f"column {header}: {text} can mean several zones: use --zone")
             if (zone := _parse_zone(text)) is not None:
                 return UTC if zone == UTC else zone, f"{text}, from the column"
-    for text in layout.preamble:
-        if "/" in text and (zone := _parse_zone(text)) is not None:
-            return zone, f"{text}, from the file"
+    stated = {_stated_zone(text): text for text in _zone_statements(layout.preamble)}
+    zones = [zone for zone in stated if isinstance(zone, ZoneInfo)] or list(stated)
+    if len(zones) == 1 and zones[0] is not None:
+        return zones[0], f"{stated[zones[0]]}, from the file"
+    if stated and is_needed:
+        raise DataFileError(
+            f"the file gives its time zone as {' and '.join(map(repr, stated.values()))}, which is unknown or "
+            "ambiguous: use --zone, such as --zone Europe/Berlin or --zone +01:00"
+        )
     return options.zone, options.zone_name

@@ -23,9 +23,11 @@ from iotdb_cluster.cli.import_export.files.input_table import (
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import ValueClass
+from iotdb_cluster.tables.catalog import Category
 
 BATCH_ROWS = 65_536
 TYPE_KEY = b"iotdb.type"  # in the metadata of a field whose Arrow type does not identify the series type
+CATEGORY_KEY = b"iotdb.category"  # in the metadata of a table's time, tags and attributes
 
 
 def _open(input_file: InputFile) -> InputTable:
@@ -72,6 +74,9 @@ def _without_lists(column: Any) -> Any:
 def _header(field: Any, first_cells: Any) -> str:
     """Return the column name, followed by its type if the values alone would not give that type."""
     declared = (field.metadata or {}).get(TYPE_KEY, b"").decode("ascii", "replace")
+    category = (field.metadata or {}).get(CATEGORY_KEY, b"").decode("ascii", "replace")
+    if declared in ClientType.__members__ and category in Category.__members__:
+        return f"{field.name}({declared} {category})"
     if declared not in ClientType.__members__:
         declared = ""
         if pa.types.is_date(field.type):
