@@ -2,7 +2,9 @@
 SHELL := /bin/bash
 PY := .venv/bin/python
 CLIENT_VENV := .venv-client
+DOCS_VENV := .venv-docs
 PYTEST := $(PY) -m pytest --dist loadfile --no-loadscope-reorder --fork-nodes
+NAME :=
 SEED ?= 1
 TRIALS ?= 100
 PAUSE ?= 60
@@ -17,12 +19,35 @@ PRECISION ?= ms
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
-.PHONY: help env test test-slow test-times package test-clients lint check ci format docs sim sim-membership sim-zones soak soak-fleet soak-gray soak-mixed soak-mqtt soak-membership raft-oracle failover upgrade mutants catch-up bench bench-fleet bench-history bench-rollup bench-time-groups bench-senders bench-join bench-scale bench-peers bench-restart bench-rebalance curves bench-storage bench-sparse bench-load storage-model powercut bitflips fuzz fuzz-sql agree conformance
+TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
+EVERYDAY := test test-slow lint check ci format docs bench soak env help
+.PHONY: $(TARGETS)
+names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 
-help:            ## list the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 18
+help:            ## this list; NAME=history shows the options of one target
+	@for target in $(if $(NAME),$(NAME) bench-$(NAME) soak-$(NAME),$(EVERYDAY)); do \
+		sed -nE "s/^($$target):.*## /\1 \t/p" Makefile; done | expand -t 11 | fold -s
+	@$(if $(NAME),true,printf '%s\n' '' 'Benchmarks: $(call names,bench)' 'Soak tests: $(call names,soak)' \
+		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-% curves catch-up,$(TARGETS)))' | fold -s)
 
-env:             ## create the virtual environments with the test dependencies and the stock Python clients
+bench: bench-$(or $(NAME),requests) ## run the benchmark NAME=requests; see bench/README.md
+
+soak: soak-$(or $(NAME),steady) ## run the soak test NAME=steady
+
+curves catch-up: %: bench-%
+
+docs:            ## build the manual into build/site; fails on a broken link
+	@cmp -s requirements/docs.txt $(DOCS_VENV)/.installed || { \
+		$(or $(PYTHON),python3) -m venv --clear $(DOCS_VENV) && \
+		$(DOCS_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-input --no-compile \
+			--requirement requirements/docs.txt && \
+		cp requirements/docs.txt $(DOCS_VENV)/.installed; }
+	@rm -rf build/pages && mkdir -p build/pages
+	@cp --parents README.md CONTRIBUTING.md LICENSE {bench,tests}/README.md docs/*.* docs/design/*.* build/pages
+	$(DOCS_VENV)/bin/python -m mkdocs build --config-file docs/site/mkdocs.yml
+	@echo "To read and search it: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+
+env:             ## create the virtual environments for the tests
 	@sbin/env.sh --dev
 	@cmp -s requirements/newest-client.txt $(CLIENT_VENV)/.installed || { \
 		echo "env: installing the newest Python client in $(CLIENT_VENV)" >&2 && \
@@ -31,10 +56,11 @@ env:             ## create the virtual environments with the test dependencies a
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the quick tests of every package, with a real three-node cluster: about three minutes on 2 cores
+test: env        ## the quick tests of every package: about three minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
-test-slow: env   ## all other tests; three workers, because many of these tests wait for timeouts
+# Three workers, because many of these tests wait for timeouts.
+test-slow: env   ## all other tests
 	$(PYTEST) -n 3 -m slow
 
 test-times: env  ## all tests, then the duration of each directory and of each test that takes 3 s or more
@@ -51,10 +77,10 @@ lint: env        ## formatting, lint and types
 	$(PY) -m ruff check .
 	$(PY) -m mypy
 
-check: lint      ## lint, import rules, generated documents, mutant patches that still apply
+check: lint      ## lint, import rules, generated documents, mutant patches
 	$(PY) -m pytest -q tests/repo tests/mutants
 
-ci: env          ## what CI runs: lint in parallel with `make test`, then `make test-slow`
+ci: env          ## what CI runs: lint, test and test-slow
 	$(MAKE) -j 2 lint test
 	$(MAKE) test-slow
 
@@ -62,7 +88,7 @@ format: env      ## format the code
 	$(PY) -m ruff format .
 	$(PY) -m ruff check --fix .
 
-soak: env        ## three nodes for MINUTES=30 at 70% of peak throughput: reports latencies, checks that memory, files and tasks do not grow
+soak-steady: env ## three nodes for MINUTES=30 at 70% of peak throughput: reports latencies, checks that memory, files and tasks do not grow
 	$(PY) -m bench.soak.steady --minutes $(or $(MINUTES),30)
 
 soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checks query results, and that memory and backlogs do not grow; FLEET=untidy
@@ -102,7 +128,7 @@ upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.4.0, und
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1
 	$(PY) -m tests.mutants.run --jobs $(JOBS) $(if $(SKIP_BASELINE),--skip-baseline) $(if $(ONLY),--only $(ONLY))
 
-catch-up: env    ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
+bench-catch-up: env ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
 	$(PY) -m bench.cluster.catch_up --mb $(MB) --seed $(SEED)
 
 bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, if installed; SMALL=1; QUESTDB_JAR=file
@@ -125,7 +151,6 @@ bench-history: env ## years of data and analytic queries, compared with DuckDB: 
 	$(PY) -m bench.history --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
 		$(if $(METERS),--meters $(METERS)) $(if $(WEEKS),--weeks $(WEEKS)) $(if $(DATA),--data $(DATA)) $(if $(SMALL),--small) $(ARGS)
 
-.PHONY: bench-postgres
 bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a real PostgreSQL; DATA=dir keeps the data
 	$(PY) -m bench.requests.postgres_export $(if $(ROWS),--rows $(ROWS)) $(if $(DATA),--data $(DATA))
 
@@ -142,11 +167,11 @@ bench-rebalance: env ## a join of 2 GB under writes, compared with the previous 
 	$(PY) -m bench.cluster.rebalance --seed $(SEED) $(if $(SIDES),--sides $(SIDES)) $(if $(DATA),--data $(DATA)) \
 		$(if $(PREVIOUS),--previous $(PREVIOUS)) $(if $(REPLICATION),--replication $(REPLICATION)) $(ARGS)
 
-bench: env       ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
+bench-requests: env ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
 	$(PY) -m bench.requests.cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
 		$(if $(PARTS),--parts $(PARTS))
 
-curves: env      ## plot cost against the number of clients, series and points, as SVG files; SMALL=1 for a short run; POINTS=20000000
+bench-curves: env ## plot cost against the number of clients, series and points, as SVG files; SMALL=1 for a short run; POINTS=20000000
 	$(PY) -m bench.requests.curves $(if $(POINTS),--points $(POINTS)) $(if $(SMALL),--small)
 
 bench-storage: env ## storage engine only: ingest, size, reads, late data, startup, schema; SMALL=1 for a one-minute run (fetches pyarrow)
@@ -174,7 +199,6 @@ fuzz: env        ## malformed requests to a test cluster for MINUTES=1: each get
 fuzz-sql: env    ## N statements generated from the grammars: none may cause an internal error
 	FUZZ_STATEMENTS=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -s --timeout=0 tests/sql/test_internal_errors.py
 
-.PHONY: fuzz-postgres
 fuzz-postgres: env ## N mutated statements and messages to the PostgreSQL port: none may cause an internal error
 	FUZZ_MESSAGES=$(N) FUZZ_SEED=$(SEED) $(PY) -m pytest -q --timeout=0 tests/server/postgres -k mutated
 
@@ -182,20 +206,16 @@ agree: env       ## N random queries: a naive model, one node and two sharded cl
 	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 	$(if $(FLEETS),,$(PY) -m tests.tables.select.agree --queries $$(($(N) / 10)) --seed $(SEED))
 
-.PHONY: bench-backup
 bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; PARTS="snapshots restores cost"; DATA=dir; PREVIOUS=checkout; ARGS=--help
 	$(PY) -m bench.backup --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(WEEKS),--weeks $(WEEKS)) \
 		$(if $(DATA),--data $(DATA)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
 
-.PHONY: agree-postgres
 agree-postgres: env ## QUERIES=10000 random queries must return the same results on the PostgreSQL port and on PostgreSQL 15; ALL_ZONES=1: each in all three zones
 	$(PY) -m tests.tables.select.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
 
-.PHONY: agree-types
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
 	$(PY) -m tests.tables.select.differential --cases $(or $(CASES),50000) --seed $(SEED)
 
-.PHONY: migration-check
 migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS, migrate it, import its directory DATA, compare queries
 	$(PY) -m tests.cli.migrate.check_real --source $(SOURCE) --data $(DATA) --points $(or $(POINTS),20000000)
 

@@ -10,6 +10,9 @@ RUN pip install --no-cache-dir --require-hashes --requirement /source/requiremen
 
 COPY pyproject.toml setup.py README.md LICENSE /source/
 COPY thrift /source/thrift
+COPY docs /source/docs
+COPY conf/iotdb-cluster.properties conf/iotdb-engine.properties /source/conf/
+COPY deploy /source/deploy
 COPY iotdb_cluster /source/iotdb_cluster
 RUN pip install --no-cache-dir --no-deps /source \
  && pip check \

@@ -36,6 +36,8 @@ COMMANDS = {
     "doctor": ("doctor:doctor", "Check a cluster and its machines for problems and suggest fixes"),
     "raft-log": ("raft_log:main", "Print the records of a write-ahead log"),
     "chunk-file": ("chunk_file:main", "Print or verify the content of a chunk file"),
+    "docs": ("manual:docs", "Show or search the manual, which messages cite as docs/*.md"),
+    "files": ("manual:files", "Write property files, systemd units and monitoring files"),
     "completion": ("main:completion", "Print a shell completion script"),
 }
 SCRIPTS = {  # only for the scripts, whose defaults differ from those of the subcommands

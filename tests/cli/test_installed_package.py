@@ -17,7 +17,7 @@ from tests.support import processes
 pytestmark = pytest.mark.slow(seconds=66)
 
 ROOT = Path(__file__).parents[2]
-SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster", "thrift")
+SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster", "thrift", "docs", "conf", "deploy")
 CLIENT = """
 import sys
 from iotdb.Session import Session
@@ -73,6 +73,10 @@ def test_installed_wheel_starts_node_imports_and_queries_data(tmp_path: Path) ->
     python, iotdb = tmp_path / "env" / "bin" / "python", tmp_path / "env" / "bin" / "iotdb"
     run(python, "-m", "pip", "install", "-q", "--no-compile", wheel)
     run(python, "-m", "pip", "install", "-q", "--no-compile", "-r", ROOT / "requirements" / "newest-client.txt")
+
+    assert run(iotdb, "docs", "backup") == (ROOT / "docs/backup.md").read_text()
+    run(iotdb, "files", "iotdb.service", "iotdb-engine.properties", "--to", tmp_path / "etc")
+    assert (tmp_path / "etc/iotdb.service").read_text() == (ROOT / "deploy/iotdb.service").read_text()
 
     (workdir / "numpy.py").write_text("raise SystemExit('of the current directory')\n")
     began, offset = time.monotonic(), processes.free_offset()

@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,13 +11,17 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V1_0
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+DOCUMENTS = [
+    *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "bench/README.md", "tests/README.md")),
+    *sorted((ROOT / "docs").rglob("*.md")),
+]
 LINK = re.compile(r"\]\(([^)#\s]+)(?:#[^)]*)?\)")
 ANCHOR_LINK = re.compile(r"\]\(([^)#\s]*)#([^)\s]+)\)")
 CODE_BLOCK = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 HEADING = re.compile(r"^#{1,6} +(.+?) *$", re.MULTILINE)
 SCRIPT = re.compile(r"\bsbin/[\w.-]+\.sh\b")
 MAKE = re.compile(r"(?:^|`)make ([a-z][a-z-]*)", re.MULTILINE)
+NAMED_TARGET = re.compile(r"make ((?:bench|soak)(?: NAME=|-)[a-z-]+)")
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
 CLIENT_CODE_ROW = re.compile(r"^\| (\d{3}) [A-Z_]+ \| (\d{3}) [A-Z_]+ \|", re.MULTILINE)  # current code, 0.12 code
 CODE_ROW = re.compile(r"^(?:\| \d{3} [A-Z_]+ )?\| (\d{3}) ([A-Z_]+) \|", re.MULTILINE)  # 0.12 code and name
@@ -107,12 +112,22 @@ def test_documented_scripts_and_programs_exist() -> None:
 def test_documented_make_targets_exist() -> None:
     targets = set(TARGET.findall((ROOT / "Makefile").read_text()))
     missing = broken_references(MAKE, lambda target: target in targets)
+    missing += broken_references(NAMED_TARGET, lambda target: target.replace(" NAME=", "-") in targets)
     assert not missing, "\n".join(missing)
 
 
 def test_every_make_target_is_documented() -> None:
     documented = set(MAKE.findall((ROOT / "docs" / "testing.md").read_text())) | {"help", "env", "format"}
+    documented |= {name.replace(" NAME=", "-") for name in NAMED_TARGET.findall((ROOT / "bench/README.md").read_text())}
     assert set(TARGET.findall((ROOT / "Makefile").read_text())) <= documented
+
+
+def test_make_help_fits_on_one_screen() -> None:
+    lines = subprocess.check_output(
+        ["make", "-s", "help"], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True
+    ).splitlines()
+    assert 10 < len(lines) < 24
+    assert max(map(len, lines)) <= 80
 
 
 def test_every_nodetool_command_is_documented() -> None:

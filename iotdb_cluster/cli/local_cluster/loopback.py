@@ -446,7 +446,7 @@ class LoopbackCluster:
         }
         file = member.conf / CLUSTER_FILE
         if not file.exists():
-            head = "# Written at the first start. All keys: docs/configuration.md in the source tree\n"
+            head = "# Written at the first start. All keys: iotdb docs configuration\n"
             file.write_text(head + "".join(f"{key}={value}\n" for key, value in properties.items()), encoding="utf-8")
         # a file from an earlier release
         elif not any("rpc_address" in property_file.text for property_file in _property_files(member)):

@@ -1,0 +1,34 @@
+"""`iotdb docs` and `iotdb files`."""
+
+import re
+from pathlib import Path
+
+from tests.support.commands import run_iotdb
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_every_page_that_the_source_names_can_be_shown() -> None:
+    source = "".join(path.read_text() for path in (ROOT / "iotdb_cluster").rglob("*.py"))
+    pages = set(re.findall(r"\bdocs/[\w/-]+\.md", source))
+    assert len(pages) > 10
+    for page in pages:
+        assert run_iotdb("docs", page).stdout == (ROOT / page).read_text()
+
+
+def test_pages_are_listed_and_searched() -> None:
+    assert re.search(r"^backup +Backup and restore$", run_iotdb("docs").stdout, re.MULTILINE)
+    assert "backup:1: # Backup and restore" in run_iotdb("docs", "--search", "BACKUP AND").stdout
+    assert run_iotdb("docs", "backup", "--search", "no such text").returncode == 1
+    assert "there is no page" in run_iotdb("docs", "bakup").stderr
+
+
+def test_an_edited_file_is_replaced_only_with_force(tmp_path: Path) -> None:
+    edited = tmp_path / "iotdb-engine.properties"
+    edited.write_text("web_port=1\n")
+    arguments = "files", "iotdb.service", edited.name, "--to", str(tmp_path)
+    assert run_iotdb(*arguments).returncode == 1
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["web_port=1\n"]
+    assert run_iotdb(*arguments, "--force").returncode == 0
+    assert edited.read_text() == (ROOT / "conf" / edited.name).read_text()
+    assert (tmp_path / "iotdb.service").read_text() == (ROOT / "deploy/iotdb.service").read_text()
