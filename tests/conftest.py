@@ -13,6 +13,7 @@ import pytest
 
 from bench.harness.processes import RELEASED_OFFSET, hold
 from iotdb_cluster.cli.local_cluster.loopback import spawn
+from tests.support import required_tools
 from tests.support.fork_server import ForkServers
 from tests.support.postgres_port import PostgresNode, postgres_node
 from tests.support.processes import Processes
@@ -32,8 +33,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--times", action="store_true", help="print how long the tests of each directory take")
 
 
-def pytest_configure() -> None:
-    """Restore Ctrl-C handling: a suite started in the background ignores it, and its child processes would too."""
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(required_tools)
+    # A suite started in the background ignores Ctrl-C, and its child processes would too.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -16,6 +16,8 @@ from iotdb_cluster.server.ports import HeldPorts
 from tests.support import processes
 from tests.support.manual_nodes import ManualNodes, script
 
+pytestmark = pytest.mark.kernel_feature
+
 
 @pytest.fixture(autouse=True)
 def loopback() -> None:

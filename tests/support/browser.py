@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import os
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -17,10 +16,9 @@ DISABLED_FEATURES = ("gpu", "quic", "background-networking", "component-update",
 MARKUP = "<img src=x onerror=alert(1)>"
 TIMEOUT_MS = 60_000
 
-if os.environ.get("CI") != "true":
-    pytest.importorskip("playwright", reason="the packages of requirements/dev.lock are not installed")
-    if not CHROMIUM:
-        pytest.skip("there is no Chromium on this machine (apt install chromium)", allow_module_level=True)
+pytest.importorskip("playwright", reason="the packages of requirements/dev.lock are not installed")
+if not CHROMIUM:
+    pytest.skip("there is no Chromium on this machine (apt install chromium)", allow_module_level=True)
 
 
 @contextmanager

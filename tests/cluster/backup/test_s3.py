@@ -29,7 +29,7 @@ from tests.support.replay import TranscriptSession
 
 pytestmark = [
     pytest.mark.slow(seconds=25),
-    pytest.mark.skipif(not weed_program() and not os.environ.get("CI"), reason=INSTALL_HINT),
+    pytest.mark.skipif(not weed_program(), reason=INSTALL_HINT),
 ]
 REPOSITORY = ("--repository", BucketFiles.location)
 

@@ -68,7 +68,7 @@ def psql(request):
     """A function that runs backslash commands with one version of psql."""
     program = shutil.which("psql") if request.param == "installed" else os.environ.get("PSQL_18")
     if program is None:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("install psql, and set PSQL_18 to the path of psql 18")
+        pytest.skip("install psql, and set PSQL_18 to the path of psql 18")
 
     def run(url, *commands):
         arguments = [program, "-XA", "-d", url, *(f"-c\\{command}" for command in commands)]
