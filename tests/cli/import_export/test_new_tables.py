@@ -54,7 +54,7 @@ def export(db: ImportDatabase, query: str, file: str) -> str:
     return file
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(21))
 def test_export_and_import_restore_schema_and_rows(db: ImportDatabase, seed: int) -> None:
     rng = random.Random(seed)
     kinds = [*["STRING TAG"] * 4, *["STRING ATTRIBUTE"] * 2, *(f"{kind} FIELD" for kind in LITERALS)]

@@ -156,7 +156,8 @@ def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, i
             if (zone := _parse_zone(text)) is not None:
                 return UTC if zone == UTC else zone, f"{text}, from the column"
     stated = {_stated_zone(text): text for text in _zone_statements(layout.preamble)}
-    zones = [zone for zone in stated if isinstance(zone, ZoneInfo)] or list(stated)
+    regions: list[tzinfo | None] = [zone for zone in stated if isinstance(zone, ZoneInfo)]
+    zones = regions or list(stated)
     if len(zones) == 1 and zones[0] is not None:
         return zones[0], f"{stated[zones[0]]}, from the file"
     if stated and is_needed:
