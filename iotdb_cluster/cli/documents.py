@@ -11,7 +11,9 @@ from pathlib import Path
 
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.query.functions.reference import reference_page
-from iotdb_cluster.tables.select.functions.reference import reference_page as table_reference_page
+from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.tables.select.functions.reference import postgres_reference_page, table_reference_page
+from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 
 ROOT = Path(__file__).parents[2]
 
@@ -93,7 +95,8 @@ def generated_files() -> dict[Path, str]:
     return {
         ROOT / "docs" / "configuration.md": _configuration_page(),
         ROOT / "docs" / "sql-functions.md": reference_page(),
-        ROOT / "docs" / "table-functions.md": table_reference_page(),
+        ROOT / "docs" / "table-functions.md": table_reference_page(TABLE_DIALECT.functions),
+        ROOT / "docs" / "postgres-functions.md": postgres_reference_page(POSTGRES_DIALECT.functions),
         ROOT / "conf" / CLUSTER_FILE: _sample_properties(CLUSTER_FILE),
         ROOT / "conf" / ENGINE_FILE: _sample_properties(ENGINE_FILE),
     }

@@ -12,12 +12,12 @@ from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import BLOB, DOUBLE, SQL_TYPES
-from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.optimize.calendar_windows import unroll_calendar_windows
 from iotdb_cluster.tables.select.optimize.columns import drop_unused_columns
 from iotdb_cluster.tables.select.parse.literals import split_statement
 from iotdb_cluster.tables.select.planner import translate
 from tests.support.memory_tables import MemoryTables
+from tests.tables.select.described_functions import FUNCTIONS
 
 pytestmark = pytest.mark.slow(seconds=10)
 

@@ -10,8 +10,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from tests.support.memory_tables import MemoryTables
+from tests.tables.select.described_functions import FUNCTIONS
 
 BERLIN = ZoneInfo("Europe/Berlin")
 

@@ -7,4 +7,4 @@ def table_function_names() -> list[str]:
     """Return the sorted names. The first call loads the SQL translator, so it must not run on the event loop."""
     from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
 
-    return sorted({*TABLE_DIALECT.functions, *TABLE_DIALECT.calls})
+    return sorted(TABLE_DIALECT.functions)

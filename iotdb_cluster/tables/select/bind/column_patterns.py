@@ -21,8 +21,8 @@ from iotdb_cluster.tables.select.parse.parser import allow_only
 EXPANDED_NODES_MAX = 200_000  # syntax nodes of an expression times its columns
 
 
-def is_columns_call(node: exp.Expr) -> bool:
-    return isinstance(node, exp.Anonymous) and node.name.lower() == "columns"
+def is_columns_call(node: exp.Expr, compiler: SqlCompiler) -> bool:
+    return (function := compiler.workspace.dialect.function_of(node)) is not None and function.expands_columns
 
 
 def matching_columns(node: exp.Expr, compiler: SqlCompiler, alias: str = "") -> list[tuple[RelationField, str]]:
@@ -30,7 +30,7 @@ def matching_columns(node: exp.Expr, compiler: SqlCompiler, alias: str = "") -> 
     if not compiler.workspace.has_column_patterns:
         return []
     parts = list(node.walk(prune=lambda part: isinstance(part, exp.Query)))
-    patterns = {_pattern(part, compiler) for part in parts if is_columns_call(part)}
+    patterns = {_pattern(part, compiler) for part in parts if is_columns_call(part, compiler)}
     if not patterns:
         return []
     if len(patterns) > 1:

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.bind.constants import literal_of
-from iotdb_cluster.tables.select.bind.dialects import InfallibleCall
 from iotdb_cluster.tables.select.bind.expressions import COMPARISONS
 from iotdb_cluster.tables.select.bind.scopes import RelationField, Workspace
 from iotdb_cluster.tables.select.expressions.values import SqlValue
@@ -55,9 +54,7 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     if (literal := literal_of(node, workspace)) is not None:
         return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
     if isinstance(node, exp.Anonymous):
-        if (call := workspace.dialect.calls.get(node.name.lower())) is not None:
-            return isinstance(call, InfallibleCall)
-        function = workspace.dialect.functions.get(node.name.lower())
+        function = workspace.dialect.function_of(node)
         return function is not None and not function.fallible
     if isinstance(node, exp.Any | exp.All | exp.Array):  # a subquery within them is a node of its own
         return True
@@ -66,5 +63,5 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
     if isinstance(node, Operator):
         return "~" in node.args["symbol"] and isinstance(node.expression, exp.Literal)
     if isinstance(node, Conversion):  # of a constant, which is folded
-        return workspace.dialect.is_postgres and isinstance(node.this, exp.Literal)
+        return workspace.dialect.clauses.folds_literal_casts and isinstance(node.this, exp.Literal)
     return type(node) in _INFALLIBLE

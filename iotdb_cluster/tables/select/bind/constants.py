@@ -72,7 +72,7 @@ def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:
 
 def position_literal(node: exp.Expr, workspace: Workspace) -> int | None:
     """Return the select list position that a sort or group key denotes, or None if the key is an expression."""
-    if not workspace.dialect.is_postgres:
+    if not workspace.dialect.clauses.constant_keys_are_positions:
         return integer_literal(node, workspace)
     sign = 1
     while isinstance(node, exp.Paren | exp.Neg):

@@ -50,12 +50,11 @@ from iotdb_cluster.tables.select.expressions.values import (
     evaluate_once,
 )
 from iotdb_cluster.tables.select.functions.aggregates.strings import (
-    STRING_AGGREGATE_NAMES,
     is_result_column,
     limit_length,
 )
 from iotdb_cluster.tables.select.functions.arrays import concatenate_arrays
-from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS, VALUE_FUNCTIONS
 from iotdb_cluster.tables.select.parse.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.tables.select.plan.nodes import WindowColumn
 
@@ -127,10 +126,7 @@ class SqlCompiler:
     def rules(self) -> TypeRules:
         return self.workspace.rules
 
-    def arguments(self, call: exp.Anonymous, *counts: int) -> list[SqlValue]:
-        """Translate the arguments of a call, whose number must be one of `counts` if any are given."""
-        if counts and len(call.expressions) not in counts:
-            raise semantic_error(f"wrong number of arguments for {call.name}: {len(call.expressions)}", "42883")
+    def arguments(self, call: exp.Anonymous) -> list[SqlValue]:
         return [self.value(argument) for argument in call.expressions]
 
     def value(self, node: exp.Expr) -> SqlValue:
@@ -209,7 +205,7 @@ def _structure(part: Any, workspace: Workspace) -> Hashable:
 def calls_in(node: exp.Expr, dialect: SqlDialect) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
     """Yield the calls of known functions in an expression, except those in its subqueries."""
     for inner in node.walk(prune=lambda inner: isinstance(inner, exp.Query)):
-        if isinstance(inner, exp.Anonymous) and (function := dialect.functions.get(inner.name.lower())) is not None:
+        if (function := dialect.function_of(inner)) is not None:
             yield function, inner
 
 
@@ -386,12 +382,11 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     if not isinstance(node, exp.Anonymous):
         raise semantic_error("OVER, FILTER and IGNORE NULLS must follow an aggregate or window function, once each")
     name, arguments = node.name.lower(), list(node.expressions)
-    dialect = compiler.workspace.dialect
-    if name in dialect.calls and not modifiers:
-        return dialect.calls[name](compiler, node)
-    function = dialect.functions.get(name)
-    if function is None:
+    if (function := compiler.workspace.dialect.function_of(node)) is None:
         raise compiler.rules.unknown_function(node.name)
+    if function.binder is not None and not modifiers:
+        function.check_count(len(arguments))
+        return function.binder(compiler, node)
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
         modifiers[type(arguments[-1])], arguments[-1] = arguments[-1], arguments[-1].this
     arguments = _without_order(function, arguments, modifiers)
@@ -405,12 +400,12 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
         raise semantic_error(f"{name} does not take IGNORE NULLS or RESPECT NULLS")
     if function.kind is not SqlFunctionKind.SCALAR:
         value = _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
-        return limit_length(name, value) if name in STRING_AGGREGATE_NAMES and not is_result_column(node) else value
+        return limit_length(name, value) if function.joins_strings and not is_result_column(node) else value
     if modifiers:
         raise semantic_error(f"{name} is not an aggregate or window function, so it does not take OVER")
-    if name == "diff":
+    if function.reads_previous_row:
         return _diff(compiler, function, arguments)
-    if name == "counter_diff":
+    if function.is_per_device:
         return _counter_diff(compiler, function, arguments)
     return call_function(compiler, function, [compiler.value(argument) for argument in arguments])
 
@@ -427,7 +422,7 @@ def _without_order(
         return arguments
     keys = within.expression.expressions if within.expression else []
     if "WITHIN GROUP" not in function.accepts or len(keys) != 1:
-        names = ", ".join(name for name, each in FUNCTIONS.items() if "WITHIN GROUP" in each.accepts)
+        names = ", ".join(each.name for each in VALUE_FUNCTIONS if "WITHIN GROUP" in each.accepts)
         raise semantic_error(f"WITHIN GROUP needs one sort key and one of these functions: {names}")
     return [keys[0].this, *arguments]
 
@@ -439,8 +434,13 @@ def call_function(compiler: SqlCompiler, function: TableSqlFunction, arguments: 
 
 def _with_time(compiler: SqlCompiler, function: TableSqlFunction, values: list[SqlValue]) -> list[SqlValue]:
     """Add the default time to the arguments of a function that orders rows by time."""
-    if function.name == "time_weighted_avg" and (len(values) == 1 or (len(values) == 2 and values[1].type in INSTANTS)):
-        values = [values[0], constant("linear", STRING), *values[1:]]
+    for index, parameter in enumerate(function.parameters):
+        if (
+            parameter.default is not None
+            and len(values) >= index
+            and all(each.type in INSTANTS for each in values[index:])
+        ):
+            values = [*values[:index], constant(parameter.default, STRING), *values[index:]]
     if function.has_default_time and len(values) == len(function.parameters) - 1:
         return [*values, compiler.scope.time(function.name)]
     return values
@@ -472,7 +472,7 @@ def _aggregate_or_window(
     else:
         inner = compiler.rows
     if (
-        name == "count"
+        "*" in function.accepts
         and not distinct
         and all(isinstance(node, exp.Star) for node in arguments)
         and len(arguments) < 2
@@ -480,7 +480,7 @@ def _aggregate_or_window(
         values = [constant(1, INT32)]
     else:
         values = [inner.row_operand(argument) for argument in arguments]
-    if window is None and compiler.workspace.dialect.is_postgres:
+    if window is None and compiler.workspace.dialect.clauses.has_outer_aggregates:
         _check_aggregate_level(inner.scope, values)
     values = _with_time(inner, function, values)
     clause = modifiers.get(exp.Filter)

@@ -12,6 +12,7 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.expressions.types import INT32
 from iotdb_cluster.tables.select.expressions.values import SqlValue
+from iotdb_cluster.tables.select.functions.records import bound_function
 from iotdb_cluster.tables.select.parse.parser import operands
 
 GROUPING_SETS_MAX = 64
@@ -46,9 +47,14 @@ def _sets_of(node: exp.Expr, key: Callable[[exp.Expr], SqlValue]) -> list[list[S
     return [[value for keys in subset for value in keys] for subset in subsets]
 
 
-def grouping_mask(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def _grouping_mask(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     if compiler.rows is None:
         raise semantic_error(f"grouping needs GROUP BY, and is not allowed in {compiler.clause} here", "42803")
-    values = compiler.rows.arguments(node, *range(1, GROUPING_ARGUMENTS_MAX + 1))
+    if len(node.expressions) > GROUPING_ARGUMENTS_MAX:
+        raise semantic_error(f"grouping takes at most {GROUPING_ARGUMENTS_MAX} arguments", "54023")
+    values = compiler.rows.arguments(node)
     keys = tuple(compiler.workspace.time_keys.epochs.get(value.sql, value).sql for value in values)
     return compiler.select_state.grouping_masks.setdefault(keys, compiler.workspace.new_column(INT32))
+
+
+GROUPING = bound_function("grouping(key, ...)", _grouping_mask, subject="General")

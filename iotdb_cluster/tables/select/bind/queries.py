@@ -13,6 +13,7 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.joins import cross_join, join
 from iotdb_cluster.tables.select.bind.scopes import ColumnScope, Relation, RelationField, Workspace
@@ -96,9 +97,8 @@ class _Binder:
     @cached_property
     def _needs_order(self) -> bool:
         """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
-        functions = self._workspace.dialect.functions
-        names = {call.name.lower() for call in self._tree.find_all(exp.Anonymous)} & functions.keys()
-        return "diff" in names or any(functions[name].is_per_device for name in names) or bool(self._tree.find(Fill))
+        functions = self._workspace.functions
+        return any(each.reads_previous_row or each.is_per_device for each in functions) or bool(self._tree.find(Fill))
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         self._queries += 1
@@ -111,7 +111,9 @@ class _Binder:
             first = node.args.get("from_")
             source = Relation(SingleRow(), ()) if first is None else self._table(first.this, context)
             source = (
-                self._apply_joins(source, node, context) if node.args.get("joins") else _inline_projection(source, node)
+                self._apply_joins(source, node, context)
+                if node.args.get("joins")
+                else _inline_projection(source, node, self._workspace.dialect)
             )
         elif isinstance(node, exp.Subquery):
             allow_only(node, "this", "with_", "alias", "joins", *_MODIFIERS)
@@ -146,7 +148,7 @@ class _Binder:
         clause, dialect = node.args.get("with_"), self._workspace.dialect
         if clause is None:
             return context, []
-        allow_only(clause, "expressions", *(("recursive",) if dialect.is_postgres else ()))
+        allow_only(clause, "expressions", *(("recursive",) if dialect.clauses.has_recursion else ()))
         names = [cte.alias.lower() for cte in clause.expressions]
         if len(set(names)) < len(names):
             raise semantic_error("two queries in WITH have the same name", "42712")
@@ -222,7 +224,7 @@ class _Binder:
             return window_table(node.this, self._compiler(context), lambda table: self._table(table, context))
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")
-        if node.catalog and self._workspace.dialect.is_postgres:
+        if node.catalog and self._workspace.dialect.clauses.schema:
             self._workspace.check_database(node.catalog)
         elif not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
             raise syntax_error("write a table as name or database.name; paths of the tree model are not valid here")
@@ -246,7 +248,7 @@ class _Binder:
         fields = [field for field in relation.fields if not field.hidden]
         labels = [field.label for field in fields]
         if alias.columns:
-            may_omit_names = self._workspace.dialect.is_postgres or isinstance(node.this, exp.Anonymous)
+            may_omit_names = self._workspace.dialect.clauses.has_partial_aliases or isinstance(node.this, exp.Anonymous)
             if len(alias.columns) > len(fields) or (len(alias.columns) < len(fields) and not may_omit_names):
                 raise semantic_error(
                     f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names", "42P10"
@@ -262,7 +264,8 @@ class _Binder:
 
     def _scan(self, table: Table) -> Relation:
         workspace = self._workspace
-        qualifier = "public" if workspace.dialect.is_postgres and not table.is_system else table.database, table.name
+        schema = workspace.dialect.clauses.schema
+        qualifier = schema if schema and not table.is_system else table.database, table.name
         fields = [
             RelationField(
                 column.name, workspace.new_column(column.type), qualifier, is_time=column.category is Category.TIME
@@ -290,10 +293,11 @@ class _Binder:
         ]
         if not rows[0] or any(len(row) != len(rows[0]) for row in rows):
             raise semantic_error("all rows of VALUES must have the same number of columns", "42601")
+        prefix = self._workspace.dialect.clauses.values_prefix
         columns = [compiler.rules.unify(column, "VALUES") for column in zip(*rows, strict=True)]
         fields = [
             RelationField(
-                f"column{number}" if self._workspace.dialect.is_postgres else None,
+                f"{prefix}{number}" if prefix else None,
                 self._workspace.new_column(column[0].type),
             )
             for number, column in enumerate(columns, 1)
@@ -357,14 +361,14 @@ def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Con
     )
 
 
-def _inline_projection(source: Relation, node: exp.Select) -> Relation:
+def _inline_projection(source: Relation, node: exp.Select, dialect: SqlDialect) -> Relation:
     """Replace a subquery that only computes columns with its table, so that rules see one SELECT over a table."""
     if source.inlined is None:
         return source
     clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
     # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
     for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
-        if isinstance(part, exp.Query) or part.name.lower().endswith("_gapfill"):
+        if isinstance(part, exp.Query) or ((function := dialect.function_of(part)) and function.fills_gaps):
             return source
     pairs = zip(source.fields, source.inlined.fields, strict=True)
     return replace(source.inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])

@@ -16,6 +16,7 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_co
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.errors import shorten
+from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
@@ -150,6 +151,7 @@ class Workspace:
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
     rules: TypeRules = field(init=False)
+    functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
     call_numbers: Iterator[int] = field(default_factory=count)  # tell the calls of random() apart
     names: ColumnNames = field(default_factory=ColumnNames)
     subqueries: Subqueries = field(default_factory=Subqueries)
@@ -157,8 +159,9 @@ class Workspace:
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)
         self.rules.system.catalog = self.catalog
-        self.time_keys.needs_exact_ranges = "_gapfill" in self.statement.shape.lower()
-        self.has_column_patterns = "columns" in self.dialect.calls and "columns" in self.statement.shape.lower()
+        self.functions = self.dialect.functions_in(self.statement)
+        self.time_keys.needs_exact_ranges = any(function.fills_gaps for function in self.functions)
+        self.has_column_patterns = any(function.expands_columns for function in self.functions)
 
     def device_of(self, sql: Sql) -> tuple[str, ...]:
         """Return the columns that identify the device, or the devices, whose values an expression reads."""

@@ -82,6 +82,7 @@ class SelectBinder:
         self, node: exp.Expr, source: Relation, outer: SqlCompiler, *, derived: bool, keeps_order: bool
     ) -> None:
         self._node, self._source = node, source
+        self._clauses = outer.workspace.dialect.clauses
         self._derived, self._keeps_order = derived, keeps_order
         self._workspace, self._select_state = outer.workspace, SelectState()
         scope = ColumnScope(source.fields, outer.scope)
@@ -92,7 +93,7 @@ class SelectBinder:
         self._conditions: list[SqlValue] = []
         self._added: set[Sql] = set()  # the computed columns that the rows already have
         options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
-        self._has_ties = bool(options and options.args.get("with_ties") and self._workspace.dialect.is_postgres)
+        self._has_ties = bool(options and options.args.get("with_ties") and self._clauses.has_ties)
         self._result_scope: ColumnScope | None = None
         self._window_sql: dict[str, Sql] = {}  # by column, the window calls that ORDER BY may apply to the results
 
@@ -185,7 +186,7 @@ class SelectBinder:
         if not keys:
             raise syntax_error("DISTINCT ON needs at least one expression")
         distinct, sorted_by = {key.sql for key in keys}, list(dict.fromkeys(key.sql for key in order))
-        if self._workspace.dialect.is_postgres and not distinct.issuperset(sorted_by[: len(distinct)]):
+        if self._clauses.distinct_keys_lead_order and not distinct.issuperset(sorted_by[: len(distinct)]):
             raise semantic_error("ORDER BY must start with the expressions of DISTINCT ON", "42P10")
         return keys
 
@@ -207,7 +208,7 @@ class SelectBinder:
                 items += [_Item(field.label, field) for field in fields]
             elif columns := matching_columns(node, self._rows, node.alias):
                 for column, alias in columns:
-                    name = column.label if is_columns_call(node) else f"_col{len(items)}_{column.label}"
+                    name = column.label if is_columns_call(node, self._rows) else f"_col{len(items)}_{column.label}"
                     items.append(_Item(alias or name, node.unalias(), column))
             elif isinstance(node, exp.Alias):
                 items.append(_Item(node.alias, node.this))
@@ -244,8 +245,8 @@ class SelectBinder:
         ]
         self._conditions = [test for _, test in tests]
         conditions = bound_conditions(tests, self._source.fields, self._workspace)
-        calls = calls_in(where, self._workspace.dialect) if "diff" in self._workspace.statement.shape.lower() else ()
-        if any(function.name == "diff" for function, _ in calls):
+        has_diff = any(function.reads_previous_row for function in self._workspace.functions)
+        if has_diff and any(function.reads_previous_row for function, _ in calls_in(where, self._workspace.dialect)):
             # diff sees all rows of the selected devices.
             by_device = [condition for condition in conditions if selects_devices(rows, condition)]
             rows = self._with_row_columns(Filter(rows, by_device) if by_device else rows)
@@ -337,7 +338,9 @@ class SelectBinder:
     def _sort_key(self, node: exp.Expr, fields: Sequence[RelationField], compiler: SqlCompiler) -> SqlValue:
         if (number := position_literal(node, self._workspace)) is not None:
             value = fields[position(number, len(fields), compiler.clause)].value
-        elif self._workspace.dialect.is_postgres and not isinstance(operands(node, exp.Paren)[0], exp.Column):
+        elif not self._clauses.sort_expressions_see_aliases and not isinstance(
+            operands(node, exp.Paren)[0], exp.Column
+        ):
             value = compiler.value(node)
         else:
             self._result_scope = self._result_scope or ColumnScope(fields, compiler.scope)
@@ -356,7 +359,7 @@ class SelectBinder:
         if count is None or isinstance(count, exp.Var):  # FETCH FIRST ROW ONLY, or LIMIT ALL
             return 1 if count is None else None
         number = integer_literal(count, self._workspace)
-        if number is None and self._workspace.dialect.is_postgres:
+        if number is None and self._clauses.has_limit_expressions:
             value = self._rows.rules.cast(replace(self._rows, clause=clause.upper()).value(count), INT64)
             if value.sql == widen(NULL, INT64).sql:
                 return None
@@ -383,7 +386,7 @@ class SelectBinder:
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit = None if self._has_ties else self._count("limit")
         offset = self._count("offset") or 0
-        if limit == 0 and workspace.dialect.is_postgres and (table := table_rows(source.node)) is not None:
+        if limit == 0 and self._clauses.limit_zero_reads_nothing and (table := table_rows(source.node)) is not None:
             table.scan.narrow(1, 0)  # tools probe for columns this way
         times = {field.value.sql for field in source.fields if field.is_time}
         values = [field.value for field in fields]

@@ -12,7 +12,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.errors import unsupported
-from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind
+from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind, Volatility
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import (
     MICRO_TIMESTAMP,
@@ -73,8 +73,8 @@ def table_references(node: exp.Expr) -> list[str]:
 def may_vary(query: exp.Expr, dialect: SqlDialect, varying_ctes: Collection[str]) -> bool:
     """Return whether two runs of a query over the same rows can differ, as sums of floats and choices among ties do."""
     for call in query.find_all(exp.Anonymous):
-        function = dialect.functions.get(call.name.lower())
-        if call.name.lower() == "random" or (function is not None and function.kind is not SqlFunctionKind.SCALAR):
+        function = dialect.function_of(call)
+        if function and (function.volatility is Volatility.VOLATILE or function.kind is not SqlFunctionKind.SCALAR):
             return True
     chooses_rows = query.find(exp.Limit, exp.Fetch, exp.Offset, exp.Distinct) is not None
     return chooses_rows or any(name in varying_ctes for name in table_references(query))

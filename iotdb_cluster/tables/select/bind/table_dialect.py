@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from sqlglot import exp
@@ -10,10 +11,11 @@ from iotdb_cluster.tables.select.bind.arrays.syntax import with_arrays
 from iotdb_cluster.tables.select.bind.column_patterns import matched_column
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import COMMON_NODES, SqlCompiler, call_function
-from iotdb_cluster.tables.select.bind.grouping_sets import grouping_mask
+from iotdb_cluster.tables.select.bind.functions import COMMON_FUNCTIONS
 from iotdb_cluster.tables.select.bind.row_comparisons import with_row_comparisons
 from iotdb_cluster.tables.select.bind.temporal.fields import named_field
-from iotdb_cluster.tables.select.bind.temporal.translations import TIME_CALLS, TIME_NODES
+from iotdb_cluster.tables.select.bind.temporal.translations import TIME_NODES
+from iotdb_cluster.tables.select.expressions.calls import Dialects, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.operators import regex_search
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.table_rules import TableRules
@@ -21,7 +23,8 @@ from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, DATE, INT64, STRING
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.tables.select.functions.binary import codec_template
-from iotdb_cluster.tables.select.functions.registry import FUNCTION_ALIASES, FUNCTIONS
+from iotdb_cluster.tables.select.functions.records import bound_function, functions_by_name, with_traits
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.parse.literals import split_statement
 from iotdb_cluster.tables.select.parse.parser import operands
 
@@ -31,21 +34,22 @@ def _label(node: exp.Expr) -> str | None:
     return inner.name if isinstance(inner, exp.Column) else None
 
 
-def _mod(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    return compiler.rules.arithmetic("%", *compiler.arguments(node, 2))
-
-
 def _date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (time,), rules = compiler.arguments(node, 1), compiler.rules
+    (time,), rules = compiler.arguments(node), compiler.rules
     return compiler.workspace.time_keys.record_cast(rules.cast(time, DATE), time, rules.calendar)
 
 
-def _of_string_or_blob(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    """Translate `lpad`, `rpad` or `reverse`, which work on the bytes of a BLOB."""
-    function, values = FUNCTIONS[node.name.lower()], compiler.arguments(node)
+def _reverse(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    (value,) = compiler.arguments(node)
+    if value.type is BLOB:
+        return computed_value(Sql(codec_template("reverse", "{}"), value), BLOB)
+    return call_function(compiler, FUNCTIONS["reverse"], [value])
+
+
+def _pad(function: TableSqlFunction, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate `lpad` or `rpad`, which work on the bytes of a BLOB."""
+    values = compiler.arguments(node)
     kinds = [value.type for value in values]
-    if function.name == "reverse" and kinds == [BLOB]:
-        return computed_value(Sql(codec_template("reverse", "{}"), values[0]), BLOB)
     if len(kinds) != 3 or kinds[::2] != [BLOB, BLOB]:
         return call_function(compiler, function, values)
     data, fill = (computed_value(Sql("hex({})", value), STRING) for value in values[::2])
@@ -57,8 +61,16 @@ def _search(symbol: str, _rules: TypeRules, value: SqlValue, pattern: SqlValue) 
     return regex_search(symbol, value, pattern)
 
 
+_FIELDS = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
+_OWN = (
+    *(replace(FUNCTIONS[name], binder=partial(_pad, FUNCTIONS[name])) for name in ("lpad", "rpad")),
+    replace(FUNCTIONS["reverse"], binder=_reverse),
+    *(bound_function(f"{name}(time)", named_field) for name in _FIELDS),
+    bound_function("columns(pattern)", matched_column, expands_columns=True),
+    bound_function("date(time)", _date),
+)
 _SCALAR_DIALECT = SqlDialect(
-    split=split_statement,
+    lexer=split_statement,
     rules=TableRules,
     nodes={
         **COMMON_NODES,
@@ -67,19 +79,7 @@ _SCALAR_DIALECT = SqlDialect(
     operators={
         **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
     },
-    functions={
-        **FUNCTIONS,
-        **{alias: FUNCTIONS[name] for alias, name in FUNCTION_ALIASES.items()},
-    },
-    calls={
-        **TIME_CALLS,
-        **dict.fromkeys(("lpad", "rpad", "reverse"), _of_string_or_blob),
-        **dict.fromkeys(("year", "quarter", "month", "week", "day", "hour", "minute", "second"), named_field),
-        "columns": matched_column,
-        "date": _date,
-        "grouping": grouping_mask,
-        "mod": _mod,
-    },
+    functions=functions_by_name(Dialects.TABLE, (*COMMON_FUNCTIONS, *with_traits(_OWN, dialects=Dialects.TABLE))),
     relations=(),
     label=_label,
 )

@@ -86,7 +86,7 @@ def over_clause(
     sql = Sql("PARTITION BY {}", compared) if partition else EMPTY
     if "spec" not in parts:
         return Over(Sql(" OVER ({}{})", sql, order_by(keys)), partition, keys)
-    if rules.calendar.is_postgres and parts["spec"].text("kind").upper() == "RANGE":  # offsets are in microseconds
+    if rules.conventions.computes_in_micros and parts["spec"].text("kind").upper() == "RANGE":
         keys = [
             key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
             for key in keys
@@ -110,7 +110,13 @@ def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Cale
 
 def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> Sql:
     allow_only(
-        frame, "kind", "start", "start_side", "end", "end_side", *(("exclude",) if rules.calendar.is_postgres else ())
+        frame,
+        "kind",
+        "start",
+        "start_side",
+        "end",
+        "end_side",
+        *(("exclude",) if rules.conventions.has_standard_frames else ()),
     )
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 
@@ -127,7 +133,7 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
         is_over_time = unit == "RANGE" and len(keys) == 1 and keys[0].type in (*POINTS, INTERVAL)
         if is_over_time and (offset.type is INTERVAL or offset.is_untyped):
             return Sql("{} {}", _interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar), side)
-        if rules.calendar.is_postgres:
+        if rules.conventions.has_standard_frames:
             return Sql("{} {}", _postgres_offset(offset, keys if unit == "RANGE" else None, rules), side)
         if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
             raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")

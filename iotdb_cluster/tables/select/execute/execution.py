@@ -57,7 +57,6 @@ from iotdb_cluster.tables.select.planner import Translation, translate
 TRANSLATION_CACHE_BYTES = 8 * MIB
 SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
 
-PLAN_TITLE = "QUERY PLAN"  # the column of EXPLAIN for PostgreSQL clients
 
 _translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_max=TRANSLATION_CACHE_BYTES)
 
@@ -83,7 +82,7 @@ class TableQueryOptions:
     @property
     def calendar(self) -> Calendar:
         date_style = "MDY" if self.session is None else self.session.settings.get("datestyle", "MDY")
-        return Calendar(self.times.zone, self.times.precision, self.dialect.is_postgres, date_style[-3:])
+        return Calendar(self.times.zone, self.times.precision, self.dialect.rules.conventions, date_style[-3:])
 
     def workspace(self, statement: QueryText) -> Workspace:
         if self.parameters:
@@ -255,8 +254,8 @@ class Execution:
             DataType.TEXT,
             list(map(self._options.dialect.message, explanation(query, inputs, precision, rows, counters))),
         )
-        title = "distribution plan" if rows is None else "Explain Analyze"
-        self.columns, self.types = [(PLAN_TITLE if self._options.dialect.is_postgres else title, TEXT)], [TEXT]
+        title = self._options.dialect.clauses.plan_titles[rows is not None]
+        self.columns, self.types = [(title, TEXT)], [TEXT]
         self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True
 
 

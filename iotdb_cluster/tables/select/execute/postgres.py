@@ -15,7 +15,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.scans import TableReader
-from iotdb_cluster.tables.select.execute.execution import PLAN_TITLE, Execution, TableQueryOptions
+from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
 from iotdb_cluster.tables.select.expressions.types import (
     CHAR,
     INSTANTS,
@@ -86,7 +86,7 @@ def describe(text: str, reader: TableReader, options: TableQueryOptions) -> Quer
     if missing := [number for number in numbers if number not in types]:
         raise semantic_error(f"could not determine data type of parameter ${missing[0]}", "42P18")
     columns = (
-        result_columns([(PLAN_TITLE, TEXT)], [TEXT])
+        result_columns([(options.dialect.clauses.plan_titles[statement.analyze], TEXT)], [TEXT])
         if statement.explain
         else result_columns(query.columns, query.types)
     )

@@ -9,6 +9,7 @@ from dataclasses import replace
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions.conventions import Conventions
 from iotdb_cluster.tables.select.expressions.tree import (
     COORDINATOR,
     RESERVES_VECTOR,
@@ -98,12 +99,12 @@ def map_elements(array: SqlValue, convert: Callable[[SqlValue], SqlValue]) -> Sq
     )
 
 
-def cast_array(value: SqlValue, target: Type, cast: Cast, *, is_postgres: bool) -> SqlValue:
+def cast_array(value: SqlValue, target: Type, cast: Cast, conventions: Conventions) -> SqlValue:
     """Cast from or to an array type, with `cast` for the elements. Raises CallerError."""
     if value.type is None or target is None or value.type == target:
         return widen(value, target)
     if target in STRING_TYPES:
-        return cast(_array_text(element_strings(value, cast, is_postgres=is_postgres)), target)
+        return cast(_array_text(element_strings(value, cast, conventions)), target)
     if value.type in STRING_TYPES:
         if value.constant is None:
             raise unsupported("a cast to an array of text that is not a constant")
@@ -122,8 +123,10 @@ def output_text(value: SqlValue, cast: Cast) -> SqlValue:
     return computed_value(Sql("left({}, 1)", text), STRING) if value.type is BOOLEAN else text
 
 
-def element_strings(array: SqlValue, cast: Cast, *, is_postgres: bool) -> SqlValue:
-    return map_elements(array, lambda element: output_text(element, cast) if is_postgres else cast(element, STRING))
+def element_strings(array: SqlValue, cast: Cast, conventions: Conventions) -> SqlValue:
+    return map_elements(
+        array, lambda element: output_text(element, cast) if conventions.abbreviates_booleans else cast(element, STRING)
+    )
 
 
 def _array_text(strings: SqlValue) -> SqlValue:

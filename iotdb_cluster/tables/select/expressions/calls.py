@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import Enum, Flag, auto
 from functools import partial
 from typing import Any, Protocol
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
+from iotdb_cluster.tables.select.expressions.result_sizes import SizeEstimate, copied_size
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
@@ -32,6 +34,31 @@ class SqlFunctionKind(Enum):
     WINDOW = "Window"
 
 
+class Dialects(Flag):
+    """The dialects that have a function."""
+
+    TABLE = 1
+    POSTGRES = 2
+    BOTH = TABLE | POSTGRES
+
+
+class Volatility(Enum):
+    """What a function's result depends on, besides its arguments and the session's time zone."""
+
+    IMMUTABLE = auto()
+    STABLE = auto()  # the clock, the session or the catalog, which do not change within a query
+    VOLATILE = auto()  # each call may return another value
+
+
+class Coercion(Enum):
+    """How a table session converts the arguments of a function before they are checked."""
+
+    BY_PARAMETER = auto()
+    TO_TEXT = auto()
+    AS_RESULTS = auto()
+    AS_COMPARED = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Parameter:
     """A parameter of a SQL function.
@@ -45,6 +72,7 @@ class Parameter:
     converted: Type = None
     shared: bool = False
     optional: bool = False
+    default: str | None = None  # lets a call leave it out, although the time follows it
 
 
 X = Parameter("x")
@@ -157,11 +185,11 @@ class States(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class TableSqlFunction:
-    """The definition of a SQL function of the table model.
+    """Everything that the planner knows about a SQL function.
 
     `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB
-    function with the same arguments, or a template if it has braces; None marks a function that the expression
-    compiler translates. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
+    function with the same arguments, or a template if it has braces; with a `binder` instead, the function
+    translates its own call. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
     last parameter repeats. A `fallible` function can fail for some values. If `build` writes an argument of a scalar
     function twice, the entry must set `repeats`. An aggregate that returns a value of one row has `pick` instead.
 
@@ -186,13 +214,26 @@ class TableSqlFunction:
     pick: Callable[[SqlCall], RowPick] | None = None
     compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
     refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
-    accepts: tuple[str, ...] = ()  # of the modifiers "IGNORE NULLS" and "WITHIN GROUP"
+    accepts: tuple[str, ...] = ()  # of "IGNORE NULLS", "WITHIN GROUP", and the arguments "*", "ROW" and "JSON ROW"
     split: Callable[[SqlCall, Partials], Sql] | None = None
     from_states: Callable[[SqlCall, States], Sql | RowPick | None] | None = None
     ignores_repeats: bool = False  # an aggregate whose result depends only on the distinct values
     keeps_nulls: bool = False  # an aggregate that does not skip them
     compares_values: bool = False  # its arguments must have an order
     is_per_device: bool = False  # it follows each device through time, and gets `SqlCall.device`
+    dialects: Dialects = Dialects.BOTH  # a record for one dialect takes precedence over a record for both
+    aliases: tuple[str, ...] = ()
+    table_aliases: tuple[str, ...] = ()  # further names that only table sessions have
+    subject: str = ""  # the heading of a scalar function in the PostgreSQL reference
+    volatility: Volatility = Volatility.IMMUTABLE
+    result_size: SizeEstimate = copied_size  # unless `returns` is a number or BOOLEAN
+    binder: Callable[[Any, Any], SqlValue] | None = None  # takes a `SqlCompiler` and the syntax node of the call
+    coercion: Coercion = Coercion.BY_PARAMETER
+    has_longer_forms: bool = False  # PostgreSQL takes further arguments, which are refused as unsupported
+    joins_strings: bool = False  # an aggregate whose result grows with its group
+    reads_previous_row: bool = False
+    fills_gaps: bool = False
+    expands_columns: bool = False
 
     @property
     def has_default_time(self) -> bool:
@@ -202,13 +243,19 @@ class TableSqlFunction:
     @property
     def signature(self) -> str:
         names = "".join(f" [, {each.name}]" if each.optional else f", {each.name}" for each in self.parameters)
-        return f"{self.name}({names.removeprefix(', ')}{', ...' * self.variadic})"
+        return f"{self.name}({names.removeprefix(', ')}{', ...' * self.variadic})".replace("( [, ", "([")
+
+    def check_count(self, count: int) -> None:
+        """Raise CallerError unless the function takes this many arguments."""
+        is_too_many = count > len(self.parameters) and not self.variadic
+        if is_too_many and self.has_longer_forms:
+            raise unsupported(f"{self.name} with {count} arguments")
+        if is_too_many or count < sum(not parameter.optional for parameter in self.parameters):
+            raise semantic_error(f"wrong number of arguments for {self.signature}: {count}", "42883")
 
     def check_arguments(self, values: Sequence[SqlValue]) -> list[SqlValue]:
         """Validate arguments and convert them to their parameters' types. Raises CallerError."""
-        required = sum(not parameter.optional for parameter in self.parameters)
-        if len(values) < required or (len(values) > len(self.parameters) and not self.variadic):
-            raise semantic_error(f"wrong number of arguments for {self.signature}: {len(values)}", "42883")
+        self.check_count(len(values))
         pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
         for parameter, value in pairs:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import ClassVar
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
@@ -13,6 +14,7 @@ from iotdb_cluster.tables.select.expressions.arithmetic import arithmetic, negat
 from iotdb_cluster.tables.select.expressions.arrays import cast_array
 from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
 from iotdb_cluster.tables.select.expressions.casts import cast
+from iotdb_cluster.tables.select.expressions.conventions import TABLE_CONVENTIONS, Conventions
 from iotdb_cluster.tables.select.expressions.system_access import SystemAccess
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.tree import Sql
@@ -37,6 +39,8 @@ class TypeRules:
     `parameter_types` has the types that were inferred for parameters, by their numbers.
     """
 
+    conventions: ClassVar[Conventions] = TABLE_CONVENTIONS
+
     def __init__(self, calendar: Calendar) -> None:
         self.calendar = calendar
         self.system = SystemAccess()
@@ -45,7 +49,7 @@ class TypeRules:
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
         """Convert a value as CAST does."""
         if isinstance(value.type, ArrayType) or isinstance(target, ArrayType):
-            return cast_array(value, target, self.cast, is_postgres=self.calendar.is_postgres)
+            return cast_array(value, target, self.cast, self.conventions)
         return cast(value, target, self.calendar) if isinstance(target, ClientType) else widen(value, target)
 
     def unify(self, values: Sequence[SqlValue], context: str) -> list[SqlValue]:

@@ -12,6 +12,7 @@ from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.sql.times import ParseContext, time_of
 from iotdb_cluster.tables.ambiguous_dates import with_full_offset
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.select.expressions.conventions import TABLE_CONVENTIONS, Conventions
 from iotdb_cluster.tables.select.expressions.temporal.units import SECOND_US
 from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset, instant_at
 from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, SqlText, as_sql
@@ -35,11 +36,11 @@ def floor_div(sql: SqlText, divisor: int) -> Sql:
 
 @dataclass(frozen=True, slots=True)
 class Calendar:
-    """The session's time zone and the cluster's timestamp precision."""
+    """The session's time zone, the cluster's timestamp precision and the dialect's conventions."""
 
     zone: tzinfo
     precision: str
-    is_postgres: bool = False
+    conventions: Conventions = TABLE_CONVENTIONS
     date_order: str = "MDY"  # from DateStyle, for input such as 1/2/2025
 
     @property
@@ -58,7 +59,7 @@ class Calendar:
 
     def instant_of(self, local_us: int) -> int:
         """Return the instant of a wall-clock time in microseconds, as `instant` computes it."""
-        return instant_at(self.zone, local_us, prefers_later=self.is_postgres)
+        return instant_at(self.zone, local_us, prefers_later=self.conventions.prefers_later_instant)
 
     def parse(self, text: str) -> int:
         """Return the timestamp of a date with an optional time and offset. Raises CallerError."""
@@ -102,7 +103,7 @@ class Calendar:
         if not isinstance(self.zone, ZoneInfo) or fixed_offset(self.zone) is not None:
             return self.from_micros(Sql("(epoch_us({}) - {})", local, self._offset))
         zone = Literal(self.zone.key)
-        if self.is_postgres:
+        if self.conventions.prefers_later_instant:
             return self.from_micros(Sql("epoch_us(timezone({}, {}))", zone, local))
         # DuckDB takes the later one, so the offset of the day before is tried first.
         choice = Sql(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import unsupported
@@ -43,6 +42,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     failure,
     widen,
 )
+from iotdb_cluster.tables.select.functions.records import bound_function
 
 ELEMENTS_MAX = 1_000_000  # in the result of a concatenation, which could otherwise double at each level of a query
 
@@ -122,7 +122,7 @@ def _remove(rules: TypeRules, array: SqlValue, element: SqlValue) -> SqlValue:
 
 
 def array_to_string(rules: TypeRules, array: SqlValue, separator: SqlValue, null_text: SqlValue = NULL) -> SqlValue:
-    strings = element_strings(array, rules.cast, is_postgres=rules.calendar.is_postgres)
+    strings = element_strings(array, rules.cast, rules.conventions)
     separator, null_text = (typed_argument(rules, text, STRING, "array_to_string") for text in (separator, null_text))
     # DuckDB accepts only a constant separator, so each element gets it as a prefix.
     combined = "coalesce(list_aggregate(list_transform(a, lambda e: s || coalesce(e, n)), 'string_agg', ''), '')"
@@ -147,8 +147,8 @@ def _set_test(body: str, rules: TypeRules, left: SqlValue, right: SqlValue) -> S
     )
 
 
-def _call(build: Callable[..., SqlValue], *counts: int) -> Callable[[Any, Any], SqlValue]:
-    return lambda compiler, node: build(compiler.rules, *compiler.arguments(node, *counts))
+def _function(signature: str, build: Callable[..., SqlValue]) -> TableSqlFunction:
+    return bound_function(signature, lambda compiler, node: build(compiler.rules, *compiler.arguments(node)))
 
 
 def _collect(call: SqlCall) -> Sql:
@@ -165,7 +165,7 @@ _COLLECT = TableSqlFunction(
     (Parameter("x"),),
     None,
     _collect,
-    "The values as an array, with nulls.",
+    "",
     "",
     SqlFunctionKind.AGGREGATE,
     keeps_nulls=True,
@@ -173,20 +173,21 @@ _COLLECT = TableSqlFunction(
 ARRAY_AGG = replace(
     _COLLECT, compose=lambda _, values, apply: apply(replace(_COLLECT, returns=array_type(values[0].type)), *values)
 )
-ARRAY_CALLS = {
-    "array_append": _call(_append, 2),
-    "array_cat": _call(_array_cat, 2),
-    "array_length": _call(array_length, 2),
-    "array_lower": _call(partial(_dimension, "1"), 2),
-    "array_ndims": _call(partial(_dimension, "1"), 1),
-    "array_position": _call(_position, 2),
-    "array_prepend": _call(_prepend, 2),
-    "array_remove": _call(_remove, 2),
-    "array_to_string": _call(array_to_string, 2, 3),
-    "array_upper": _call(array_length, 2),
-    "cardinality": _call(_cardinality, 1),
-    "string_to_array": _call(string_to_array, 2, 3),
-}
+ARRAY_FUNCTIONS = (
+    ARRAY_AGG,
+    _function("array_append(a, x)", _append),
+    _function("array_cat(a, b)", _array_cat),
+    _function("array_length(a, dimension)", array_length),
+    _function("array_lower(a, dimension)", partial(_dimension, "1")),
+    _function("array_ndims(a)", partial(_dimension, "1")),
+    _function("array_position(a, x)", _position),
+    _function("array_prepend(x, a)", _prepend),
+    _function("array_remove(a, x)", _remove),
+    _function("array_to_string(a, separator [, null_text])", array_to_string),
+    _function("array_upper(a, dimension)", array_length),
+    _function("cardinality(a)", _cardinality),
+    _function("string_to_array(s, separator [, null_text])", string_to_array),
+)
 ARRAY_OPERATORS = {
     "@>": partial(_set_test, "list_has_all(l, r) AND list_count(r) = len(r)"),
     "<@": partial(_set_test, "list_has_all(r, l) AND list_count(l) = len(l)"),

@@ -6,6 +6,7 @@ from functools import partial
 
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.casts import cast
+from iotdb_cluster.tables.select.expressions.result_sizes import copied_size, expanded_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
@@ -41,7 +42,8 @@ def _of_bytes(name: str, returns: Type, template: str, description: str, example
         return Sql(template, cast(call.values[0], BLOB, call.calendar, safe=True).sql, *call.sql[1:])
 
     parameters = (_DATA, string_parameter("key")) if "{1}" in template else (_DATA,)
-    return _function(name, parameters, returns, build, description, example)
+    size = expanded_size(2) if returns is STRING else copied_size
+    return _function(name, parameters, returns, build, description, example, result_size=size)
 
 
 def _decoder(name: str, pattern: str, decoded: str) -> TableSqlFunction:

@@ -1,15 +1,18 @@
-"""The functions of table queries. This table is the allow-list, and the source of docs/table-functions.md."""
+"""The functions that are built from their arguments' values. `bind` and `postgres` add those that read syntax."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from iotdb_cluster.tables.select.expressions.calls import (
     NUMBER,
     REAL,
     TEST,
+    Coercion,
+    Dialects,
     Parameter,
     SqlCall,
     SqlFunctionKind,
@@ -18,6 +21,12 @@ from iotdb_cluster.tables.select.expressions.calls import (
     Y,
 )
 from iotdb_cluster.tables.select.expressions.operators import compare
+from iotdb_cluster.tables.select.expressions.result_sizes import (
+    chosen_size,
+    concatenated_size,
+    formatted_size,
+    replaced_size,
+)
 from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BLOB,
@@ -41,15 +50,16 @@ from iotdb_cluster.tables.select.functions.aggregates.readings import READING_FU
 from iotdb_cluster.tables.select.functions.aggregates.regression import REGRESSIONS
 from iotdb_cluster.tables.select.functions.aggregates.strings import STRING_AGGREGATES
 from iotdb_cluster.tables.select.functions.aggregates.sums import SUMS
+from iotdb_cluster.tables.select.functions.arrays import ARRAY_FUNCTIONS
 from iotdb_cluster.tables.select.functions.binary import BINARY_FUNCTIONS
-from iotdb_cluster.tables.select.functions.java_format import format_sql
+from iotdb_cluster.tables.select.functions.java_format import SPECIFIER_BYTES_MAX, format_sql
+from iotdb_cluster.tables.select.functions.records import functions_by_name, with_traits
 from iotdb_cluster.tables.select.functions.strings import (
     STRING_FUNCTIONS,
     STRING_GROWTH_BYTES_MAX,
     limit_growth,
     string_parameter,
 )
-from iotdb_cluster.tables.select.functions.times import TIME_FUNCTIONS
 
 SHARED = Parameter("x", shared=True)
 
@@ -115,7 +125,9 @@ def _substring(call: SqlCall) -> Sql:
 
     if not length:
         return Sql("CASE WHEN {} IS NOT NULL THEN substring({}, {}) END", start, text, clamped(start))
-    negative = failure("the length of a substring must not be negative", sqlstate="22011" * call.calendar.is_postgres)
+    negative = failure(
+        "the length of a substring must not be negative", sqlstate=call.calendar.conventions.sqlstate("22011")
+    )
     end = clamped(Sql("CAST({} AS HUGEINT) + {}", start, length[0]))
     return Sql(
         "CASE WHEN {text} IS NULL OR {start} IS NULL OR {length} IS NULL THEN NULL "
@@ -155,11 +167,11 @@ def _offset(name: str) -> Callable[[SqlCall], Sql]:
     return build
 
 
-def _math(name: str, description: str, results: str, argument: str = "x") -> TableSqlFunction:
-    return TableSqlFunction(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}")
+def _math(name: str, description: str, results: str, argument: str = "x", **traits: Any) -> TableSqlFunction:
+    return TableSqlFunction(name, (REAL,), DOUBLE, name, description, f"{name}({argument}) -> {results}", **traits)
 
 
-_window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW)
+_window = partial(TableSqlFunction, kind=SqlFunctionKind.WINDOW, result_size=chosen_size)
 _of_row = partial(_window, accepts=("IGNORE NULLS",))
 _CHARACTERS = string_parameter("characters", optional=True)
 _OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
@@ -167,25 +179,26 @@ _BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
 _PAIR = (replace(REAL, name="y"), REAL)
 
 # fmt: off
-_SCALAR = (
+_NUMBERS = (
     TableSqlFunction("abs", (NUMBER,), None, "abs", "Absolute value.", "abs(x) -> 0.5, 0.0, 1.0", fallible=True),
     TableSqlFunction("sign", (NUMBER,), None, _sign, "-1, 0 or 1.", "sign(x) -> -1.0, 0.0, 1.0", repeats=True),
-    _math("ceil", "Rounds up. Also `ceiling`.", "1.0, 1.0, 2.0", "x + 1"),
+    _math("ceil", "Rounds up. Also `ceiling`.", "1.0, 1.0, 2.0", "x + 1", aliases=("ceiling",)),
     _math("floor", "Rounds down.", "-1.0, 0.0, 1.0"),
     TableSqlFunction("round", (REAL, _integer("places", optional=True)), DOUBLE, _round, "Rounds half to even.",
              "round(n / 4.0) -> 1.0, 1.0, 2.0", repeats=True),
     _math("trunc", "Rounds towards zero.", "0.0, 1.0, 2.0", "x + 1"),
-    TableSqlFunction("isnan", (REAL,), BOOLEAN, "isnan", "Whether x is NaN.", "isnan(ln(x)) -> true, false, false"),
+    TableSqlFunction("isnan", (REAL,), BOOLEAN, "isnan", "Whether x is NaN.", "isnan(ln(x)) -> true, false, false",
+             dialects=Dialects.TABLE),
     TableSqlFunction("isfinite", (REAL,), BOOLEAN, "isfinite", "Whether x is neither NaN nor infinite.",
-             "isfinite(ln(x)) -> false, false, true"),
+             "isfinite(ln(x)) -> false, false, true", dialects=Dialects.TABLE),
     _math("cbrt", "Cube root.", "-0.794, 0.0, 1.0"),
     _math("sqrt", "Square root.", "nan, 0.0, 1.0"),
     _math("ln", "Natural logarithm.", "nan, -inf, 0.0"),
-    _math("log2", "Binary logarithm.", "2.0, 2.0, 3.322", "n"),
+    _math("log2", "Binary logarithm.", "2.0, 2.0, 3.322", "n", dialects=Dialects.TABLE),
     _math("log10", "Decimal logarithm.", "0.602, 0.602, 1.0", "n"),
     _math("exp", "e to the power of x.", "0.607, 1.0, 2.718"),
     TableSqlFunction("power", (REAL, replace(REAL, name="y")), DOUBLE, "pow", "x to the power of y. Also `pow`.",
-             "power(n, 2) -> 16.0, 16.0, 100.0"),
+             "power(n, 2) -> 16.0, 16.0, 100.0", aliases=("pow",)),
     _math("sin", "Sine of radians.", "-0.479, 0.0, 0.841"),
     _math("cos", "Cosine of radians.", "0.878, 1.0, 0.54"),
     _math("tan", "Tangent of radians.", "-0.546, 0.0, 1.557"),
@@ -200,51 +213,66 @@ _SCALAR = (
     _math("degrees", "Converts radians to degrees.", "-28.648, 0.0, 57.296"),
     _math("radians", "Converts degrees to radians.", "0.07, 0.07, 0.175", "n"),
     TableSqlFunction("pi", (), DOUBLE, "pi", "The constant π.", "pi() -> 3.142, 3.142, 3.142"),
-    TableSqlFunction("e", (), DOUBLE, lambda _: Sql("exp(1)"), "Euler's number.", "e() -> 2.718, 2.718, 2.718"),
-    TableSqlFunction("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2"),
-    TableSqlFunction("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14"),
-    TableSqlFunction("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12"),
-    TableSqlFunction("bitwise_not", _BITS[:1], INT64, "~{0}", "Bitwise NOT.", "bitwise_not(n) -> -5, -5, -11"),
+    TableSqlFunction("e", (), DOUBLE, lambda _: Sql("exp(1)"), "Euler's number.", "e() -> 2.718, 2.718, 2.718",
+             dialects=Dialects.TABLE),
+    TableSqlFunction("bitwise_and", _BITS, INT64, "{0} & {1}", "Bitwise AND.", "bitwise_and(n, 6) -> 4, 4, 2",
+             dialects=Dialects.TABLE),
+    TableSqlFunction("bitwise_or", _BITS, INT64, "{0} | {1}", "Bitwise OR.", "bitwise_or(n, 6) -> 6, 6, 14",
+             dialects=Dialects.TABLE),
+    TableSqlFunction("bitwise_xor", _BITS, INT64, "xor", "Bitwise exclusive OR.", "bitwise_xor(n, 6) -> 2, 2, 12",
+             dialects=Dialects.TABLE),
+    TableSqlFunction("bitwise_not", _BITS[:1], INT64, "~{0}", "Bitwise NOT.", "bitwise_not(n) -> -5, -5, -11",
+             dialects=Dialects.TABLE),
+)
+_STRINGS = (
     TableSqlFunction("length", (Parameter("s", (*STRING_TYPES, BLOB)),), INT32, _length,
-             "Number of characters, or bytes of a BLOB. Also `char_length`.", "length(s) -> 4, 3, null"),
+             "Number of characters, or bytes of a BLOB. Also `char_length`.", "length(s) -> 4, 3, null",
+             aliases=("char_length", "character_length")),
     TableSqlFunction("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null"),
     TableSqlFunction("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null"),
     TableSqlFunction("trim", (S, _CHARACTERS), STRING, "trim",
              "Removes spaces, or these characters, from both ends. Also "
-             "`trim([BOTH, LEADING or TRAILING] characters FROM s)`.", "trim(s, 'pn') -> 'um', 'Fa', null"),
+             "`trim([BOTH, LEADING or TRAILING] characters FROM s)`.", "trim(s, 'pn') -> 'um', 'Fa', null",
+             dialects=Dialects.TABLE),
     TableSqlFunction("ltrim", (S, _CHARACTERS), STRING, "ltrim", "Trims the start.",
         "ltrim(s, 'p') -> 'ump', 'Fan', null"),
     TableSqlFunction("rtrim", (S, _CHARACTERS), STRING, "rtrim", "Trims the end.",
         "rtrim(s, 'p') -> 'pum', 'Fan', null"),
     TableSqlFunction("concat", (S,), STRING, _concat, "Joins the strings that are not null; null if all are.",
-             "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True, repeats=True),
+             "concat(s, '!') -> 'pump!', 'Fan!', '!'", variadic=True, fallible=True, repeats=True,
+             result_size=concatenated_size),
     TableSqlFunction("substring", (S, _integer("start"), _integer("length", optional=True)), STRING, _substring,
              "Counts from 1. Also `substr`, and `substring(s FROM start FOR length)`.",
-             "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True),
+             "substring(s, 2, 2) -> 'um', 'an', null", fallible=True, repeats=True, aliases=("substr",)),
     TableSqlFunction("replace", (S, string_parameter("old"), string_parameter("new", optional=True)), STRING, _replace,
              "Replaces or removes every occurrence.", "replace(s, 'p', 'pp') -> 'ppumpp', 'Fan', null", fallible=True,
-             repeats=True),
+             repeats=True, result_size=replaced_size),
     TableSqlFunction("strpos", (S, string_parameter("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
              "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null"),
     TableSqlFunction("strcmp", (S, string_parameter("other")), INT32,
              "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)",
-             "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True),
+             "-1, 0 or 1, in the order of code points.", "strcmp(s, 'pump') -> 0, -1, null", repeats=True,
+             dialects=Dialects.TABLE),
     TableSqlFunction("starts_with", (S, string_parameter("prefix")), BOOLEAN, "starts_with", "Tests the start.",
              "starts_with(s, 'pu') -> true, false, null"),
     TableSqlFunction("ends_with", (S, string_parameter("suffix")), BOOLEAN, "ends_with", "Tests the end.",
-             "ends_with(s, 'an') -> false, true, null"),
+             "ends_with(s, 'an') -> false, true, null", dialects=Dialects.TABLE),
     TableSqlFunction("regexp_like", (S, string_parameter("pattern")), BOOLEAN, "regexp_full_match",
              "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
              "regexp_like(s, '[a-z]+') -> true, false, null"),
     TableSqlFunction("regexp_extract", (S, string_parameter("pattern"), Parameter("group", (INT32,), optional=True)),
              STRING, "regexp_extract", "The first match, or a constant group of it; empty if there is none.",
-             "regexp_extract(s, 'u(.)', 1) -> 'm', '', null", fallible=True),
+             "regexp_extract(s, 'u(.)', 1) -> 'm', '', null", fallible=True, dialects=Dialects.TABLE),
+)
+_GENERAL = (
     TableSqlFunction("coalesce", (SHARED,), None, "coalesce", "The first argument that is not null. Also `ifnull`.",
-             "coalesce(s, '-') -> 'pump', 'Fan', '-'", variadic=True),
+             "coalesce(s, '-') -> 'pump', 'Fan', '-'", variadic=True, table_aliases=("ifnull",)),
     TableSqlFunction("nullif", (X, Y), None, _nullif,
-             "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10", repeats=True),
+             "Null if x equals y, otherwise x.", "nullif(n, 4) -> null, null, 10", repeats=True,
+             coercion=Coercion.AS_COMPARED),
     TableSqlFunction("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
-             "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10"),
+             "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10",
+             dialects=Dialects.TABLE),
     TableSqlFunction("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
              "greatest(n, 5) -> 5, 5, 10", variadic=True),
     TableSqlFunction("least", (SHARED,), None, "least", "The least argument that is not null.",
@@ -252,10 +280,11 @@ _SCALAR = (
     TableSqlFunction("format", (string_parameter("template"), X), STRING, format_sql,
              "Fills a constant template with Java's specifiers: `%s`, `%b`, `%d`, `%x`, `%o`, `%f`, `%e`, and those "
              "of times, such as `%tF`.", "format('%03d %s', n, s) -> '004 pump', '004 Fan', '010 null'",
-             variadic=True, fallible=True, repeats=True),
+             variadic=True, fallible=True, repeats=True, result_size=formatted_size(SPECIFIER_BYTES_MAX)),
     TableSqlFunction("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
              "x minus its value in the [previous row](table-queries.md#row-order). By default, rows where x is null "
-             "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True),
+             "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True,
+             dialects=Dialects.TABLE, reads_previous_row=True),
 )
 _WINDOW = (
     _window("row_number", (), INT64, "row_number", "Position in the partition, from 1.",
@@ -281,27 +310,13 @@ _WINDOW = (
 # fmt: on
 
 _GROUPS = (
-    *(_SCALAR, STRING_FUNCTIONS, TIME_FUNCTIONS, BINARY_FUNCTIONS),  # the last one replaces md5, to return a BLOB
+    with_traits(_NUMBERS, subject="Numbers"),
+    with_traits((*_STRINGS, *STRING_FUNCTIONS), subject="Strings"),
+    with_traits(_GENERAL, subject="General"),
+    with_traits(ARRAY_FUNCTIONS, subject="Arrays"),
+    with_traits(BINARY_FUNCTIONS, dialects=Dialects.TABLE),
     *(COUNTS, SUMS, EXTREMES, MOMENTS, CHOSEN_ROWS, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES),
     _WINDOW,
 )
-FUNCTIONS = {function.name: function for group in _GROUPS for function in group}
-FUNCTION_ALIASES = {
-    "any_value": "min",
-    "ceiling": "ceil",
-    "char_length": "length",
-    "ifnull": "coalesce",
-    "every": "bool_and",
-    "percentile": "percentile_cont",
-    "quantile_cont": "percentile_cont",
-    "quantile_disc": "percentile_disc",
-    "pow": "power",
-    "substr": "substring",
-    "stddev_samp": "stddev",
-    "var_samp": "variance",
-}
-
-
-def function_named(name: str) -> TableSqlFunction | None:
-    name = name.lower()
-    return FUNCTIONS.get(FUNCTION_ALIASES.get(name, name))
+VALUE_FUNCTIONS = tuple(function for group in _GROUPS for function in group)
+FUNCTIONS = functions_by_name(Dialects.TABLE, VALUE_FUNCTIONS)  # for translations that build on them

@@ -5,15 +5,18 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.calls import Coercion, Dialects, Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.result_sizes import (
+    STRING_GROWTH_BYTES_MAX,
+    padded_size,
+    repeated_size,
+    replaced_size,
+    separated_size,
+)
 from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, INT64, INTEGERS, STRING, STRING_TYPES
 from iotdb_cluster.tables.select.expressions.values import failure
-
-# DuckDB's memory limit does not cover the strings that an expression builds, 2,048 rows at a time.
-STRING_GROWTH_BYTES_MAX = 16 * KIB
 
 
 def string_parameter(name: str, *, optional: bool = False) -> Parameter:
@@ -44,7 +47,9 @@ def _repeat(call: SqlCall) -> Sql:
 
 def _split_part(call: SqlCall) -> Sql:
     text, delimiter, number = call.sql
-    zero = failure("the part number of split_part must not be zero", sqlstate="22023" * call.calendar.is_postgres)
+    zero = failure(
+        "the part number of split_part must not be zero", sqlstate=call.calendar.conventions.sqlstate("22023")
+    )
     return Sql(
         "CASE WHEN {text} IS NULL OR {delimiter} IS NULL OR {number} IS NULL THEN NULL WHEN {number} = 0 THEN {zero} "
         "WHEN {delimiter} = '' THEN if({number} IN (1, -1), {text}, '') "
@@ -110,21 +115,23 @@ STRING_FUNCTIONS = (
     TableSqlFunction("right", (_S, _N), STRING, "right", "The last n characters, or all but the first -n.",
                      "right(s, -1) -> 'ump', 'an', null", fallible=True),
     _guarded("lpad", _PADDING, STRING, partial(_pad, "lpad"), "Pads on the left, or truncates, to n characters.",
-             "lpad(s, 5, '0') -> '0pump', '00Fan', null"),
+             "lpad(s, 5, '0') -> '0pump', '00Fan', null", result_size=padded_size),
     _guarded("rpad", _PADDING, STRING, partial(_pad, "rpad"), "Pads on the right, or truncates, to n characters.",
-             "rpad(s, 5, '.') -> 'pump.', 'Fan..', null"),
-    _guarded("repeat", (_S, _N), STRING, _repeat, "n copies of s.", "repeat(s, 2) -> 'pumppump', 'FanFan', null"),
+             "rpad(s, 5, '.') -> 'pump.', 'Fan..', null", result_size=padded_size),
+    _guarded("repeat", (_S, _N), STRING, _repeat, "n copies of s.", "repeat(s, 2) -> 'pumppump', 'FanFan', null",
+             result_size=repeated_size),
     _guarded("split_part", (_S, string_parameter("delimiter"), _N), STRING, _split_part,
              "Part n, counted from 1, or from the end if negative; empty if there is none.",
              "split_part(s, 'u', 2) -> 'mp', '', null"),
     _guarded("concat_ws", (string_parameter("separator"), _S), STRING, _concat_ws,
              "Joins the strings that are not null with a separator.",
-             "concat_ws('/', 'a', s) -> 'a/pump', 'a/Fan', 'a'", variadic=True),
+             "concat_ws('/', 'a', s) -> 'a/pump', 'a/Fan', 'a'", variadic=True,
+             result_size=separated_size, coercion=Coercion.TO_TEXT),
     _guarded("regexp_replace",
              (_S, string_parameter("pattern"), string_parameter("replacement"),
               string_parameter("flags", optional=True)), STRING, _regexp_replace,
              r"Replaces the first match, or all with the flag `g`; `i` ignores case. `\1` inserts the first group.",
-             "regexp_replace(s, '[pn]', '-', 'g') -> '-um-', 'Fa-', null"),
+             "regexp_replace(s, '[pn]', '-', 'g') -> '-um-', 'Fa-', null", result_size=replaced_size),
     TableSqlFunction("translate", (_S, string_parameter("old"), string_parameter("new")), STRING, "translate",
                      "Replaces each character of old with the corresponding one of new, or removes it.",
                      "translate(s, 'pa', 'b') -> 'bumb', 'Fn', null"),
@@ -134,6 +141,6 @@ STRING_FUNCTIONS = (
                      "initcap(s) -> 'Pump', 'Fan', null", repeats=True),
     TableSqlFunction("ascii", (_S,), INT32, "ascii", "The first code point, or 0.", "ascii(s) -> 112, 70, null"),
     TableSqlFunction("md5", (Parameter("s", (*STRING_TYPES, BLOB)),), STRING, "md5", "The MD5 hash in hexadecimal.",
-                     "left(md5(s), 4) -> 'cf82', 'add0', null"),
+                     "left(md5(s), 4) -> 'cf82', 'add0', null", dialects=Dialects.POSTGRES),
 )
 # fmt: on

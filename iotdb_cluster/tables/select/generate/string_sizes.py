@@ -7,20 +7,20 @@ from collections.abc import Mapping, Sequence
 from sqlglot import exp
 
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind
-from iotdb_cluster.tables.select.functions.aggregates.strings import STRING_AGGREGATE_NAMES, is_result_column
-from iotdb_cluster.tables.select.functions.java_format import SPECIFIER_BYTES_MAX
-from iotdb_cluster.tables.select.functions.registry import function_named
-from iotdb_cluster.tables.select.functions.strings import STRING_GROWTH_BYTES_MAX
+from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
+from iotdb_cluster.tables.select.expressions.result_sizes import (
+    FORMATTED_BYTES,
+    STRING_GROWTH_BYTES_MAX,
+    ArgumentSizes,
+    ResultSize,
+    chosen_size,
+    concatenated_size,
+)
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN, NUMBERS
+from iotdb_cluster.tables.select.functions.aggregates.strings import is_result_column
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.parse.parser import Conversion, parse
 
-FORMATTED_BYTES = 32  # size of a number or timestamp that is cast to a string
-# Any other function is assumed to copy its longest argument.
-_RETURN_NO_STRING = frozenset(
-    ("count", "approx_count_distinct", "length", "strpos", "starts_with", "ends_with", "regexp_like")
-)
-_EXPANSION = {"to_hex": 2, "to_base32": 2, "to_base64": 2, "to_base64url": 2, "to_char": 4}
 _SOURCES = ("with_", "from_", "joins")
 
 
@@ -33,6 +33,7 @@ class StringSizes:
 
     def __init__(self, statement: QueryText, columns: int) -> None:
         self._copies = 1
+        self._functions = statement.functions
         self._literals, self._parameter_bytes = statement.literals, statement.parameter_bytes
         self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
         self._has_positional_names = False
@@ -49,7 +50,7 @@ class StringSizes:
                 self.constant_rows *= len(node.expressions) or 2
             if isinstance(node, exp.SetOperation) or (isinstance(node, exp.TableAlias) and node.columns):
                 self._has_positional_names = True
-            if isinstance(node, exp.Anonymous) and node.name.lower() == "columns":
+            if self._expands_columns(node):
                 self._copies, self._has_positional_names = columns, True
         self._nodes.reverse()
 
@@ -64,15 +65,14 @@ class StringSizes:
                 literal = self._literals[int(node.this)]
                 length = len(literal.text.encode(errors="replace")) - 2 if literal.kind in ("string", "blob") else 0
                 length = self._parameter_bytes if literal.kind == "parameter" else length
-            elif isinstance(node, exp.Star) or (isinstance(node, exp.Anonymous) and node.name.lower() == "columns"):
+            elif isinstance(node, exp.Star) or self._expands_columns(node):
                 length = longest
             elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With) or (
                 isinstance(node, exp.Order) and not node.this
             ):
                 length = 0
             else:
-                length, is_built = _result_length(node, [lengths[id(child)] for child in node.iter_expressions()])
-                length += self._padding(node, length)
+                length, is_built = self._result_size(node, [lengths[id(child)] for child in node.iter_expressions()])
                 built += length if is_built else 0
             if _is_sort_key(node):
                 built += longest if isinstance(node, exp.Literal) and not node.is_string else length  # ORDER BY 1
@@ -81,16 +81,31 @@ class StringSizes:
             lengths[id(node)], longest = length, max(longest, length)
         return built * self._copies, longest
 
-    def _padding(self, node: exp.Expr, length: int) -> int:
-        """Return the bytes that a call adds because of a count among its arguments."""
-        name = node.name.lower() if isinstance(node, exp.Anonymous) and len(node.expressions) > 1 else ""
-        if name not in ("lpad", "rpad", "repeat"):
-            return 0
-        count = node.expressions[1]
-        count = count.this if isinstance(count, exp.Neg) else count  # its magnitude is an upper bound
+    def _function(self, node: exp.Expr) -> TableSqlFunction | None:
+        return self._functions.get(node.name.lower()) if isinstance(node, exp.Anonymous) else None
+
+    def _expands_columns(self, node: exp.Expr) -> bool:
+        return (function := self._function(node)) is not None and function.expands_columns
+
+    def _result_size(self, node: exp.Expr, operands: Sequence[int]) -> ResultSize:
+        if isinstance(node, Conversion):
+            return ResultSize(max(FORMATTED_BYTES, *operands))
+        if isinstance(node, exp.Window):
+            return ResultSize(operands[0])
+        if (function := self._function(node)) is None:
+            return (concatenated_size if isinstance(node, exp.DPipe) else chosen_size)(ArgumentSizes(operands))
+        if function.returns in (*NUMBERS, BOOLEAN) or not operands:
+            return ResultSize(0, is_built=False)
+        if function.joins_strings and not is_result_column(node):
+            return ResultSize(STRING_GROWTH_BYTES_MAX, is_built=False)
+        return function.result_size(ArgumentSizes(operands, self._repetitions(node)))
+
+    def _repetitions(self, call: exp.Expr) -> int:
+        """Return an upper bound for the second argument of a call, taken as a count."""
+        count = call.expressions[1] if len(call.expressions) > 1 else None
+        count = count.this if isinstance(count, exp.Neg) else count
         number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
-        copies = STRING_GROWTH_BYTES_MAX if number is None else number
-        return min(STRING_GROWTH_BYTES_MAX, copies * (length if name == "repeat" else 4))
+        return STRING_GROWTH_BYTES_MAX if number is None else number
 
 
 def _is_sort_key(node: exp.Expr) -> bool:
@@ -99,30 +114,3 @@ def _is_sort_key(node: exp.Expr) -> bool:
     if isinstance(parent, exp.LT | exp.LTE | exp.GT | exp.GTE | exp.Between):
         return not any(isinstance(operand, exp.Literal) for operand in parent.iter_expressions())
     return isinstance(parent, exp.Ordered) or node.arg_key == "partition_by"
-
-
-def _result_length(node: exp.Expr, operands: Sequence[int]) -> tuple[int, bool]:
-    """Return the longest possible result of a node, and whether it is a new string for each row."""
-    longest = max(operands, default=0)
-    if isinstance(node, Conversion):
-        return max(longest, FORMATTED_BYTES), True
-    if isinstance(node, exp.Window):
-        return operands[0], True
-    name = "concat" if isinstance(node, exp.DPipe) else node.name if isinstance(node, exp.Anonymous) else ""
-    if name.lower() in STRING_AGGREGATE_NAMES and not is_result_column(node):
-        return STRING_GROWTH_BYTES_MAX, False
-    if name.lower() in _EXPANSION:
-        return max(_EXPANSION[name.lower()] * longest, 2 * FORMATTED_BYTES), True
-    if name.lower() == "format" and operands:  # a specifier has at least two characters
-        added = operands[0] // 2 * max(longest, SPECIFIER_BYTES_MAX)
-        return longest + min(added, STRING_GROWTH_BYTES_MAX), True
-    if name.lower() in ("concat", "concat_ws") and operands:
-        separators = operands[0] * len(operands) if name.lower() == "concat_ws" else 0
-        return min(sum(operands) + separators, longest + STRING_GROWTH_BYTES_MAX), True
-    if (function := function_named(name)) is None:
-        return longest, bool(name)
-    if function.name in _RETURN_NO_STRING:
-        return 0, False
-    if function.name in ("replace", "regexp_replace") and len(operands) >= 3:
-        return min(operands[0] * max(1, operands[2]), operands[0] + STRING_GROWTH_BYTES_MAX), True
-    return longest, function.kind is not SqlFunctionKind.WINDOW and function.name not in ("min", "max")

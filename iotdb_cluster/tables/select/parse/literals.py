@@ -7,7 +7,7 @@ durations.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -20,6 +20,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is_arithmetic
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex
+from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
 
 _TOKEN = re.compile(
     r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
@@ -74,6 +75,7 @@ class QueryText:
     pushdown: bool
     grammar: Dialect | None = None
     parameter_bytes: int = 0  # the size of the longest parameter value
+    functions: Mapping[str, TableSqlFunction] = field(default_factory=dict, compare=False)  # those of its dialect
     # Given the number of characters from a token to the end of the shape, returns the token's offset in the query.
     locate: Callable[[int], int | None] | None = field(default=None, compare=False)
 

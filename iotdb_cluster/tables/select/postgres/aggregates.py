@@ -15,6 +15,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import (
+    Dialects,
     Parameter,
     Partials,
     SqlCall,
@@ -50,8 +51,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     evaluate_once,
     failure,
 )
-from iotdb_cluster.tables.select.functions.aggregates.readings import READING_FUNCTIONS
-from iotdb_cluster.tables.select.functions.aggregates.regression import REGRESSIONS
+from iotdb_cluster.tables.select.functions.records import with_traits
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.postgres.casts import is_number
 from iotdb_cluster.tables.select.postgres.numerics import (
@@ -151,10 +151,14 @@ def _percentile(name: str, accepts: tuple[Type, ...]) -> TableSqlFunction:
 
 
 def _sum(rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
+    if value.type is INTERVAL:
+        return _interval_sum(apply, value)
     return rules.cast(apply(FUNCTIONS["sum"], value), value.type) if value.type in FLOATS else _exact_sum(apply, value)
 
 
-def _avg(_rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
+def _avg(rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
+    if value.type is INTERVAL:
+        return rules.arithmetic("/", _interval_sum(apply, value), apply(_COUNT, value))
     if value.type in FLOATS:
         return apply(FUNCTIONS["avg"], value)
     return numeric_operation("/", _exact_sum(apply, value), apply(_COUNT, value))
@@ -176,12 +180,11 @@ def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) 
     return python_operation("deviation", variance) if name.startswith("stddev") else variance
 
 
-def _of_number(name: str, build: Callable[[PostgresRules, SqlValue, _Apply], SqlValue]) -> TableSqlFunction:
+def _of_number(
+    name: str, build: Callable[[PostgresRules, SqlValue, _Apply], SqlValue], *other_types: Type
+) -> TableSqlFunction:
     def compose(rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
-        if values[0].type is INTERVAL and name in ("sum", "avg"):
-            total = _interval_sum(apply, values[0])
-            return total if name == "sum" else rules.arithmetic("/", total, apply(_COUNT, values[0]))
-        if not is_number(values[0].type):
+        if not is_number(values[0].type) and values[0].type not in other_types:
             raise no_function(name, values)
         return build(rules, values[0], apply)
 
@@ -227,35 +230,22 @@ def _nth_value(call: SqlCall) -> Sql:
     return call.apply("nth_value", call.sql[0], _positive(call.values[1], "nth_value", "22016"))
 
 
-_VARIANCES = {
-    name: _of_number(name, partial(_variance, name)) for name in ("variance", "var_pop", "stddev", "stddev_pop")
-}
-_UNCHANGED = (
-    *("covar_pop", "covar_samp", "row_number", "rank", "dense_rank", "percent_rank", "cume_dist"),
-    *("first_value", "last_value", "first", "last", "first_by", "last_by", "min_by", "max_by"),
-    *("bool_and", "bool_or", "mode", "median", "string_agg"),
-    *(function.name for function in (*READING_FUNCTIONS, *REGRESSIONS)),
-)
-POSTGRES_AGGREGATES = {
-    **{name: FUNCTIONS[name] for name in _UNCHANGED},
-    **{name: replace(FUNCTIONS[name], compose=partial(_extreme, name)) for name in ("min", "max")},
-    **{name: replace(FUNCTIONS[name], build=name) for name in ("lag", "lead")},  # the offset may be negative
-    **_VARIANCES,
-    **{
-        name: replace(
-            internal_aggregate(name, None), parameters=(Parameter("x", (INT16, INT32, INT64)),), variadic=False
-        )
+_BITS = (Parameter("x", (INT16, INT32, INT64)),)
+_AGGREGATES = (
+    *(replace(FUNCTIONS[name], compose=partial(_extreme, name)) for name in ("min", "max")),
+    *(replace(FUNCTIONS[name], build=name) for name in ("lag", "lead")),  # the offset may be negative
+    *(_of_number(name, partial(_variance, name)) for name in ("variance", "var_pop", "stddev", "stddev_pop")),
+    *(
+        replace(internal_aggregate(name, None), parameters=_BITS, variadic=False)
         for name in ("bit_and", "bit_or", "bit_xor")
-    },
-    "every": FUNCTIONS["bool_and"],
-    "percentile_cont": _percentile("percentile_cont", (DOUBLE, INTERVAL)),
-    "percentile_disc": _percentile("percentile_disc", ()),
-    "var_samp": _VARIANCES["variance"],
-    "stddev_samp": _VARIANCES["stddev"],
-    "count": replace(_COUNT, compose=_count),
-    "sum": _of_number("sum", _sum),
-    "avg": _of_number("avg", _avg),
-    "corr": replace(FUNCTIONS["corr"], compose=_correlation),
-    "ntile": replace(FUNCTIONS["ntile"], returns=INT32, build=_ntile),
-    "nth_value": replace(FUNCTIONS["nth_value"], build=_nth_value),
-}
+    ),
+    _percentile("percentile_cont", (DOUBLE, INTERVAL)),
+    _percentile("percentile_disc", ()),
+    replace(_COUNT, compose=_count),
+    _of_number("sum", _sum, INTERVAL),
+    _of_number("avg", _avg, INTERVAL),
+    replace(FUNCTIONS["corr"], compose=_correlation),
+    replace(FUNCTIONS["ntile"], returns=INT32, build=_ntile),
+    replace(FUNCTIONS["nth_value"], build=_nth_value),
+)
+POSTGRES_AGGREGATES = with_traits(_AGGREGATES, dialects=Dialects.POSTGRES)

@@ -6,9 +6,11 @@ from functools import partial
 
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.result_sizes import expanded_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, STRING
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, failure
+from iotdb_cluster.tables.select.functions.records import postgres_functions
 from iotdb_cluster.tables.select.functions.strings import string_parameter
 
 _DECODERS = {
@@ -67,8 +69,9 @@ def _get_byte(call: SqlCall) -> Sql:
 
 _function = partial(TableSqlFunction, description="", example="", fallible=True)
 _DATA, _TEXT, _FORMAT = Parameter("data", (BLOB,)), string_parameter("s"), string_parameter("format")
-BYTEA_FUNCTIONS = (
-    _function("encode", (_DATA, _FORMAT), STRING, _encode, fallible=False),
+BYTEA_FUNCTIONS = postgres_functions(
+    "Bytes",
+    _function("encode", (_DATA, _FORMAT), STRING, _encode, fallible=False, result_size=expanded_size(2)),
     _function("decode", (_TEXT, _FORMAT), BLOB, _decode),
     _function("convert_to", (_TEXT, _FORMAT), BLOB, _convert),
     _function("convert_from", (_DATA, _FORMAT), STRING, _convert, repeats=True),

@@ -7,31 +7,61 @@ import re
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.bind.arrays.syntax import with_arrays
-from iotdb_cluster.tables.select.bind.dialects import SqlDialect
+from iotdb_cluster.tables.select.bind.dialects import ClauseRules, SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import COMMON_NODES
-from iotdb_cluster.tables.select.bind.grouping_sets import grouping_mask
+from iotdb_cluster.tables.select.bind.functions import COMMON_FUNCTIONS
 from iotdb_cluster.tables.select.bind.row_comparisons import with_row_comparisons
-from iotdb_cluster.tables.select.bind.temporal.translations import POSTGRES_TIME_CALLS, TIME_NODES
-from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.bind.temporal.translations import TIME_NODES
+from iotdb_cluster.tables.select.expressions.calls import Dialects
+from iotdb_cluster.tables.select.functions.records import functions_by_name
 from iotdb_cluster.tables.select.postgres.aggregates import POSTGRES_AGGREGATES
-from iotdb_cluster.tables.select.postgres.json.dialect import with_json
+from iotdb_cluster.tables.select.postgres.bytea import BYTEA_FUNCTIONS
+from iotdb_cluster.tables.select.postgres.json.dialect import JSON_FUNCTIONS, with_json
 from iotdb_cluster.tables.select.postgres.lexer import split_query
-from iotdb_cluster.tables.select.postgres.math_functions import MATH_CALLS, MATH_OPERATORS
+from iotdb_cluster.tables.select.postgres.math_functions import MATH_FUNCTIONS, MATH_OPERATORS
 from iotdb_cluster.tables.select.postgres.names import column_label, decode_names
-from iotdb_cluster.tables.select.postgres.nodes import GENERAL_CALLS, POSTGRES_NODES
-from iotdb_cluster.tables.select.postgres.patterns import PATTERN_CALLS, PATTERN_OPERATORS
+from iotdb_cluster.tables.select.postgres.nodes import GENERAL_FUNCTIONS, POSTGRES_NODES
+from iotdb_cluster.tables.select.postgres.patterns import PATTERN_FUNCTIONS, PATTERN_OPERATORS
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
-from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS, STRING_CALLS
+from iotdb_cluster.tables.select.postgres.strings import POSTGRES_STRING_FUNCTIONS
+from iotdb_cluster.tables.select.postgres.system.calls import CATALOG_FUNCTIONS
 from iotdb_cluster.tables.select.postgres.system.dialect import with_system_catalog
-from iotdb_cluster.tables.select.postgres.time_functions import OTHER_TIME_CALLS, overlaps
+from iotdb_cluster.tables.select.postgres.time_functions import POSTGRES_TIME_FUNCTIONS, overlaps
 
 
 def _message(text: str) -> str:
     return re.sub(r"docs/table-\w+\.md", "docs/postgres-sql.md", decode_names(text))
 
 
+_FUNCTIONS = (
+    *COMMON_FUNCTIONS,
+    *GENERAL_FUNCTIONS,
+    *MATH_FUNCTIONS,
+    *POSTGRES_STRING_FUNCTIONS,
+    *BYTEA_FUNCTIONS,
+    *PATTERN_FUNCTIONS,
+    *POSTGRES_TIME_FUNCTIONS,
+    *POSTGRES_AGGREGATES,
+    *JSON_FUNCTIONS,
+    *CATALOG_FUNCTIONS,
+)
+_CLAUSES = ClauseRules(
+    schema="public",
+    values_prefix="column",
+    plan_titles=("QUERY PLAN", "QUERY PLAN"),
+    has_recursion=True,
+    has_ties=True,
+    has_limit_expressions=True,
+    has_partial_aliases=True,
+    has_outer_aggregates=True,
+    sort_expressions_see_aliases=False,
+    constant_keys_are_positions=True,
+    distinct_keys_lead_order=True,
+    folds_literal_casts=True,
+    limit_zero_reads_nothing=True,
+)
 _SCALAR_DIALECT = SqlDialect(
-    split=split_query,
+    lexer=split_query,
     rules=PostgresRules,
     nodes={
         **COMMON_NODES,
@@ -43,23 +73,10 @@ _SCALAR_DIALECT = SqlDialect(
         **PATTERN_OPERATORS,
         **MATH_OPERATORS,
     },
-    functions={
-        **{name: FUNCTIONS[name] for name in ("coalesce", "greatest", "least", "pi")},
-        **POSTGRES_STRING_FUNCTIONS,
-        **POSTGRES_AGGREGATES,
-    },
-    calls={
-        **GENERAL_CALLS,
-        **POSTGRES_TIME_CALLS,
-        **OTHER_TIME_CALLS,
-        "grouping": grouping_mask,
-        **MATH_CALLS,
-        **STRING_CALLS,
-        **PATTERN_CALLS,
-    },
+    functions=functions_by_name(Dialects.POSTGRES, _FUNCTIONS),
     relations=(),
     label=column_label,
     message=_message,
-    is_postgres=True,
+    clauses=_CLAUSES,
 )
 POSTGRES_DIALECT = with_json(with_system_catalog(with_arrays(with_row_comparisons(_SCALAR_DIALECT))))

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from decimal import Decimal
 from functools import partial
 from typing import Any
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.select.bind.dialects import InfallibleCall
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import constant_elements
+from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
 from iotdb_cluster.tables.select.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.tables.select.expressions.types import (
     DOUBLE,
@@ -34,6 +35,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     evaluate_once,
     failure,
 )
+from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.postgres.arithmetic import FLOAT_RANGE_FAILURE
 from iotdb_cluster.tables.select.postgres.casts import is_number
 from iotdb_cluster.tables.select.postgres.numerics import numeric_operation, numeric_text, scale_sql
@@ -86,8 +88,6 @@ _BINARY: dict[str, SqlText] = {"power": _POWER, "atan2": "atan2(x, y)"}
 # The operations of `decimals.calculate` that are functions.
 _NUMERIC_UNARY = ("ceil", "floor", "trunc", "round", "sign", "sqrt", "exp", "ln", "log", "trim_scale")
 _NUMERIC_BINARY = ("round", "trunc", "power", "log", "div")
-_ALIASES = {"ceiling": "ceil", "pow": "power", "log10": "log"}
-_INFALLIBLE = ("ceil", "ceiling", "floor", "sign", "cbrt", "atan", "atan2", "sinh", "cosh", "tanh", "asinh", "radians")
 _BITS: dict[Type, int] = {INT16: 16, INT32: 32, INT64: 64}
 
 
@@ -105,13 +105,17 @@ def _apply(name: str, rules: PostgresRules, *values: SqlValue) -> SqlValue:
     return computed_value(bind(of_doubles[name], **doubles), DOUBLE)
 
 
-def _call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    values = compiler.arguments(node, 1, 2)
-    return _apply(_ALIASES.get(node.name, node.name), rules_of(compiler), *values)
+def _function(signature: str, *aliases: str, fallible: bool = True) -> TableSqlFunction:
+    name = signature.partition("(")[0]
+
+    def translate(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+        return _apply(name, rules_of(compiler), *compiler.arguments(node))
+
+    return bound_function(signature, translate, aliases=aliases, fallible=fallible)
 
 
 def _abs(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node, 1)
+    (value,) = compiler.arguments(node)
     value = compiler.rules.cast(value, DOUBLE) if is_unknown(value) else value
     if not is_number(value.type):
         raise no_function("abs", [value])
@@ -121,7 +125,7 @@ def _abs(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 
 def _gcd_or_lcm(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    left, right, _ = compiler.rules.unify([*compiler.arguments(node, 2), constant(0, INT32)], node.name)
+    left, right, _ = compiler.rules.unify([*compiler.arguments(node), constant(0, INT32)], node.name)
     if left.type not in _BITS:
         raise unsupported(f"{node.name} of values that are not integers")
     return computed_value(
@@ -130,7 +134,7 @@ def _gcd_or_lcm(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 
 def _scale(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node, 1)
+    (value,) = compiler.arguments(node)
     if not converts_implicitly(value, NUMERIC):
         raise no_function(node.name, [value])
     body = f"CASE WHEN regexp_matches(t, '[0-9]') THEN CAST({scale_sql('t')} AS INTEGER) END"
@@ -165,10 +169,10 @@ def _threshold_bucket(rules: PostgresRules, value: SqlValue, thresholds: SqlValu
 
 
 def _width_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    rules, values = rules_of(compiler), compiler.arguments(node, 2, 4)
+    rules, values = rules_of(compiler), compiler.arguments(node)
     if len(values) == 2:
         return _threshold_bucket(rules, *values)
-    if not all(map(converts_implicitly, values, (DOUBLE, DOUBLE, DOUBLE, INT32))):
+    if len(values) != 4 or not all(map(converts_implicitly, values, (DOUBLE, DOUBLE, DOUBLE, INT32))):
         raise no_function(node.name, values)
     is_exact = is_numeric(shared_type([value.type for value in values if not is_unknown(value)] or [DOUBLE]))
 
@@ -228,16 +232,26 @@ def bitwise_not(compiler: SqlCompiler, node: exp.BitwiseNot) -> SqlValue:
     return _bitwise("#", rules_of(compiler), compiler.value(node.this), constant(-1, INT16))
 
 
-MATH_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
-    **dict.fromkeys((*_UNARY, *_BINARY, *_NUMERIC_UNARY, *_NUMERIC_BINARY, *_ALIASES), _call),
-    **dict.fromkeys(_INFALLIBLE, InfallibleCall(_call)),
-    "gcd": _gcd_or_lcm,
-    "lcm": _gcd_or_lcm,
-    "scale": _scale,
-    "abs": _abs,
-    "mod": lambda compiler, node: compiler.rules.arithmetic("%", *compiler.arguments(node, 2)),
-    "width_bucket": _width_bucket,
-}
+MATH_FUNCTIONS = postgres_functions(
+    "Numbers",
+    *(_function(f"{name}(x)", fallible=False) for name in ("floor", "sign", "cbrt", "degrees", "radians")),
+    *(_function(f"{name}(x)", fallible=False) for name in ("atan", "sinh", "cosh", "tanh", "asinh")),
+    *(_function(f"{name}(x)") for name in ("sin", "cos", "tan", "asin", "acos", "atanh", "acosh")),
+    *(_function(f"{name}(x)") for name in ("ln", "sqrt", "exp", "trim_scale")),
+    _function("ceil(x)", "ceiling", fallible=False),
+    _function("round(x [, places])", fallible=False),
+    _function("trunc(x [, places])", fallible=False),
+    _function("atan2(y, x)", fallible=False),
+    _function("log([base], x)"),
+    replace(_function("log(x)"), name="log10"),
+    _function("power(x, y)", "pow"),
+    _function("div(x, y)"),
+    bound_function("gcd(x, y)", _gcd_or_lcm),
+    bound_function("lcm(x, y)", _gcd_or_lcm),
+    bound_function("scale(x)", _scale),
+    bound_function("abs(x)", _abs),
+    bound_function("width_bucket(x, low [, high] [, count])", _width_bucket),
+)
 MATH_OPERATORS: dict[str, Callable[[Any, SqlValue, SqlValue], SqlValue]] = {
     **{symbol: partial(_bitwise, symbol) for symbol in ("&", "|", "#", "<<", ">>")},
     "^": partial(_apply, "power"),

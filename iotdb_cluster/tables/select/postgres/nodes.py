@@ -23,6 +23,7 @@ from iotdb_cluster.tables.select.bind.expressions import (
 )
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import operators
+from iotdb_cluster.tables.select.expressions.calls import Volatility
 from iotdb_cluster.tables.select.expressions.operators import any_of, between
 from iotdb_cluster.tables.select.expressions.tree import COORDINATOR, RANDOM, VOLATILE, EngineFunction, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
@@ -51,6 +52,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     evaluate_once,
 )
 from iotdb_cluster.tables.select.functions.arrays import concatenate_arrays
+from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
 from iotdb_cluster.tables.select.postgres.casts import apply_modifiers, is_number
@@ -62,7 +64,7 @@ from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, 
 from iotdb_cluster.tables.select.postgres.strings import concatenate
 from iotdb_cluster.tables.select.postgres.text_input import parse_input
 from iotdb_cluster.tables.select.postgres.type_names import sql_name, type_of_name, type_of_oid
-from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
+from iotdb_cluster.tables.select.postgres.whole_rows import is_argument_for, whole_row
 
 PARAMETERS_MAX = 65_535
 GUARD_CHARS_MAX = 500  # length of a condition that may be repeated to protect a later operand
@@ -153,7 +155,7 @@ def _counted_interval(compiler: SqlCompiler, node: exp.Expr) -> SqlValue | None:
 
 
 def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
-    if enclosing_call(node) == "count" and (row := whole_row(compiler, node)) is not None:
+    if is_argument_for(compiler, node, "ROW") and (row := whole_row(compiler, node)) is not None:
         return row.witness
     if node.catalog:
         compiler.workspace.check_database(node.catalog)
@@ -178,9 +180,9 @@ def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
 
 def _counted_row(compiler: SqlCompiler, node: exp.Tuple) -> SqlValue:
     """Translate the row in `count(DISTINCT (a, b))` to a string that is equal for equal rows."""
-    call = node.parent.parent if isinstance(node.parent, exp.Distinct) else None
+    is_counted = isinstance(node.parent, exp.Distinct) and is_argument_for(compiler, node.parent, "ROW")
     values = [compiler.value(item) for item in node.expressions]
-    if call is None or call.name != "count" or not values or any(value.type is INTERVAL for value in values):
+    if not is_counted or not values or any(value.type is INTERVAL for value in values):
         raise unsupported_node(node)
     keys = (Sql("{} + 0", value) if value.type in FLOATS else comparison_key(value.sql, value.type) for value in values)
     return call_function(
@@ -188,9 +190,8 @@ def _counted_row(compiler: SqlCompiler, node: exp.Tuple) -> SqlValue:
     )
 
 
-def _random(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def _random(compiler: SqlCompiler, _node: exp.Anonymous) -> SqlValue:
     """Translate random(). No two calls are equal, so they are never merged."""
-    compiler.arguments(node, 0)
     number = next(compiler.workspace.call_numbers)
     call = Sql("{}()", EngineFunction("random", VOLATILE | RANDOM | COORDINATOR, number))
     if compiler.clause in ("an aggregate function", "a window function"):  # DuckDB merges those that look alike
@@ -269,7 +270,7 @@ def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:
 def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate nullif, whose result has the type in which = takes the first argument."""
     rules = rules_of(compiler)
-    value, other = rules.typed_operands(*compiler.arguments(node, 2))
+    value, other = rules.typed_operands(*compiler.arguments(node))
     if value.type is VARCHAR:
         value = rules.cast(value, STRING)
     elif value.type not in FLOATS and (other.type in FLOATS or is_numeric(other.type)):
@@ -280,13 +281,13 @@ def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return computed_value(sql, value.type)
 
 
-def _greatest_or_least(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def _greatest_or_least(of_list: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate greatest or least. Of equal numerics, such as 0.0 and 0, the first one is returned."""
     values = compiler.rules.unify(compiler.arguments(node), node.name.upper())
     check_comparable(*(value.type for value in values))
-    if not values or values[0].type is not NUMERIC:
+    if values[0].type is not NUMERIC:
         return call_function(compiler, FUNCTIONS[node.name], values)
-    extreme = comparison_key("list_min(l)" if node.name == "least" else "list_max(l)", NUMERIC)
+    extreme = comparison_key(of_list, NUMERIC)
     first = Sql("l[list_position(list_transform(l, lambda e: {}), {})]", comparison_key("e", NUMERIC), extreme)
     return computed_value(bind(first, l=Sql("[{}]", joined(values))), NUMERIC)
 
@@ -298,7 +299,7 @@ def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlVa
 
 
 def _cast_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node, 1)
+    (value,) = compiler.arguments(node)
     converted = rules_of(compiler).adapt(value, type_of_name(node.name))
     return compiler.workspace.time_keys.record_cast(converted, value, compiler.workspace.calendar)
 
@@ -310,14 +311,17 @@ def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
     return concatenate(compiler, left, right)
 
 
-GENERAL_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
-    **dict.fromkeys(("date", "text", "bool", "int2", "int4", "int8", "float4", "float8", "timestamptz"), _cast_call),
-    **dict.fromkeys(("greatest", "least"), _greatest_or_least),
-    "random": _random,
-    "nullif": _nullif,
-    "num_nulls": partial(_count_nulls, "IS NULL"),
-    "num_nonnulls": partial(_count_nulls, "IS NOT NULL"),
-}
+_CAST_NAMES = ("date", "text", "bool", "int2", "int4", "int8", "float4", "float8", "timestamptz")
+GENERAL_FUNCTIONS = postgres_functions(
+    "General",
+    *(bound_function(f"{name}(x)", _cast_call) for name in _CAST_NAMES),
+    replace(FUNCTIONS["greatest"], binder=partial(_greatest_or_least, "list_max(l)")),
+    replace(FUNCTIONS["least"], binder=partial(_greatest_or_least, "list_min(l)")),
+    replace(FUNCTIONS["nullif"], binder=_nullif),
+    bound_function("random()", _random, volatility=Volatility.VOLATILE),
+    bound_function("num_nulls(x, ...)", partial(_count_nulls, "IS NULL"), fallible=False),
+    bound_function("num_nonnulls(x, ...)", partial(_count_nulls, "IS NOT NULL"), fallible=False),
+)
 POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     **PATTERN_NODES,
     exp.DPipe: _concatenation,

@@ -11,11 +11,12 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.bind.arrays.expansion import array_rows
-from iotdb_cluster.tables.select.bind.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.arrays.set_functions import set_function
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import ELEMENT_BYTES, with_reservation
 from iotdb_cluster.tables.select.expressions.operators import all_of, any_of, like
+from iotdb_cluster.tables.select.expressions.result_sizes import replaced_size
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
@@ -28,6 +29,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     evaluate_once,
     widen,
 )
+from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.functions.strings import replace_matches
 from iotdb_cluster.tables.select.postgres.regexes import Regex, translate_regex
 from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
@@ -125,33 +127,31 @@ def matching_substring(rules: TypeRules, *values: SqlValue) -> SqlValue:
     return computed_value(_group(text, regex, min(regex.groups, 1)), STRING)
 
 
-def _arguments(compiler: SqlCompiler, node: exp.Anonymous, *counts: int) -> list[SqlValue]:
+def _arguments(compiler: SqlCompiler, node: exp.Anonymous) -> list[SqlValue]:
     values = compiler.arguments(node)
     if any(value.type in INTEGERS for value in values[2:]):
         raise unsupported(f"{node.name} with a start position")
-    if len(values) not in counts:
-        raise no_function(node.name, values)
     return _strings(compiler.rules, node.name, *values)
 
 
 def _regexp_like(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    text, pattern, *flags = _arguments(compiler, node, 2, 3)
+    text, pattern, *flags = _arguments(compiler, node)
     return _search("~*" if _flags(flags, "i") else "~", compiler.rules, text, pattern)
 
 
 def _regexp_substr(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    text, pattern = _arguments(compiler, node, 2)
+    text, pattern = _arguments(compiler, node)
     return computed_value(_group(text, _extracting_regex(pattern), 0), STRING)
 
 
 def _regexp_count(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    text, pattern = _arguments(compiler, node, 2)
+    text, pattern = _arguments(compiler, node)
     regex = Literal(_extracting_regex(pattern, "g").text)
     return computed_value(Sql("CAST(len(regexp_extract_all({}, {})) AS INTEGER)", text, regex), INT32)
 
 
 def _regexp_match(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    text, pattern, *flags = _arguments(compiler, node, 2, 3)
+    text, pattern, *flags = _arguments(compiler, node)
     regex = _extracting_regex(pattern, _flags(flags, "i"))
     if regex.groups > GROUPS_MAX:
         raise unsupported(f"regexp_match with more than {GROUPS_MAX} groups")
@@ -170,7 +170,7 @@ def _regexp_split(rules: TypeRules, *values: SqlValue) -> SqlValue:
 
 
 def _regexp_replace(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    text, pattern, replacement, *options = _arguments(compiler, node, 3, 4)
+    text, pattern, replacement, *options = _arguments(compiler, node)
     flags = _flags(options, "gi")
     # Empty matches have no effect if they are replaced with nothing.
     regex = _extracting_regex(pattern, flags if replacement.constant else flags.replace("g", ""))
@@ -194,14 +194,24 @@ PATTERN_OPERATORS = {
     **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
     **{symbol: partial(_like, symbol) for symbol in ("~~", "~~*", "!~~", "!~~*")},
 }
-PATTERN_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
-    "regexp_split_to_array": lambda compiler, node: _regexp_split(compiler.rules, *compiler.arguments(node, 2, 3)),
-    "regexp_split_to_table": SetFunction(
-        lambda workspace, *values: array_rows(workspace, _regexp_split(workspace.rules, *values)), (2, 3)
+PATTERN_FUNCTIONS = postgres_functions(
+    "Patterns",
+    bound_function(
+        "regexp_split_to_array(s, pattern [, flags])",
+        lambda compiler, node: _regexp_split(compiler.rules, *compiler.arguments(node)),
     ),
-    "regexp_like": _regexp_like,
-    "regexp_substr": _regexp_substr,
-    "regexp_count": _regexp_count,
-    "regexp_match": _regexp_match,
-    "regexp_replace": _regexp_replace,
-}
+    set_function(
+        "regexp_split_to_table(s, pattern [, flags])",
+        lambda workspace, *values: array_rows(workspace, _regexp_split(workspace.rules, *values)),
+    ),
+    bound_function("regexp_like(s, pattern [, flags])", _regexp_like, returns=BOOLEAN, fallible=False),
+    bound_function("regexp_substr(s, pattern)", _regexp_substr, has_longer_forms=True),
+    bound_function("regexp_count(s, pattern)", _regexp_count, has_longer_forms=True),
+    bound_function("regexp_match(s, pattern [, flags])", _regexp_match),
+    bound_function(
+        "regexp_replace(s, pattern, replacement [, flags])",
+        _regexp_replace,
+        has_longer_forms=True,
+        result_size=replaced_size,
+    ),
+)

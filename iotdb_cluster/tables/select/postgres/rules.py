@@ -16,6 +16,7 @@ from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions import operators
 from iotdb_cluster.tables.select.expressions.arrays import map_elements, reserve_copy
 from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
+from iotdb_cluster.tables.select.expressions.conventions import Conventions
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED, comparison_facts, value_bounds
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
@@ -131,6 +132,21 @@ def number_type(left: Type, right: Type) -> Type:
 
 class PostgresRules(TypeRules):
     """The type rules of the PostgreSQL dialect."""
+
+    conventions = Conventions(
+        computes_in_micros=True,
+        has_durations=False,
+        has_wall_clock_literals=True,
+        prefers_later_instant=True,
+        west_is_positive=True,
+        has_decimal_fields=True,
+        has_year_zero=False,
+        date_bin_takes_any_width=False,
+        has_standard_frames=True,
+        interpolates_infinity=False,
+        abbreviates_booleans=True,
+        reports_sqlstates=True,
+    )
 
     @cached_property
     def relative_times(self) -> dict[str, SqlValue]:
@@ -291,7 +307,7 @@ class PostgresRules(TypeRules):
     def unknown_function(self, name: str) -> CallerError:
         if _MISSING_FUNCTIONS.fullmatch(name):
             return unsupported(f"the function {name}")
-        message = f"function {shorten(name)} does not exist or is not supported; see docs/postgres-sql.md"
+        message = f"function {shorten(name)} does not exist or is not supported; see docs/postgres-functions.md"
         return semantic_error(message, "42883")
 
     def output(self, value: SqlValue) -> SqlValue:

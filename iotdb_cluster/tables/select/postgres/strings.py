@@ -12,18 +12,18 @@ from sqlglot import exp
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler, call_function
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.tables.select.expressions.result_sizes import concatenated_size, expanded_size
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure
+from iotdb_cluster.tables.select.functions.records import postgres_functions
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.functions.strings import (
-    STRING_FUNCTIONS,
     STRING_GROWTH_BYTES_MAX,
     limit_growth,
     string_parameter,
 )
-from iotdb_cluster.tables.select.postgres.bytea import BYTEA_FUNCTIONS
 from iotdb_cluster.tables.select.postgres.patterns import matching_substring
 from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
 
@@ -61,17 +61,19 @@ def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlVa
 
 
 def _concat(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return _join(compiler, [_printed(compiler.rules, value) for value in compiler.arguments(node)])
+
+
+def _concat_ws(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     strings = [_printed(compiler.rules, value) for value in compiler.arguments(node)]
-    if strings and node.name == "concat":
-        return _join(compiler, strings)
-    return call_function(compiler, FUNCTIONS[node.name], strings)
+    return call_function(compiler, FUNCTIONS["concat_ws"], strings)
 
 
-def _substring(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    values = compiler.arguments(node, 2, 3)
+def _substring(compiler: SqlCompiler, node: exp.Anonymous, *, takes_pattern: bool) -> SqlValue:
+    values = compiler.arguments(node)
     if values[0].type is BLOB:
         raise unsupported("substring of bytea")
-    if node.name == "substr" or not all(converts_implicitly(value, STRING) for value in values):
+    if not takes_pattern or not all(converts_implicitly(value, STRING) for value in values):
         return call_function(compiler, FUNCTIONS["substring"], values)
     if len(values) == 3:
         raise unsupported("substring with an escape character")
@@ -122,7 +124,8 @@ def _to_hex(call: SqlCall) -> Sql:
 
 
 _function = partial(TableSqlFunction, description="", example="")
-_OWN = (
+POSTGRES_STRING_FUNCTIONS = postgres_functions(
+    "Strings",
     replace(FUNCTIONS["upper"], build=_upper, repeats=True),
     _function("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
     _function("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
@@ -137,21 +140,15 @@ _OWN = (
         ),
         STRING,
         _overlay,
+        result_size=concatenated_size,
         fallible=True,
         repeats=True,
     ),
-    _function("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex),
+    _function("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex, result_size=expanded_size(2)),
+    *(replace(FUNCTIONS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")),
+    replace(FUNCTIONS["trim"], name="btrim", build=partial(_trim, "trim")),
+    replace(FUNCTIONS["concat"], binder=_concat),
+    replace(FUNCTIONS["concat_ws"], binder=_concat_ws),
+    replace(FUNCTIONS["substring"], aliases=(), binder=partial(_substring, takes_pattern=True)),
+    replace(FUNCTIONS["substring"], name="substr", aliases=(), binder=partial(_substring, takes_pattern=False)),
 )
-POSTGRES_STRING_FUNCTIONS = {
-    **{name: FUNCTIONS[name] for name in ("length", "lower", "replace", "strpos", "starts_with")},
-    **dict.fromkeys(("char_length", "character_length"), FUNCTIONS["length"]),
-    **{function.name: function for function in (*STRING_FUNCTIONS, *BYTEA_FUNCTIONS, *_OWN)},
-    **{name: replace(FUNCTIONS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")},
-    "btrim": replace(FUNCTIONS["trim"], build=partial(_trim, "trim")),
-}
-STRING_CALLS = {
-    "concat": _concat,
-    "concat_ws": _concat,
-    "substr": _substring,
-    "substring": _substring,
-}

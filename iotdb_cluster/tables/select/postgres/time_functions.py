@@ -2,11 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import syntax_error
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
-from iotdb_cluster.tables.select.bind.temporal.translations import POSTGRES_TIME_CALLS
+from iotdb_cluster.tables.select.bind.temporal.constructors import (
+    age,
+    current_time,
+    justify,
+    local_time,
+    local_timestamp,
+    make_interval,
+    make_timestamp,
+    statement_time,
+)
+from iotdb_cluster.tables.select.expressions.calls import Volatility
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
@@ -18,6 +31,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     TIMESTAMP,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, evaluate_once
+from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, apply_modifiers
 from iotdb_cluster.tables.select.postgres.rules import no_function
 
@@ -54,12 +68,12 @@ def _later(first: str, second: str) -> str:
     return f"CASE WHEN {first} < {second} THEN {second} WHEN {first} >= {second} THEN {first} END"
 
 
-def _clock(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def _clock(
+    read: Callable[[SqlCompiler, exp.Anonymous], SqlValue], compiler: SqlCompiler, node: exp.Anonymous
+) -> SqlValue:
     """Translate a function such as `current_timestamp(0)`, whose argument is a precision."""
-    now, digits = (
-        POSTGRES_TIME_CALLS[node.name](compiler, exp.Anonymous(this=node.name)),
-        compiler.arguments(node, 0, 1),
-    )
+    now = read(compiler, node)
+    digits = compiler.arguments(node)
     if not digits:
         return now
     if digits[0].type is not INT32 or digits[0].constant is None:
@@ -69,13 +83,27 @@ def _clock(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 
 def _is_finite(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node, 1)
+    (value,) = compiler.arguments(node)
     if value.type not in (*DATE_TIMES, INTERVAL):
         raise no_function(node.name, [value])
     return computed_value(Sql("nullif({} IS NOT NULL, false)", value), BOOLEAN)  # no time here can be infinite
 
 
-OTHER_TIME_CALLS = {
-    **dict.fromkeys(("current_timestamp", "localtimestamp", "localtime"), _clock),
-    "isfinite": _is_finite,
-}
+_stable = partial(bound_function, volatility=Volatility.STABLE)
+_FIELDS = "year, month, day, hour, min, sec"
+POSTGRES_TIME_FUNCTIONS = postgres_functions(
+    "Time",
+    _stable("current_timestamp([precision])", partial(_clock, current_time)),
+    _stable("localtimestamp([precision])", partial(_clock, local_timestamp)),
+    _stable("localtime([precision])", partial(_clock, local_time)),
+    _stable("transaction_timestamp()", current_time),
+    _stable("statement_timestamp()", statement_time, aliases=("clock_timestamp",)),
+    _stable("age(time [, start])", age),
+    bound_function("isfinite(time)", _is_finite, fallible=False),
+    bound_function("justify_days(interval)", partial(justify, carries_hours=False)),
+    bound_function("justify_hours(interval)", partial(justify, carries_days=False)),
+    bound_function("justify_interval(interval)", justify),
+    bound_function("make_interval([years], ...)", make_interval),
+    bound_function(f"make_timestamp({_FIELDS})", make_timestamp),
+    bound_function(f"make_timestamptz({_FIELDS} [, zone])", partial(make_timestamp, as_instant=True)),
+)

@@ -22,10 +22,12 @@ class WholeRow(NamedTuple):
     witness: SqlValue
 
 
-def enclosing_call(node: exp.Expr) -> str:
-    """Return the name of the function that has a node as its argument, or an empty string."""
-    parent = node.parent.parent if isinstance(node.parent, exp.Order) else node.parent
-    return parent.name if isinstance(parent, exp.Anonymous) else ""
+def is_argument_for(compiler: SqlCompiler, node: exp.Expr, form: str) -> bool:
+    """Return whether a node is an argument of a function that `accepts` this form."""
+    function = compiler.workspace.dialect.function_of(
+        node.parent.parent if isinstance(node.parent, exp.Order) else node.parent
+    )
+    return function is not None and form in function.accepts
 
 
 def whole_row(compiler: SqlCompiler, node: exp.Column) -> WholeRow | None:

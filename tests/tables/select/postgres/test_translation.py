@@ -25,7 +25,12 @@ def db():
 def generated_sql(db, text, *values):
     parameters = [BoundParameter(0, value) for value in values]
     workspace = Workspace(
-        POSTGRES_DIALECT, split_query(text), Calendar(UTC, "ms", True), 0, False, parameters=parameters
+        POSTGRES_DIALECT,
+        split_query(text),
+        Calendar(UTC, "ms", POSTGRES_DIALECT.rules.conventions),
+        0,
+        False,
+        parameters=parameters,
     )
     return translate(workspace, db.table).sql
 

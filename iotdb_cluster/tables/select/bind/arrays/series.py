@@ -64,7 +64,7 @@ def generate_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step:
 
 def _count(workspace: Workspace, values: Sequence[SqlValue], scale: int = 0) -> Sql:
     start, stop, step = (Sql("CAST({} * CAST({} AS HUGEINT) AS HUGEINT)", value, 10**scale) for value in values)
-    zero = failure(_ZERO_STEP, sqlstate="22023" if workspace.dialect.is_postgres else "")
+    zero = failure(_ZERO_STEP, sqlstate=workspace.rules.conventions.sqlstate("22023"))
     body = Sql("CASE WHEN step = 0 THEN {} WHEN span * sign(step) >= 0 THEN span // step END + 1", zero)
     return bind(body, span=Sql("{} - {}", stop, start), step=step)
 
@@ -92,7 +92,7 @@ def _decimal_series(workspace: Workspace, values: Sequence[SqlValue]) -> RowSet:
 
 def _time_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue) -> RowSet:
     rules, calendar, kinds = workspace.rules, workspace.calendar, {start.type, stop.type}
-    kind: Type = MICRO_TIMESTAMP if calendar.is_postgres else TIMESTAMP
+    kind: Type = MICRO_TIMESTAMP if calendar.conventions.computes_in_micros else TIMESTAMP
     if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS):
         kind = LOCAL_TIMESTAMP
     start, stop = rules.cast(start, kind), rules.cast(stop, kind)

@@ -10,7 +10,7 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.bind.arrays.set_functions import SET_FUNCTIONS, function_relation
+from iotdb_cluster.tables.select.bind.arrays.set_functions import function_relation
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import COMPARISONS, SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
@@ -45,7 +45,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     evaluate_once,
     widen,
 )
-from iotdb_cluster.tables.select.functions.arrays import ARRAY_AGG, ARRAY_CALLS, ARRAY_OPERATORS, typed_argument
+from iotdb_cluster.tables.select.functions.arrays import ARRAY_OPERATORS, typed_argument
 from iotdb_cluster.tables.select.parse.parser import Conversion, Operator
 
 _Translation = Callable[[SqlCompiler, Any], SqlValue]
@@ -64,8 +64,6 @@ def with_arrays(dialect: SqlDialect) -> SqlDialect:
             exp.Bracket: _subscript,
         },
         operators={**dialect.operators, **ARRAY_OPERATORS},
-        functions={**dialect.functions, "array_agg": ARRAY_AGG},
-        calls={**dialect.calls, **ARRAY_CALLS, **SET_FUNCTIONS},
         relations=(*dialect.relations, function_relation),
     )
 
@@ -116,7 +114,7 @@ def _predicate(plain: _Translation, compiler: SqlCompiler, node: exp.Expr) -> Sq
     array = compiler.value(source)
     if array.is_untyped or array.type is None:
         # The elements may have more digits than the value.
-        is_time = value.type is TIMESTAMP and rules.calendar.is_postgres
+        is_time = value.type is TIMESTAMP and rules.conventions.computes_in_micros
         array = rules.cast(
             array, array_type(NUMERIC if is_numeric(value.type) else MICRO_TIMESTAMP if is_time else value.type)
         )

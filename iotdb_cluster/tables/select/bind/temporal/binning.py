@@ -64,7 +64,7 @@ def _calendar_for(time: SqlValue, calendar: Calendar) -> Calendar:
 
 def date_trunc(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     rules = compiler.rules
-    name, time, *zone = compiler.arguments(node, 2, 3)
+    name, time, *zone = compiler.arguments(node)
     text = constant_text(name, rules, "the unit of date_trunc", "day")
     if (unit := UNITS.get(text.lower())) is None:
         raise semantic_error(f"date_trunc has no unit '{shorten(text)}': use one such as 'hour' or 'month'", "22023")
@@ -79,7 +79,7 @@ def date_trunc(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return window_label(compiler.workspace, time, unit_bins(unit, calendar, time.sql))
 
 
-def _width(compiler: SqlCompiler, node: exp.Expr, function: str) -> tuple[int, Fraction]:
+def _width(compiler: SqlCompiler, node: exp.Expr, function: str, *, may_be_zero: bool = False) -> tuple[int, Fraction]:
     """Return the months and microseconds of a window's width, of which at most one is not 0."""
     width, calendar = compiler.value_or_months(node), compiler.workspace.calendar
     if isinstance(width.constant, str):
@@ -87,7 +87,9 @@ def _width(compiler: SqlCompiler, node: exp.Expr, function: str) -> tuple[int, F
     months, micros = -1, Fraction()
     if isinstance(width.constant, Interval):
         months, micros = width.constant.months, Fraction(width.constant.days * DAY_US + width.constant.micros)
-    elif width.type not in (INTERVAL, None) and (width.type not in AS_DURATION or calendar.is_postgres):
+    elif width.type not in (INTERVAL, None) and (
+        width.type not in AS_DURATION or not calendar.conventions.has_durations
+    ):
         raise semantic_error(f"the width of {function} cannot be {type_name(width.type)}: use an interval", "42883")
     elif width.constant is not None:
         months, micros = width.months, Fraction(width.constant * SECOND_US, calendar.per_second)
@@ -95,7 +97,7 @@ def _width(compiler: SqlCompiler, node: exp.Expr, function: str) -> tuple[int, F
         raise semantic_error(f"{function} needs a constant, positive width that does not mix months with shorter units")
     if months > 12 * WINDOW_YEARS_MAX:
         raise semantic_error(f"the width of {function} may be at most {WINDOW_YEARS_MAX} years")
-    if not months and not micros and (calendar.is_postgres or function != "date_bin"):
+    if not months and not micros and not may_be_zero:
         raise semantic_error(f"the width of {function} must not be 0", "22008")
     return months, micros
 
@@ -113,16 +115,15 @@ def _precise_enough(time: SqlValue, calendar: Calendar, *micros: Fraction | int)
     """Convert a time to microseconds if the cluster's unit cannot express the bounds of its windows."""
     if time.type is not TIMESTAMP or not any(length * calendar.per_second % SECOND_US for length in micros):
         return time
-    if not calendar.is_postgres:
+    if not calendar.conventions.computes_in_micros:
         raise semantic_error(f"the width and origin of a time window must be whole {calendar.precision}")
     return instant_from(micros_of(time, calendar), calendar)
 
 
-def date_bin(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def date_bin(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = False) -> SqlValue:
     name, rules, calendar = node.name.lower(), compiler.rules, compiler.workspace.calendar
-    if len(node.expressions) not in (2, 3):
-        raise semantic_error(f"wrong number of arguments for {name}(width, time [, origin])", "42883")
-    months, micros = _width(compiler, node.expressions[0], name)
+    is_lenient = calendar.conventions.date_bin_takes_any_width
+    months, micros = _width(compiler, node.expressions[0], name, may_be_zero=is_lenient and not fills_gaps)
     time, *given = map(compiler.value, node.expressions[1:])
     if time.is_untyped and given and given[0].type is LOCAL_TIMESTAMP:
         time = rules.cast(time, LOCAL_TIMESTAMP)
@@ -132,7 +133,7 @@ def date_bin(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     kinds = {time.type, origin.type}
     convert = to_local if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS) else to_instant
     time, origin = convert(time, calendar), convert(origin, calendar)
-    if months and calendar.is_postgres:
+    if months and not is_lenient:
         raise semantic_error("date_bin does not take months or years: use date_trunc or time_bucket")
     if months:
         bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=to_local(origin, calendar).constant)
@@ -144,15 +145,13 @@ def date_bin(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         bins = Bins(calendar, time.sql, width=checked_time(width, INT64).constant, origin=shift)
     else:
         return time
-    return _label_or_gap_fill(compiler, name, time, bins)
+    return _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)
 
 
-def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def time_bucket(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = False) -> SqlValue:
     """Translate `time_bucket(width, time [, zone] [, origin or offset])`, whose windows follow UTC by default."""
     name, rules, session = node.name.lower(), compiler.rules, compiler.workspace.calendar
     usage = f"wrong arguments for {name}(width, time [, zone] [, origin])"
-    if len(node.expressions) < 2:
-        raise semantic_error(usage, "42883")
     months, micros = _width(compiler, node.expressions[0], name)
     given, *options = map(compiler.value, node.expressions[1:])
     time, calendar = time_argument(given, rules, name), replace(session, zone=UTC)
@@ -175,13 +174,15 @@ def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         origin = (to_local(start, session) if is_local else to_local(to_instant(start, session), calendar)).constant
     time = _precise_enough(time, session, micros, origin)
     bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=origin, span_us=int(micros))
-    label = _label_or_gap_fill(compiler, name, time, bins)
+    label = _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)
     return date_of(label) if is_date else label
 
 
-def _label_or_gap_fill(compiler: SqlCompiler, function: str, time: SqlValue, bins: Bins) -> SqlValue:
+def _label_or_gap_fill(
+    compiler: SqlCompiler, function: str, time: SqlValue, bins: Bins, *, fills_gaps: bool
+) -> SqlValue:
     label = window_label(compiler.workspace, time, bins)
-    if function.endswith("_gapfill"):
+    if fills_gaps:
         if compiler.order is None:
             raise semantic_error(f"{function} is not allowed in {compiler.clause}")
         if label.sql not in compiler.workspace.time_keys.bins:

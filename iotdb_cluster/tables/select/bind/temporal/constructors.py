@@ -10,7 +10,6 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
-from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.temporal.arguments import constant_text, number_argument, time_argument
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import truncate_interval
 from iotdb_cluster.tables.select.expressions.temporal.bins import YEAR_2000_US
@@ -62,26 +61,29 @@ from iotdb_cluster.tables.select.parse.parser import named_arguments
 _INTERVAL_ARGUMENTS = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 
 
+def statement_time(compiler: SqlCompiler, _node: exp.Anonymous) -> SqlValue:
+    compiler.workspace.uses_now = True
+    return constant(compiler.workspace.now, TIMESTAMP)
+
+
 def current_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    """Translate `now()` and the other functions that read the clock."""
-    if node.expressions:
-        raise unsupported(f"{node.name} with an argument")
-    workspace, name = compiler.workspace, node.name.lower()
-    calendar, now = workspace.calendar, constant(workspace.now, TIMESTAMP)
-    workspace.uses_now = True
+    """Translate `now()`, which is the start of the transaction if there is one."""
+    workspace = compiler.workspace
+    now = statement_time(compiler, node)
     start_ms = workspace.session.transaction_start_ms if workspace.session else None
-    if start_ms and name not in ("statement_timestamp", "clock_timestamp"):
-        now = constant(calendar.units_of(start_ms * 1_000), TIMESTAMP)
-    if name not in ("current_date", "localtimestamp", "localtime"):
-        return now
-    local = to_local(now, calendar)
-    return (
-        date_of(local)
-        if name == "current_date"
-        else modulo(local, DAY_US, TIME_OF_DAY)
-        if name == "localtime"
-        else local
-    )
+    return constant(workspace.calendar.units_of(start_ms * 1_000), TIMESTAMP) if start_ms else now
+
+
+def local_timestamp(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return to_local(current_time(compiler, node), compiler.workspace.calendar)
+
+
+def local_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return modulo(local_timestamp(compiler, node), DAY_US, TIME_OF_DAY)
+
+
+def current_date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return date_of(local_timestamp(compiler, node))
 
 
 def _seconds_as_micros(seconds: SqlValue, base: int = 0) -> SqlValue:
@@ -134,14 +136,14 @@ def _elapsed(hours: SqlValue, minutes: SqlValue, micros: SqlValue) -> SqlValue:
 
 def make_date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     year, month, day = (
-        number_argument(value, compiler.rules, "make_date", INT64) for value in compiler.arguments(node, 3)
+        number_argument(value, compiler.rules, "make_date", INT64) for value in compiler.arguments(node)
     )
     return date_from_fields(year, month, day, compiler.workspace.calendar)
 
 
-def make_timestamp(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def make_timestamp(compiler: SqlCompiler, node: exp.Anonymous, *, as_instant: bool = False) -> SqlValue:
     rules, name, calendar = compiler.rules, node.name.lower(), compiler.workspace.calendar
-    values = compiler.arguments(node, 6, 6 + name.endswith("tz"))
+    values = compiler.arguments(node)
     year, month, day, hour, minute = (number_argument(value, rules, name, INT64) for value in values[:5])
     clock = clock_from_fields(
         hour, minute, _seconds_as_micros(number_argument(values[5], rules, name, DOUBLE)), calendar
@@ -150,7 +152,7 @@ def make_timestamp(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     if len(values) == 7:  # unlike in AT TIME ZONE, a bare offset has the ISO sign
         zone = constant_text(values[6], rules, "a time zone", "Europe/Berlin")
         calendar = replace(calendar, zone=zone_named(zone, west_is_positive=zone[:1].isalpha()))
-    return to_instant(local, calendar) if name.endswith("tz") else local
+    return to_instant(local, calendar) if as_instant else local
 
 
 def make_interval(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -182,9 +184,9 @@ def interval_literal(compiler: SqlCompiler, node: exp.Interval) -> SqlValue:
 def age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate `age`, the difference of two wall-clock times in months, days and time."""
     calendar = compiler.workspace.calendar
-    times = [time_argument(value, compiler.rules, "age") for value in compiler.arguments(node, 1, 2)]
+    times = [time_argument(value, compiler.rules, "age") for value in compiler.arguments(node)]
     if len(times) == 1:
-        times.insert(0, current_time(compiler, exp.Anonymous(this="current_date")))
+        times.insert(0, current_date(compiler, node))
     kinds = {time.type for time in times}
     convert = to_local if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS) else to_instant
 
@@ -204,20 +206,22 @@ def age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return with_repeatable([convert(time, calendar) for time in times], build)
 
 
-def justify(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def justify(
+    compiler: SqlCompiler, node: exp.Anonymous, *, carries_hours: bool = True, carries_days: bool = True
+) -> SqlValue:
     """Translate `justify_hours`, `justify_days` and `justify_interval`, which carry into the larger parts."""
-    name, (value,) = node.name.lower(), compiler.arguments(node, 1)
+    name, (value,) = node.name.lower(), compiler.arguments(node)
     if value.type not in (INTERVAL, None) and not value.is_untyped:
         raise semantic_error(f"{name} needs an interval, not {type_name(value.type)}", "42883")
 
     def build(interval: SqlValue) -> SqlValue:
         months, days, micros = interval_parts(interval)
-        if name != "justify_hours":
+        if carries_days:
             days = combine(combine(months, "*", MONTH_DAYS), "+", days)
-        if name != "justify_days":
+        if carries_hours:
             total = combine(combine(days, "*", DAY_US), "+", micros)
             days, micros = combine(total, "//", DAY_US), combine(total, "%", DAY_US)
-        if name != "justify_hours":
+        if carries_days:
             months, days = combine(days, "//", MONTH_DAYS), combine(days, "%", MONTH_DAYS)
         return interval_of(months, days, micros)
 

@@ -75,23 +75,23 @@ def extract(compiler: SqlCompiler, node: exp.Extract) -> SqlValue:
 
 
 def date_part(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    name, value = compiler.arguments(node, 2)
+    name, value = compiler.arguments(node)
     text = constant_text(name, compiler.rules, "the field of date_part", "hour")
     return _field(compiler.workspace, text.lower(), value, as_double=True)
 
 
 def named_field(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate a call such as `hour(time)`, whose name is the field to extract."""
-    (value,) = compiler.arguments(node, 1)
+    (value,) = compiler.arguments(node)
     return _field(compiler.workspace, node.name.lower(), value, as_double=False)
 
 
 def _field(workspace: Workspace, name: str, value: SqlValue, *, as_double: bool) -> SqlValue:
     calendar = workspace.calendar
-    if name == "epoch" and value.type is DOUBLE and not calendar.is_postgres:  # the sum or mean of durations
+    if name == "epoch" and value.type is DOUBLE and calendar.conventions.has_durations:  # the sum or mean of durations
         return _quotient(value, calendar.per_second)
     value = time_argument(value, workspace.rules, "EXTRACT", INTERVAL, TIME_OF_DAY, DURATION)
-    if not calendar.is_postgres:
+    if not calendar.conventions.has_decimal_fields:
         return _table_field(workspace, name, value)
     name = UNITS.get(name, name)
     if value.type is DATE and not as_double:
@@ -151,7 +151,7 @@ def _unscaled_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValu
     elif name in _DATE_FIELDS and value.type is not TIME_OF_DAY:
         function, unit = _DATE_FIELDS[name]
         sql = Sql("{}(make_timestamp({}))", function, local)
-        if name.endswith("year") and calendar.is_postgres:  # there is no year 0
+        if name.endswith("year") and not calendar.conventions.has_year_zero:
             sql = bind("y - CAST(y <= 0 AS BIGINT)", y=sql)
         number = computed_value(sql, INT64)
     else:

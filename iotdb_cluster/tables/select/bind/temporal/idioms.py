@@ -75,7 +75,7 @@ def epoch_window(compiler: SqlCompiler, node: exp.Mul) -> SqlValue | None:
     label = window_label(workspace, floored.time, Bins(calendar, floored.time.sql, width=int(width)))
     ratio = Fraction(10**scale, calendar.per_second)
     number = combine(combine(label, "//", ratio.denominator), "*", ratio.numerator)
-    seconds = scaled_decimal(number, scale) if calendar.is_postgres else widen(number, DOUBLE)
+    seconds = scaled_decimal(number, scale) if calendar.conventions.has_decimal_fields else widen(number, DOUBLE)
     if label.constant is None:
         workspace.time_keys.epochs[seconds.sql] = label
     return seconds

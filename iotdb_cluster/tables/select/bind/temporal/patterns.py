@@ -145,7 +145,7 @@ def _literal_text(token: re.Match[str]) -> str:
 
 def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     rules, calendar = compiler.rules, compiler.workspace.calendar
-    value, pattern = compiler.arguments(node, 2)
+    value, pattern = compiler.arguments(node)
     if value.type in (*NUMBERS, INT16) or is_numeric(value.type):
         return format_number(value, _pattern(pattern, rules, "990.99"), rules)
     value = time_argument(value, rules, "to_char", INTERVAL, TIME_OF_DAY, DURATION)
@@ -277,10 +277,10 @@ def _assemble(strings: Mapping[str, SqlValue], calendar: Calendar, *, as_date: b
     return instant_from(combine(local, "-", combine(minutes, "*", MINUTE_US)), calendar)
 
 
-def parse_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def parse_time(compiler: SqlCompiler, node: exp.Anonymous, *, as_date: bool = False) -> SqlValue:
     """Translate `to_date` and `to_timestamp`. With one argument, the latter takes seconds since 1970."""
-    rules, calendar, as_date = compiler.rules, compiler.workspace.calendar, node.name.lower() == "to_date"
-    text, *rest = compiler.arguments(node, 2, 1 + as_date)
+    rules, calendar = compiler.rules, compiler.workspace.calendar
+    text, *rest = compiler.arguments(node)
     if not rest:
         return from_epoch(compiler, text)
     if text.type not in (*STRING_TYPES, None):

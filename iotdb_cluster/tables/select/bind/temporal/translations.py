@@ -1,4 +1,4 @@
-"""The time functions and syntax that both dialects list."""
+"""The syntax for times that both dialects list."""
 
 from __future__ import annotations
 
@@ -7,22 +7,13 @@ from typing import Any
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.bind.constants import literal_of
 from iotdb_cluster.tables.select.bind.expressions import COMMON_NODES, SqlCompiler
-from iotdb_cluster.tables.select.bind.temporal.binning import date_bin, date_trunc, time_bucket
 from iotdb_cluster.tables.select.bind.temporal.constructors import (
-    age,
-    current_time,
     interval_literal,
-    justify,
-    make_date,
-    make_interval,
-    make_timestamp,
 )
-from iotdb_cluster.tables.select.bind.temporal.fields import date_part, extract
+from iotdb_cluster.tables.select.bind.temporal.fields import extract
 from iotdb_cluster.tables.select.bind.temporal.idioms import clock_window, epoch_window
-from iotdb_cluster.tables.select.bind.temporal.patterns import parse_time, to_char
 from iotdb_cluster.tables.select.expressions.quoted_literals import is_wall_clock_time, typed_beside
 from iotdb_cluster.tables.select.expressions.temporal.arguments import time_argument, zone_argument
 from iotdb_cluster.tables.select.expressions.temporal.conversions import to_instant, to_local
@@ -34,7 +25,7 @@ from iotdb_cluster.tables.select.parse.parser import Conversion, operands
 def _zone_operand(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     """Translate the operand of AT TIME ZONE. As in standard SQL, a TIMESTAMP written without an offset is local."""
     workspace, node = compiler.workspace, operands(node, exp.Paren)[0]
-    if workspace.calendar.is_postgres:
+    if workspace.rules.conventions.has_wall_clock_literals:
         return compiler.value(node)
     if isinstance(node, Conversion) and node.args["to"] == "TIMESTAMP" and not node.args["safe"]:
         value = typed_beside(compiler.value(node.this), LOCAL_TIMESTAMP, workspace.calendar)
@@ -64,9 +55,7 @@ def _at_time_zone(compiler: SqlCompiler, node: exp.AtTimeZone) -> SqlValue:
     return _in_zone(compiler, node.this, compiler.value(node.args["zone"]))
 
 
-def _timezone(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    if len(node.expressions) != 2:
-        raise semantic_error("wrong number of arguments for timezone(zone, time)", "42883")
+def timezone_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return _in_zone(compiler, node.expressions[1], compiler.value(node.expressions[0]))
 
 
@@ -76,24 +65,4 @@ TIME_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.AtTimeZone: _at_time_zone,
     exp.Extract: extract,
     exp.Interval: interval_literal,
-}
-TIME_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
-    **dict.fromkeys(("now", "current_timestamp", "current_date"), current_time),
-    **dict.fromkeys(("date_bin", "date_bin_gapfill"), date_bin),
-    **dict.fromkeys(("time_bucket", "time_bucket_gapfill"), time_bucket),
-    **dict.fromkeys(("to_date", "to_timestamp"), parse_time),
-    "date_part": date_part,
-    "date_trunc": date_trunc,
-    "make_date": make_date,
-    "timezone": _timezone,
-    "to_char": to_char,
-}
-POSTGRES_TIME_CALLS = {
-    **TIME_CALLS,
-    **dict.fromkeys(("transaction_timestamp", "statement_timestamp", "clock_timestamp"), current_time),
-    **dict.fromkeys(("localtimestamp", "localtime"), current_time),
-    **dict.fromkeys(("make_timestamp", "make_timestamptz"), make_timestamp),
-    **dict.fromkeys(("justify_hours", "justify_days", "justify_interval"), justify),
-    "age": age,
-    "make_interval": make_interval,
 }

@@ -41,7 +41,7 @@ def time_argument(value: SqlValue, rules: TypeRules, function: str, *other_types
     """Return an argument as an instant, a wall-clock time, a date or one of `other_types`."""
     if value.type in (*POINTS, *other_types):
         return value
-    if rules.calendar.is_postgres:
+    if not rules.conventions.has_durations:
         if value.is_untyped or value.type is None:
             return rules.cast(value, MICRO_TIMESTAMP)
     elif value.type in (*AS_TIME, None) or isinstance(value.constant, str):
@@ -66,4 +66,4 @@ def zone_argument(value: SqlValue, rules: TypeRules) -> Calendar:
             raise semantic_error("the offset of a time zone must be less than a day", "22023")
         return replace(calendar, zone=timezone(timedelta(seconds=int(offset.micros / SECOND_US))))
     name = constant_text(value, rules, "a time zone", "Europe/Berlin")
-    return replace(calendar, zone=zone_named(name, west_is_positive=calendar.is_postgres))
+    return replace(calendar, zone=zone_named(name, west_is_positive=calendar.conventions.west_is_positive))

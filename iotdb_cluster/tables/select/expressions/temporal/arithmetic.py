@@ -109,7 +109,7 @@ def _difference(left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue
     micros = combine(micros_of(left, calendar), "-", micros_of(right, calendar))
     if left.type is right.type is DATE:
         return widen(combine(micros, "//", DAY_US), INT32)
-    if not calendar.is_postgres:
+    if calendar.conventions.has_durations:
         return duration_from(micros, calendar)
     if left.type is TIME_OF_DAY:
         return interval_of(ZERO, ZERO, micros)
@@ -138,7 +138,7 @@ def add_interval(value: SqlValue, interval: SqlValue, calendar: Calendar) -> Sql
                 _add_days(_add_months(to_local(start, calendar), months), days), "+", micros, LOCAL_TIMESTAMP
             )
         moved = _on_wall_clock(_on_wall_clock(start, _add_months, months, calendar), _add_days, days, calendar)
-        if calendar.is_postgres:
+        if calendar.conventions.computes_in_micros:
             return combine(micros_of(moved, calendar), "+", micros, MICRO_TIMESTAMP)
         return combine(moved, "+", duration_from(micros, calendar), TIMESTAMP)
 
@@ -166,7 +166,7 @@ def _on_wall_clock(
 
     def build(start: SqlValue, count: SqlValue) -> SqlValue:
         moved = to_instant(add(to_local(start, calendar), count), calendar)
-        if calendar.is_postgres:
+        if calendar.conventions.computes_in_micros:
             start = micros_of(start, calendar)
         elif calendar.precision == "ns":
             moved = combine(moved, "+", modulo(start, 1_000), TIMESTAMP)

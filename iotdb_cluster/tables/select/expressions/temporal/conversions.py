@@ -114,7 +114,7 @@ def duration_from(micros: SqlValue, calendar: Calendar) -> SqlValue:
 
 def instant_from(micros: SqlValue, calendar: Calendar) -> SqlValue:
     """Return the instant at a number of microseconds since 1970. Table sessions round it down to the cluster's unit."""
-    if calendar.is_postgres:
+    if calendar.conventions.computes_in_micros:
         return replace(micros, type=MICRO_TIMESTAMP, is_column=False)
     if micros.constant is not None:
         return checked_time(calendar.units_of(micros.constant), TIMESTAMP)
@@ -162,4 +162,4 @@ def scaled_decimal(number: SqlValue, scale: int) -> SqlValue:
 
 
 def time_failure(message: str, calendar: Calendar, sqlstate: str, shown: str = "") -> Sql:
-    return failure(message, shown, sqlstate if calendar.is_postgres else "")
+    return failure(message, shown, calendar.conventions.sqlstate(sqlstate))

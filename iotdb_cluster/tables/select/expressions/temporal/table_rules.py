@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import UTC
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
+from iotdb_cluster.tables.select.expressions.calls import Coercion, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.quoted_literals import starts_with_date, typed_beside
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import negate_interval, time_arithmetic
@@ -39,7 +39,6 @@ from iotdb_cluster.tables.select.expressions.types import (
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
 
 _UNSTORED = (INTERVAL, LOCAL_TIMESTAMP)
-_JOIN_STRINGS = ("concat_ws", "string_agg")
 
 
 class TableRules(TypeRules):
@@ -126,15 +125,15 @@ class TableRules(TypeRules):
         return negate_interval(value) if value.type is INTERVAL else super().negative(value)
 
     def arguments(self, function: TableSqlFunction, values: Sequence[SqlValue]) -> Sequence[SqlValue]:
-        if function.name in _JOIN_STRINGS:
+        if function.coercion is Coercion.TO_TEXT:
             return [
                 value if value.type in (*STRING_TYPES, BLOB, None) else self.cast(value, STRING) for value in values
             ]
-        if function.name == "approx_most_frequent":
+        if function.coercion is Coercion.AS_RESULTS:
             return [self.output(value) for value in values]
         if not function.parameters:
             return values
-        if function.name == "nullif":
+        if function.coercion is Coercion.AS_COMPARED:
             return self._compatible(*values)
         pairs = [
             (function.parameters[min(index, len(function.parameters) - 1)], value) for index, value in enumerate(values)

@@ -8,6 +8,7 @@ from functools import partial
 
 from iotdb_cluster.tables.select.expressions.calls import (
     TEST,
+    Dialects,
     Parameter,
     Partials,
     SqlCall,
@@ -49,15 +50,17 @@ def _mode(call: SqlCall) -> Sql:
 # fmt: off
 COUNT = aggregate_function(
     "count", (X,), INT64, _count, "Number of values; `count(*)` counts rows.", "count(s) -> 2",
-    split=partial(_split_count, _count), from_states=lambda call, states: states.count(call.values[0]))
+    split=partial(_split_count, _count), from_states=lambda call, states: states.count(call.values[0]),
+    accepts=("*", "ROW"))
 COUNTS = (
     COUNT,
     aggregate_function(
         "count_if", (TEST,), INT64, _count_if, "Number of rows where the condition is true.", "count_if(n = 4) -> 2",
-        split=partial(_split_count, _count_if)),
+        split=partial(_split_count, _count_if), dialects=Dialects.TABLE),
     aggregate_function(
         "approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
-        "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2", ignores_repeats=True),
+        "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2", ignores_repeats=True,
+        dialects=Dialects.TABLE),
     aggregate_function(
         "mode", (X,), None, _mode, "The most frequent value.", "mode(n) -> 4",
         accepts=("WITHIN GROUP",), compares_values=True),

@@ -10,6 +10,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.select.expressions.calls import (
     NUMBER,
     TEST,
+    Dialects,
     Partials,
     SqlCall,
     States,
@@ -17,6 +18,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     X,
     aggregate_function,
 )
+from iotdb_cluster.tables.select.expressions.result_sizes import chosen_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, FLOATS
 from iotdb_cluster.tables.select.expressions.values import SqlValue, widen
@@ -51,7 +53,7 @@ def _extreme_from_states(call: SqlCall, states: States) -> Sql | None:
     return _farthest(call, lowest, highest) if lowest and highest else None
 
 
-def _side(name: str, description: str, example: str) -> TableSqlFunction:
+def _side(name: str, description: str, example: str, *table_aliases: str) -> TableSqlFunction:
     return aggregate_function(
         name,
         (X,),
@@ -63,6 +65,8 @@ def _side(name: str, description: str, example: str) -> TableSqlFunction:
         from_states=partial(_from_states, name),
         ignores_repeats=True,
         compares_values=True,
+        result_size=chosen_size,
+        table_aliases=table_aliases,
     )
 
 
@@ -72,7 +76,7 @@ def _of_conditions(
     return apply(side, widen(values[0], BOOLEAN))
 
 
-_MIN = _side("min", "Least value. Also `any_value`.", "min(s) -> 'Fan'")
+_MIN = _side("min", "Least value. Also `any_value`.", "min(s) -> 'Fan'", "any_value")
 _MAX = _side("max", "Greatest value. NaN is greater than all numbers.", "max(n) -> 10")
 # fmt: off
 EXTREMES = (
@@ -80,10 +84,10 @@ EXTREMES = (
     _MAX,
     aggregate_function(
         "extreme", (NUMBER,), None, _extreme, "The value farthest from 0; the positive one in a tie.",
-        "extreme(x - 1) -> -1.5", split=_split_extreme, from_states=_extreme_from_states),
+        "extreme(x - 1) -> -1.5", split=_split_extreme, from_states=_extreme_from_states, dialects=Dialects.TABLE),
     aggregate_function(
         "bool_and", (TEST,), BOOLEAN, None, "Whether all values are true. Also `every`.", "bool_and(n = 4) -> false",
-        compose=partial(_of_conditions, _MIN)),
+        compose=partial(_of_conditions, _MIN), aliases=("every",)),
     aggregate_function(
         "bool_or", (TEST,), BOOLEAN, None, "Whether any value is true.", "bool_or(n = 4) -> true",
         compose=partial(_of_conditions, _MAX)),

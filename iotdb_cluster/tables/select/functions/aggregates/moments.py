@@ -76,13 +76,13 @@ COVAR_POP = aggregate_function(
 MOMENTS = (
     aggregate_function(
         "stddev", (REAL,), DOUBLE, "stddev_samp", "Sample standard deviation. Also `stddev_samp`.",
-        "stddev(n) -> 3.464", split=partial(_standard_deviation, 1)),
+        "stddev(n) -> 3.464", split=partial(_standard_deviation, 1), aliases=("stddev_samp",)),
     aggregate_function(
         "stddev_pop", (REAL,), DOUBLE, "stddev_pop", "Population standard deviation.", "stddev_pop(n) -> 2.828",
         split=partial(_standard_deviation, 0)),
     aggregate_function(
         "variance", (REAL,), DOUBLE, "var_samp", "Sample variance. Also `var_samp`.", "variance(n) -> 12.0",
-        split=partial(_covariance, 1)),
+        split=partial(_covariance, 1), aliases=("var_samp",)),
     aggregate_function(
         "var_pop", (REAL,), DOUBLE, "var_pop", "Population variance.", "var_pop(n) -> 8.0",
         split=partial(_covariance, 0)),

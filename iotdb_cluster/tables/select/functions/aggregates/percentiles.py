@@ -10,6 +10,7 @@ from typing import Any
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import (
+    Dialects,
     Parameter,
     SqlCall,
     aggregate_function,
@@ -101,7 +102,7 @@ def _continuous(fraction: Sql, call: SqlCall) -> Sql:
         step = scale_interval(SqlValue(Sql("(b - a)"), INTERVAL), "*", SqlValue(Sql("f"), DOUBLE), call.calendar).sql
     else:
         step = Sql("f * (b - a)") if kind in FLOATS else Sql("CAST(floor(f * (CAST(b AS HUGEINT) - a)) AS HUGEINT)")
-    if kind in FLOATS and not call.calendar.is_postgres:  # PostgreSQL gives NaN between infinite values
+    if kind in FLOATS and call.calendar.conventions.interpolates_infinity:
         step = Sql("if(isinf(a), b, {})", step)
     result = Sql("CASE WHEN f = 0 THEN a ELSE CAST(a + {} AS {}) END", step, SQL_TYPES[kind])
     return bind(result, a=low, b=high, f=Sql("max({}) % 1", position))
@@ -152,15 +153,15 @@ PERCENTILES = (
         "The percentile, interpolated between the two nearest values; a time if x is one. Also `percentile`, "
         "`quantile_cont`, and `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`.",
         "percentile_cont(n, 0.75) -> 7.0",
-        compose=_interpolated),
+        compose=_interpolated, table_aliases=("percentile", "quantile_cont")),
     _ordered_set(
         "percentile_disc", (Parameter("x"), _FRACTION), None, None,
         "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
         "`WITHIN GROUP`.",
-        "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete)),
+        "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete), table_aliases=("quantile_disc",)),
     aggregate_function(
         "approx_percentile", (_VALUE, _WEIGHT, _FRACTION), None, None,
         "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",
-        "approx_percentile(n, 0.75) -> 7", compose=_weighted),
+        "approx_percentile(n, 0.75) -> 7", compose=_weighted, dialects=Dialects.TABLE),
 )
 # fmt: on

@@ -72,7 +72,7 @@ READING_FUNCTIONS = (
                "decrease is a reset to 0. For periods that add up, see [daily energy](recipes.md#daily-energy).",
                "increase(n) -> 6.0"),
     _aggregate("time_weighted_avg",
-               (replace(_VALUE, converted=DOUBLE), Parameter("method", optional=True), _TIME), DOUBLE,
+               (replace(_VALUE, converted=DOUBLE), Parameter("method", optional=True, default="linear"), _TIME), DOUBLE,
                _time_weighted_average,
                "The mean over the time between each device's first and last reading in the group. The value changes "
                "evenly between readings, or is held with the method `'previous'` instead of `'linear'`.",

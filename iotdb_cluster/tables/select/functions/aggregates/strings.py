@@ -5,13 +5,14 @@ from __future__ import annotations
 from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, aggregate_function
+from iotdb_cluster.tables.select.expressions.calls import Coercion, Dialects, Parameter, SqlCall, aggregate_function
 from iotdb_cluster.tables.select.expressions.casts import cast
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.result_sizes import STRING_GROWTH_BYTES_MAX
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import INTEGERS, STRING, client_type
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, failure
-from iotdb_cluster.tables.select.functions.strings import STRING_GROWTH_BYTES_MAX, string_parameter
+from iotdb_cluster.tables.select.functions.strings import string_parameter
 
 FREQUENT_VALUES_MAX = 10_000
 
@@ -57,12 +58,13 @@ STRING_AGGREGATES = (
     aggregate_function(
         "string_agg", (string_parameter("s"), string_parameter("glue")), STRING, _string_agg,
         "Joins the strings, in any order unless the call has `ORDER BY`.",
-        "string_agg(s, '/' ORDER BY s) -> 'Fan/pump'", refuses=("OVER",)),
+        "string_agg(s, '/' ORDER BY s) -> 'Fan/pump'", refuses=("OVER",),
+        joins_strings=True, coercion=Coercion.TO_TEXT),
     aggregate_function(
         "approx_most_frequent",
         (Parameter("x"), Parameter("k", INTEGERS), Parameter("capacity", INTEGERS, optional=True)), STRING,
         _most_frequent, "The k most frequent values with their exact counts, as JSON. `capacity` has no effect.",
-        "approx_most_frequent(n, 1) -> '{\"4\":2}'", refuses=("DISTINCT", "OVER")),
+        "approx_most_frequent(n, 1) -> '{\"4\":2}'", refuses=("DISTINCT", "OVER"),
+        dialects=Dialects.TABLE, joins_strings=True, coercion=Coercion.AS_RESULTS),
 )
 # fmt: on
-STRING_AGGREGATE_NAMES = frozenset(function.name for function in STRING_AGGREGATES)

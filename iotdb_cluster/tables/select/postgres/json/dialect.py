@@ -11,13 +11,13 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet, array_rows
-from iotdb_cluster.tables.select.bind.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.arrays.set_functions import set_function
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import build_array, constant_elements, map_elements
-from iotdb_cluster.tables.select.expressions.calls import Parameter
+from iotdb_cluster.tables.select.expressions.calls import Parameter, TableSqlFunction, X
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
@@ -34,15 +34,14 @@ from iotdb_cluster.tables.select.expressions.types import (
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.tables.select.functions.arrays import ARRAY_AGG, array_to_string, typed_argument
+from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, is_number
 from iotdb_cluster.tables.select.postgres.json import documents
 from iotdb_cluster.tables.select.postgres.json.rules import JsonRules
 from iotdb_cluster.tables.select.postgres.names import decode_names
-from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_function, no_operator
+from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
 from iotdb_cluster.tables.select.postgres.type_names import sql_name
-from iotdb_cluster.tables.select.postgres.whole_rows import enclosing_call, whole_row
-
-_TAKE_ROWS = ("row_to_json", "to_json", "to_jsonb", "json_agg", "jsonb_agg")
+from iotdb_cluster.tables.select.postgres.whole_rows import is_argument_for, whole_row
 
 
 def _enclose(opening: str, inside: SqlValue, closing: str) -> SqlValue:
@@ -79,7 +78,7 @@ def _members(rules: JsonRules, values: Sequence[SqlValue], colon: str = " : ", c
 
 def _column(of_value: Callable[..., SqlValue], compiler: SqlCompiler, node: exp.Column) -> SqlValue:
     """Translate a column, or a table's row as the argument of a function that converts it to JSON."""
-    if enclosing_call(node) not in _TAKE_ROWS or (row := whole_row(compiler, node)) is None:
+    if not is_argument_for(compiler, node, "JSON ROW") or (row := whole_row(compiler, node)) is None:
         return of_value(compiler, node)
     values = [
         value for field in row.fields for value in (constant(decode_names(field.label or ""), STRING), field.value)
@@ -96,10 +95,8 @@ def _build_object(rules: JsonRules, *values: SqlValue) -> SqlValue:
     return _enclose("{", _members(rules, values), "}")
 
 
-def _construct(
-    build: Callable[..., SqlValue], kind: Type, counts: Sequence[int], compiler: SqlCompiler, node: exp.Anonymous
-) -> SqlValue:
-    return compiler.rules.cast(build(compiler.rules, *compiler.arguments(node, *counts)), kind)
+def _construct(build: Callable[..., SqlValue], kind: Type, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return compiler.rules.cast(build(compiler.rules, *compiler.arguments(node)), kind)
 
 
 def _aggregate(kind: Type, rules: JsonRules, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
@@ -169,8 +166,6 @@ def _elements(rules: JsonRules, document: SqlValue) -> SqlValue:
 
 def _read(build: Callable[..., SqlValue], kind: Type, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     values = compiler.arguments(node)
-    if not values or (len(values) > 1) != ("path" in node.name):
-        raise no_function(node.name, values)
     return build(compiler.rules, _document(compiler.rules, values[0], kind), *values[1:])
 
 
@@ -180,40 +175,45 @@ def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, do
 
 # Each of these exists with the prefixes json_ and jsonb_.
 _READERS: dict[str, Callable[..., SqlValue]] = {
-    "typeof": lambda rules, document: rules.apply(documents.kind_of, STRING, document),
-    "array_length": lambda *arguments: computed_value(Sql("CAST(len({}) AS INTEGER)", _elements(*arguments)), INT32),
-    "extract_path": _follow_path,
-    "extract_path_text": lambda rules, *values: _as_text(rules, _follow_path(rules, *values)),
+    "typeof(j)": lambda rules, document: rules.apply(documents.kind_of, STRING, document),
+    "array_length(j)": lambda *arguments: computed_value(Sql("CAST(len({}) AS INTEGER)", _elements(*arguments)), INT32),
+    "extract_path(j, key, ...)": _follow_path,
+    "extract_path_text(j, key, ...)": lambda rules, *values: _as_text(rules, _follow_path(rules, *values)),
 }
-_EXPANSIONS: dict[str, Callable[..., SqlValue]] = {
-    "array_elements": _elements,
-    "array_elements_text": lambda rules, document: map_elements(_elements(rules, document), partial(_as_text, rules)),
-    "object_keys": lambda rules, document: rules.apply(documents.object_keys, ArrayType(STRING), document),
-}
+
+
+def _element_texts(rules: JsonRules, document: SqlValue) -> SqlValue:
+    return map_elements(_elements(rules, document), partial(_as_text, rules))
+
+
+def _object_keys(rules: JsonRules, document: SqlValue) -> SqlValue:
+    return rules.apply(documents.object_keys, ArrayType(STRING), document)
+
+
+def _functions(prefix: str, kind: Type, *conversion_aliases: str) -> tuple[TableSqlFunction, ...]:
+    aggregate = replace(ARRAY_AGG, compose=partial(_aggregate, kind))
+    return postgres_functions(
+        "JSON",
+        bound_function(
+            f"to_{prefix}(x)", partial(_construct, _to_json, kind), aliases=conversion_aliases, accepts=("JSON ROW",)
+        ),
+        bound_function(f"{prefix}_build_array([x], ...)", partial(_construct, _build_array, kind)),
+        bound_function(f"{prefix}_build_object([x], ...)", partial(_construct, _build_object, kind)),
+        *(bound_function(f"{prefix}_{ending}", partial(_read, build, kind)) for ending, build in _READERS.items()),
+        set_function(f"{prefix}_array_elements(j)", partial(_expand, _elements, kind), "value"),
+        set_function(f"{prefix}_array_elements_text(j)", partial(_expand, _element_texts, kind), "value"),
+        set_function(f"{prefix}_object_keys(j)", partial(_expand, _object_keys, kind)),
+        replace(aggregate, name=f"{prefix}_agg", refuses=("OVER",), accepts=("JSON ROW",)),
+        replace(aggregate, name=f"{prefix}_object_agg", parameters=(Parameter("key"), X), refuses=("DISTINCT", "OVER")),
+    )
+
+
+JSON_FUNCTIONS = (*_functions("json", JSON, "row_to_json", "array_to_json"), *_functions("jsonb", JSONB))
 
 
 def with_json(dialect: SqlDialect) -> SqlDialect:
     """Return a dialect that also has json and jsonb. It must already have arrays and the system catalog."""
-    calls, functions = dict(dialect.calls), dict(dialect.functions)
     operators: dict[str, Callable[..., SqlValue]] = dict(dialect.operators)
-    for prefix, kind in (("json", JSON), ("jsonb", JSONB)):
-        calls[f"to_{prefix}"] = partial(_construct, _to_json, kind, (1,))
-        calls[f"{prefix}_build_array"] = partial(_construct, _build_array, kind, ())
-        calls[f"{prefix}_build_object"] = partial(_construct, _build_object, kind, ())
-        calls |= {f"{prefix}_{name}": partial(_read, build, kind) for name, build in _READERS.items()}
-        for name, build in _EXPANSIONS.items():
-            calls[f"{prefix}_{name}"] = SetFunction(
-                partial(_expand, build, kind), (1,), "value" if "elements" in name else ""
-            )
-        for name, count in ((f"{prefix}_agg", 1), (f"{prefix}_object_agg", 2)):
-            functions[name] = replace(
-                ARRAY_AGG,
-                name=name,
-                parameters=(Parameter("x"),) * count,
-                compose=partial(_aggregate, kind),
-                refuses=("DISTINCT", "OVER") if count == 2 else ("OVER",),
-            )
-    calls["row_to_json"] = calls["array_to_json"] = calls["to_json"]
     operators |= {symbol: partial(_extract, symbol) for symbol in ("->", "->>", "#>", "#>>")}
     operators |= {symbol: partial(_contains, symbol, operators[symbol]) for symbol in ("@>", "<@")}
     operators["?"] = _has_key
@@ -221,4 +221,4 @@ def with_json(dialect: SqlDialect) -> SqlDialect:
         **dialect.nodes,
         exp.Column: partial(_column, dialect.nodes[exp.Column]),
     }
-    return replace(dialect, rules=JsonRules, nodes=nodes, calls=calls, functions=functions, operators=operators)
+    return replace(dialect, rules=JsonRules, nodes=nodes, operators=operators)

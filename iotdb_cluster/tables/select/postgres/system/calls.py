@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import typing
-from collections.abc import Callable
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from sqlglot import exp
 
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS
+from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS, SystemFunction
 from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG
 from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet, array_rows
-from iotdb_cluster.tables.select.bind.arrays.set_functions import SetFunction
+from iotdb_cluster.tables.select.bind.arrays.set_functions import set_function
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import element_type, output_text
+from iotdb_cluster.tables.select.expressions.calls import Parameter, TableSqlFunction, Volatility
+from iotdb_cluster.tables.select.expressions.result_sizes import copied_size, formatted_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     INDEXED_ELEMENT,
@@ -34,6 +37,8 @@ from iotdb_cluster.tables.select.expressions.types import (
     Type,
 )
 from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, widen
+from iotdb_cluster.tables.select.functions.java_format import SPECIFIER_BYTES_MAX
+from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.postgres.numerics import WHOLE
 from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, is_unknown, no_function
 from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
@@ -46,9 +51,9 @@ def _rules(compiler: SqlCompiler) -> CatalogRules:
     return typing.cast("CatalogRules", compiler.rules)
 
 
-def _system_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def _system_call(overloads: Sequence[SystemFunction], compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     rules, values = _rules(compiler), compiler.arguments(node)
-    for function in SYSTEM_FUNCTIONS[node.name]:
+    for function in overloads:
         if (names := function.parameter_types(len(values))) is None:
             continue
         arguments = [_argument(rules, value, name) for value, name in zip(values, names, strict=True)]
@@ -86,7 +91,7 @@ def _argument(rules: CatalogRules, value: SqlValue, parameter: str) -> SqlValue 
 
 
 def _type_of(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node, 1)
+    (value,) = compiler.arguments(node)
     kind = TYPES_BY_NAME["unknown"] if is_unknown(value) else postgres_type(value.type)
     return constant(kind.oid, QueryType.REGTYPE)
 
@@ -125,10 +130,35 @@ def qualified_value(compiler: SqlCompiler, node: exp.Dot) -> SqlValue:
     raise unsupported(f"the field or function {node.name}")
 
 
-SYSTEM_CALLS: dict[str, Callable[[SqlCompiler, exp.Anonymous], SqlValue]] = {
-    **dict.fromkeys(SYSTEM_FUNCTIONS, _system_call),
-    **dict.fromkeys(("set_config", "pg_sleep", "pg_cancel_backend", "pg_terminate_backend"), _misplaced_call),
-    "pg_typeof": _type_of,
-    "_pg_expandarray": SetFunction(_expand_array, (1,)),
-    "pg_partition_ancestors": SetFunction(_partition_ancestors, (1,)),
-}
+def _record(overloads: Sequence[SystemFunction]) -> TableSqlFunction:
+    """Return the record of a system function. Its last overload may omit leading arguments of the first."""
+    specs = overloads[0].parameters.split()
+    omitted = len(specs) - len(overloads[-1].parameters.split())
+    is_template = overloads[0].parameters.endswith("*")
+    return bound_function(
+        f"{overloads[0].name}()",
+        partial(_system_call, overloads),
+        parameters=tuple(
+            Parameter(spec.rstrip("?*"), optional=index < omitted or spec[-1] in "?*")
+            for index, spec in enumerate(specs)
+        ),
+        variadic=is_template,
+        volatility=Volatility.STABLE,
+        result_size=formatted_size(SPECIFIER_BYTES_MAX) if is_template else copied_size,
+    )
+
+
+_EFFECTS = (
+    "set_config(name, value, is_local)",
+    "pg_sleep(seconds)",
+    "pg_cancel_backend(pid)",
+    "pg_terminate_backend(pid)",
+)
+CATALOG_FUNCTIONS = postgres_functions(
+    "System",
+    *map(_record, SYSTEM_FUNCTIONS.values()),
+    *(bound_function(signature, _misplaced_call, volatility=Volatility.VOLATILE) for signature in _EFFECTS),
+    bound_function("pg_typeof(x)", _type_of),
+    set_function("_pg_expandarray(a)", _expand_array),
+    set_function("pg_partition_ancestors(regclass)", _partition_ancestors),
+)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from sqlglot import exp
 
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
-from iotdb_cluster.tables.select.postgres.system.calls import SYSTEM_CALLS, qualified_value
+from iotdb_cluster.tables.select.postgres.system.calls import qualified_value
 from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
 from iotdb_cluster.tables.select.postgres.system.scans import system_relation
 
@@ -28,12 +28,11 @@ _TYPES_WITH_ELEMENTS = """
 
 
 def with_system_catalog(dialect: SqlDialect) -> SqlDialect:
-    """Return a dialect that also has the system relations, the system functions and the reg* types."""
+    """Return a dialect that also has the system relations and the reg* types."""
     return replace(
         dialect,
-        split=lambda text: dialect.split(_TYPES_WITH_ELEMENTS if _ASYNCPG_TYPE_QUERY.match(text) else text),
+        lexer=lambda text: dialect.lexer(_TYPES_WITH_ELEMENTS if _ASYNCPG_TYPE_QUERY.match(text) else text),
         rules=CatalogRules,
         nodes={**dialect.nodes, exp.Dot: qualified_value},
-        calls={**dialect.calls, **SYSTEM_CALLS},
         relations=(system_relation, *dialect.relations),
     )
