@@ -62,7 +62,7 @@ def calls():
     for function in FUNCTIONS.values():
         parameters = function.parameters * (1 + function.variadic)
         for position, nested in enumerate(parameters):
-            if nested.name in CONSTANT_ARGUMENTS or function.name.endswith("_gapfill"):  # a query can have only one
+            if nested.name in CONSTANT_ARGUMENTS or function.fills_gaps:  # a query can have only one
                 continue
             arguments = [
                 CONSTANT_ARGUMENTS.get(parameter.name)

@@ -33,6 +33,7 @@ class ClauseRules:
     constant_keys_are_positions: bool = False  # in ORDER BY and GROUP BY, also with parentheses or a sign
     distinct_keys_lead_order: bool = False
     folds_literal_casts: bool = False
+    fills_empty_input: bool = False  # gap filling without other keys returns its windows even if there is no row
     limit_zero_reads_nothing: bool = False
 
 

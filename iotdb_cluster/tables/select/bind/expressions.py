@@ -95,6 +95,8 @@ class SelectState:
     group_windows: dict[GroupWindow, str] = field(default_factory=dict)
     grouping_masks: dict[tuple[Sql, ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[Sql] = field(default_factory=set)
+    gap_bounds: tuple[int | None, int | None] = (None, None)  # inclusive; they replace those of WHERE
+    group_keys: dict[Sql, SqlValue] = field(default_factory=dict)  # the column of each key of GROUP BY
     row_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
     group_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
     window_calls: dict[Sql | RowPick, tuple[SqlValue, WindowColumn]] = field(default_factory=dict)
@@ -468,6 +470,8 @@ def _aggregate_or_window(
     elif function.kind is SqlFunctionKind.WINDOW:
         raise semantic_error(f"the window function {name} needs OVER", "42809")
     elif compiler.rows is None:
+        if visible_fields(compiler.scope.outer):
+            _check_aggregate_level(compiler, [compiler.value(node) for node in arguments if not node.is_star])
         raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
     else:
         inner = compiler.rows
@@ -480,8 +484,8 @@ def _aggregate_or_window(
         values = [constant(1, INT32)]
     else:
         values = [inner.row_operand(argument) for argument in arguments]
-    if window is None and compiler.workspace.dialect.clauses.has_outer_aggregates:
-        _check_aggregate_level(inner.scope, values)
+    if window is None:
+        _check_aggregate_level(inner, values)
     values = _with_time(inner, function, values)
     clause = modifiers.get(exp.Filter)
     where = (
@@ -512,10 +516,12 @@ def visible_fields(scope: ColumnScope | None) -> list[RelationField]:
     return [] if scope is None else [*scope.fields, *visible_fields(scope.outer)]
 
 
-def _check_aggregate_level(scope: ColumnScope, values: Sequence[SqlValue]) -> None:
+def _check_aggregate_level(compiler: SqlCompiler, values: Sequence[SqlValue]) -> None:
     """Refuse an aggregate that reads only outer columns, which PostgreSQL computes in the enclosing query."""
-    outer = {field.value.name for field in visible_fields(scope.outer)}
-    if outer and (arguments := joined(values)).columns and arguments.reads_only(outer):
+    if not compiler.workspace.dialect.clauses.has_outer_aggregates:
+        return
+    outer = {field.value.name for field in visible_fields(compiler.scope.outer)}
+    if outer and (columns := joined(values).columns) and outer.issuperset(columns):
         raise unsupported("an aggregate of only the columns of an enclosing query")
 
 

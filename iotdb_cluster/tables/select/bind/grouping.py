@@ -47,6 +47,7 @@ class GroupByBinder:
             raise unsupported("a constant in ROLLUP, CUBE or GROUPING SETS")
         self._columns = {key.sql: key.sql if key.is_column else ColumnRef(workspace.names.new()) for key in self._keys}
         self.order = times_last([SqlValue(self._columns[key.sql], key.type) for key in self._keys])
+        select_state.group_keys = {key.sql: column_value(self._columns[key.sql].name, key.type) for key in self._keys}
         self._variable_keys = {key: column for key, column in self._columns.items() if not key.is_fixed}
         grouped = {column.name for column in self._columns.values()}
         self._ungrouped = {
@@ -126,8 +127,14 @@ class GroupByBinder:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY, and a query can have only one")
         bins, window = self._workspace.time_keys.bins[key], self._columns[key].name
         low, high = all_of(conditions).facts.ranges.get(bins.source.name, (INT64_MIN, INT64_MAX))
+        first, last = self._select_state.gap_bounds
+        has_outer_groups = (first is not None and first > low) or (last is not None and last < high)
+        low = low if first is None else first
+        high = high if last is None else last
         if low == INT64_MIN or high == INT64_MAX:
             raise semantic_error("date_bin_gapfill needs constant lower and upper bounds of its time column in WHERE")
+        if self._workspace.is_describing:  # a parameter has only a sample value
+            high = low
         if bins.count(low, high) > GAP_FILL_WINDOWS_MAX:
             raise semantic_error(
                 f"date_bin_gapfill would add more than {GAP_FILL_WINDOWS_MAX:,} windows: use wider windows or a "
@@ -135,4 +142,5 @@ class GroupByBinder:
             )
         others = [column_value(self._columns[each.sql].name, each.type) for each in self._keys if each.sql != key]
         aggregates = [aggregate.column.name for aggregate in self._select_state.aggregates.values()]
-        return GapFill(groups, window, others, aggregates, bins, low, high)
+        fills_empty_input = not others and self._workspace.dialect.clauses.fills_empty_input
+        return GapFill(groups, window, others, aggregates, bins, low, high, has_outer_groups, fills_empty_input)

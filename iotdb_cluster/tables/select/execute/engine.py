@@ -30,6 +30,9 @@ from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_er
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.expressions.decimals import calculate_text
 from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
+from iotdb_cluster.tables.select.expressions.temporal.row_zones import (
+    zone_offsets,
+)
 from iotdb_cluster.tables.select.functions.byte_codecs import BYTE_CODECS
 from iotdb_cluster.tables.select.functions.variation import VariationState
 
@@ -139,6 +142,9 @@ class Engine:
             null_handling=FunctionNullHandling.SPECIAL,
             side_effects=True,
         )
+        self._database.create_function(
+            "zone_offset", _zone_offset, [BIGINT, VARCHAR, BIGINT], BIGINT, type=PythonUDFType.ARROW
+        )
         # These cannot be given together with the spill directory.
         self._database.execute(
             f"SET allowed_configs = {_ADJUSTABLE}; SET enable_external_access = false; SET lock_configuration = true"
@@ -233,6 +239,16 @@ def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.Chunk
         except ValueError as error:
             raise semantic_error(f"{names[0]} cannot decode its argument: {error}") from None
         return array_of(results, ClientType.STRING).view(pa.large_binary())
+
+
+def _zone_offset(modes: pa.ChunkedArray, zones: pa.ChunkedArray, micros: pa.ChunkedArray) -> pa.Array:
+    """Return the offset of each time of a vector in its own zone. DuckDB calls this as a SQL function."""
+    if not len(modes):  # DuckDB leaves out the rows with a null
+        return micros.combine_chunks()
+    names = zones.combine_chunks().dictionary_encode()
+    indexes = to_int64(names.indices.cast(pa.int64()))
+    with _current_connection.get().keeping_errors():
+        return integer_array(zone_offsets(modes[0].as_py(), names.dictionary.to_pylist(), indexes, to_int64(micros)))
 
 
 def _variation_index(

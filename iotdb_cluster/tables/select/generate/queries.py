@@ -210,7 +210,9 @@ class _Writer(ExpressionWriter):
         columns = [*(f"grid.{name}" for name in keys), *(f"filled.{name}" for name in node.aggregates)]
         groups = f"SELECT DISTINCT {', '.join(others) or 'true'} FROM filled"
         labels = self.expression(node.bins.labels_query(node.low, node.high, ColumnRef(node.window)))
-        grid = f"SELECT * FROM ({labels}) CROSS JOIN ({groups})"
+        grid = labels if node.fills_empty_input else f"SELECT {', '.join(keys)} FROM ({labels}) CROSS JOIN ({groups})"
+        if node.has_outer_groups:
+            grid += f" UNION SELECT {', '.join(keys)} FROM filled"
         matches = " AND ".join(f"grid.{name} IS NOT DISTINCT FROM filled.{name}" for name in keys)
         return (
             f"(WITH filled AS MATERIALIZED (SELECT * {self._clauses(node.input)}) "

@@ -253,6 +253,8 @@ class GapFill(UnaryNode):
     bins: Bins
     low: int
     high: int
+    has_outer_groups: bool = False  # the input may have windows outside the range, which are kept
+    fills_empty_input: bool = False
 
     def expressions(self) -> Iterable[Sql]:
         return ColumnRef(self.window), *(key.sql for key in self.keys), *map(ColumnRef, self.aggregates)

@@ -58,6 +58,7 @@ _CLAUSES = ClauseRules(
     constant_keys_are_positions=True,
     distinct_keys_lead_order=True,
     folds_literal_casts=True,
+    fills_empty_input=True,
     limit_zero_reads_nothing=True,
 )
 _SCALAR_DIALECT = SqlDialect(

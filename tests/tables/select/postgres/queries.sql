@@ -210,3 +210,4 @@ SELECT temp_°C FROM (SELECT 1 AS "temp_°c") s
 SELECT 1x
 SELECT time AT TIME ZONE 'EST5', time AT TIME ZONE '<+02>-02', time AT TIME ZONE 'cet' FROM readings ORDER BY id
 SELECT timestamptz '2025-07-01 12:00 europe/berlin', timestamptz '2025-07-01 12:00 Japan', timestamptz '2025-07-01 12:00 EST', timestamptz '2025-07-01 12:00 CET'
+SELECT time AT TIME ZONE z, time::timestamp AT TIME ZONE z, date_trunc('day', time, z), date_trunc('hour', time, z) FROM readings, unnest(ARRAY['America/New_York', 'australia/lord_howe', 'EST5', 'CET', '+02', NULL]) z ORDER BY id, z

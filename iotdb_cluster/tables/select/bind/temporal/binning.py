@@ -26,6 +26,10 @@ from iotdb_cluster.tables.select.expressions.temporal.conversions import (
     to_instant,
     to_local,
 )
+from iotdb_cluster.tables.select.expressions.temporal.row_zones import (
+    is_row_zone,
+    row_zone_label,
+)
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US, SECOND_US, UNITS
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import (
@@ -42,6 +46,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant, evaluate_once
+from iotdb_cluster.tables.select.parse.parser import named_arguments
 
 WINDOW_YEARS_MAX = 10_000  # the widest calendar window
 _WALL_CLOCK = Calendar(UTC, "us")  # wall-clock times have no clock changes
@@ -75,6 +80,8 @@ def date_trunc(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     time = time_argument(time, rules, "date_trunc")
     if zone or time.type is DATE:
         time = to_instant(time, rules.calendar)
+    if zone and is_row_zone(zone[0]):
+        return row_zone_label(time, zone[0], unit_bins(unit, rules.calendar, time.sql), rules.calendar)
     calendar = _calendar_for(time, zone_argument(zone[0], rules) if zone else rules.calendar)
     return window_label(compiler.workspace, time, unit_bins(unit, calendar, time.sql))
 
@@ -148,17 +155,57 @@ def date_bin(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = F
     return _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)
 
 
-def time_bucket(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = False) -> SqlValue:
+def _is_zone(option: SqlValue) -> bool:
+    return option.type in STRING_TYPES and not re.match("[0-9]{4}-", option.constant or "")
+
+
+def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate `time_bucket(width, time [, zone] [, origin or offset])`, whose windows follow UTC by default."""
+    return _bucket(compiler, node, [compiler.value(option) for option in node.expressions[2:]], fills_gaps=False)
+
+
+def time_bucket_gapfill(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate a call with the arguments of `time_bucket`, or with TimescaleDB's `[, timezone] [, start, finish]`."""
+    options = [compiler.value(option) for option in node.expressions[2:] if not isinstance(option, exp.Kwarg)]
+    # Two parameters of a query that is only described are taken for the bounds.
+    has_zone = (
+        bool(options)
+        and _is_zone(options[0])
+        and not (len(options) == 2 and options[0].placeholder and options[1].placeholder)
+    )
+    if len(options) == len(node.expressions) - 2 and len(options) <= has_zone + 1:
+        return _bucket(compiler, node, options, fills_gaps=True)
+    names = ("timezone", "start", "finish") if has_zone else ("start", "finish", "timezone")
+    given = named_arguments(node, ("width", "time", *names))
+    start, finish = (_gap_bound(compiler, given.get(name)) for name in ("start", "finish"))
+    compiler.select_state.gap_bounds = start, None if finish is None else finish - 1
+    return _bucket(compiler, node, [compiler.value(given["timezone"])] if "timezone" in given else [], fills_gaps=True)
+
+
+def _gap_bound(compiler: SqlCompiler, node: exp.Expr | None) -> int | None:
+    if node is None or (value := compiler.value(node)).type is None:
+        return None
+    time = compiler.rules.cast(time_argument(value, compiler.rules, "time_bucket_gapfill"), TIMESTAMP).constant
+    if time is None:
+        raise semantic_error("start and finish of time_bucket_gapfill must be constant times")
+    return int(time)
+
+
+def _bucket(compiler: SqlCompiler, node: exp.Anonymous, options: list[SqlValue], *, fills_gaps: bool) -> SqlValue:
     name, rules, session = node.name.lower(), compiler.rules, compiler.workspace.calendar
-    usage = f"wrong arguments for {name}(width, time [, zone] [, origin])"
     months, micros = _width(compiler, node.expressions[0], name)
-    given, *options = map(compiler.value, node.expressions[1:])
-    time, calendar = time_argument(given, rules, name), replace(session, zone=UTC)
-    if options and options[0].type in STRING_TYPES and not re.match("[0-9]{4}-", options[0].constant or ""):
-        time, calendar = to_instant(time, session), zone_argument(options.pop(0), rules)
+    time = time_argument(compiler.value(node.expressions[1]), rules, name)
+    calendar = replace(session, zone=UTC)
+    row_zone = start = None
+    if options and _is_zone(options[0]):
+        zone, *options = options
+        time = to_instant(time, session)
+        if is_row_zone(zone) and not fills_gaps:
+            row_zone = zone
+        else:
+            calendar = zone_argument(zone, rules)
     if len(options) > 1:
-        raise semantic_error(usage, "42883")
+        raise semantic_error(f"wrong arguments for {name}(width, time [, zone] [, origin])", "42883")
     if micros.denominator > 1 or micros > WINDOW_YEARS_MAX * 366 * DAY_US:
         raise semantic_error(f"the width of {name} must be whole microseconds, and at most {WINDOW_YEARS_MAX} years")
     is_date, origin = time.type is DATE, YEAR_2000_US if months else MONDAY_US
@@ -174,6 +221,8 @@ def time_bucket(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool 
         origin = (to_local(start, session) if is_local else to_local(to_instant(start, session), calendar)).constant
     time = _precise_enough(time, session, micros, origin)
     bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=origin, span_us=int(micros))
+    if row_zone is not None:
+        return row_zone_label(time, row_zone, bins, session, start and to_instant(start, session))
     label = _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)
     return date_of(label) if is_date else label
 

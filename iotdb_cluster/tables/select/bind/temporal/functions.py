@@ -6,17 +6,19 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from iotdb_cluster.tables.select.bind.temporal.binning import date_bin, date_trunc, time_bucket
+from iotdb_cluster.tables.select.bind.temporal.binning import date_bin, date_trunc, time_bucket, time_bucket_gapfill
 from iotdb_cluster.tables.select.bind.temporal.constructors import current_date, current_time, make_date
 from iotdb_cluster.tables.select.bind.temporal.fields import date_part
+from iotdb_cluster.tables.select.bind.temporal.gap_values import interpolate, locf
 from iotdb_cluster.tables.select.bind.temporal.patterns import parse_time, to_char
 from iotdb_cluster.tables.select.bind.temporal.translations import timezone_call
-from iotdb_cluster.tables.select.expressions.calls import Parameter, TableSqlFunction, Volatility
+from iotdb_cluster.tables.select.expressions.calls import NUMBER, Parameter, TableSqlFunction, Volatility, X
 from iotdb_cluster.tables.select.expressions.result_sizes import expanded_size
 from iotdb_cluster.tables.select.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
     AS_TIME,
+    BOOLEAN,
     DATE,
     INT64,
     INTEGERS,
@@ -32,6 +34,8 @@ from iotdb_cluster.tables.select.functions.strings import string_parameter
 _TIME, _WIDTH = Parameter("time", AS_TIME), Parameter("width", AS_DURATION)
 _ORIGIN, _ZONE = Parameter("origin", AS_TIME, optional=True), string_parameter("zone", optional=True)
 _UNIT, _TEMPLATE = string_parameter("unit"), string_parameter("template")
+_PREVIOUS = Parameter("prev", optional=True)
+_GAPS = "[gaps](table-time.md#filling-gaps)"
 _WINDOW = "[time window](table-time.md#time-windows)"
 
 
@@ -63,7 +67,11 @@ TIME_FUNCTIONS = (
            "time_bucket('4 ms', time) -> 0, 0, 4", binder=time_bucket),
     _entry("time_bucket_gapfill", (_WIDTH, _TIME, _ZONE, _ORIGIN), TIMESTAMP,
            f"As `time_bucket`, for a key of GROUP BY; adds each missing {_WINDOW}.",
-           binder=partial(time_bucket, fills_gaps=True), fills_gaps=True),
+           binder=time_bucket_gapfill, variadic=True, fills_gaps=True),
+    _entry("locf", (X, _PREVIOUS, Parameter("treat_null_as_missing", (BOOLEAN,), optional=True)), None,
+           f"Repeats the last value in {_GAPS}.", binder=locf, fills_gaps=True),
+    _entry("interpolate", (NUMBER, _PREVIOUS, Parameter("next", optional=True)), None,
+           f"Interpolates linearly in {_GAPS}.", binder=interpolate, fills_gaps=True),
     _entry("date_part", (_UNIT, _TIME), INT64, "As `EXTRACT(unit FROM time)`.", "date_part('ms', time) -> 1, 2, 4",
            binder=date_part),
     _entry("make_date", tuple(Parameter(name, INTEGERS) for name in ("year", "month", "day")), DATE,

@@ -17,6 +17,10 @@ from iotdb_cluster.tables.select.bind.temporal.idioms import clock_window, epoch
 from iotdb_cluster.tables.select.expressions.quoted_literals import is_wall_clock_time, typed_beside
 from iotdb_cluster.tables.select.expressions.temporal.arguments import time_argument, zone_argument
 from iotdb_cluster.tables.select.expressions.temporal.conversions import to_instant, to_local
+from iotdb_cluster.tables.select.expressions.temporal.row_zones import (
+    at_row_zone,
+    is_row_zone,
+)
 from iotdb_cluster.tables.select.expressions.types import DATE, LOCAL_TIMESTAMP, STRING, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
 from iotdb_cluster.tables.select.parse.parser import Conversion, operands
@@ -42,7 +46,15 @@ def _zone_operand(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
 def _in_zone(compiler: SqlCompiler, node: exp.Expr, zone: SqlValue) -> SqlValue:
     """Convert an instant to a zone's wall-clock time, or such a time to its instant."""
     rules, value = compiler.rules, _zone_operand(compiler, node)
-    value, calendar = time_argument(value, rules, "AT TIME ZONE"), zone_argument(zone, rules)
+    value = time_argument(value, rules, "AT TIME ZONE")
+    if is_row_zone(zone):
+        converted = at_row_zone(
+            to_instant(value, rules.calendar) if value.type is DATE else value, zone, rules.calendar
+        )
+        if value.type is TIMESTAMP:
+            compiler.workspace.time_keys.dates[converted.sql] = value.sql
+        return converted
+    calendar = zone_argument(zone, rules)
     if value.type is LOCAL_TIMESTAMP:
         return to_instant(value, calendar)
     local = to_local(to_instant(value, rules.calendar), calendar)

@@ -22,7 +22,7 @@ class TimeKeys:
 
     `bins` has the labels of windows. `steps` has all expressions that are constant within windows, such as the hour of
     the day. `epochs` maps the label of a window in seconds to that label as a TIMESTAMP. `local_times` maps a
-    wall-clock time to its instant and zone, and `dates` a local date to its instant.
+    wall-clock time to its instant and zone, and `dates` a local date, or a time in each row's zone, to its instant.
     """
 
     bins: dict[Sql, Bins] = field(default_factory=dict)
@@ -59,6 +59,8 @@ class TimeKeys:
             self.local_times[value.sql] = source.sql, calendar
         if source.type is TIMESTAMP and value.type is DATE:
             self.dates[value.sql] = source.sql
+        elif source.type is LOCAL_TIMESTAMP and value.type is DATE and source.sql in self.dates:
+            self.dates[value.sql] = self.dates[source.sql]
         return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
 
     def with_range_of_list(

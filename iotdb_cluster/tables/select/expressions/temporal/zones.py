@@ -5,7 +5,10 @@ from __future__ import annotations
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from itertools import pairwise
 
+import numpy as np
+
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.postgres.zones import UnsupportedZone, parse_zone
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.errors import semantic_error
@@ -48,6 +51,31 @@ def instant_at(zone: tzinfo, local: int, *, prefers_later: bool) -> int:
     """Return the instant of a wall-clock time. A skipped time gets the offset from before the clock change."""
     offsets = (zone.utcoffset(_datetime(local).replace(tzinfo=zone, fold=fold)) for fold in range(1 + prefers_later))
     return local - min(offset or timedelta() for offset in offsets) // _MICROSECOND
+
+
+def offsets_at(zone: tzinfo, instants: Int64Array) -> Int64Array:
+    """Return `offset_at` for each of some instants."""
+    if (offset := fixed_offset(zone)) is not None:
+        return np.full(len(instants), offset)
+    instants = np.clip(instants, _EARLIEST, _LATEST)
+    blocks = instants // BLOCK_US
+    first, last = int(blocks.min()), int(blocks.max())
+    used = range(first, last + 1) if last - first <= 1 else np.unique(blocks).tolist()
+    starts = [start for block in used for start in (block * BLOCK_US, *_changes_in(zone, block))]
+    return np.array([offset_at(zone, start) for start in starts])[np.searchsorted(starts, instants, "right") - 1]
+
+
+def wall_clock_offsets(zone: tzinfo, local: Int64Array, *, prefers_later: bool) -> Int64Array:
+    """Return the offset that `instant_at` subtracts from each of some wall-clock times."""
+    local = np.clip(local, _EARLIEST, _LATEST)
+    before = offsets_at(zone, local - DAY_US)
+    after = offsets_at(zone, local + DAY_US)
+    if np.array_equal(before, after):
+        return before
+    is_after = offsets_at(zone, local - after) == after
+    if not prefers_later:
+        is_after &= offsets_at(zone, local - before) != before
+    return np.where(is_after, after, before)
 
 
 def clock_changes(zone: tzinfo, low: int, high: int) -> list[int]:
