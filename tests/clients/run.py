@@ -1,14 +1,14 @@
 """Runs the stock clients, both 0.12 and the newest, against a cluster of real processes.
 
     python -m tests.clients.run [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
-                                [pgjdbc] [pgx] [node-postgres] [superset]
+                                [pgjdbc] [pgx] [node-postgres] [superset] [pgadmin]
 
 Starts three nodes on free ports, builds this directory's programs outside the repository, and runs each against all
 nodes. Java needs a JDK and Maven, Go its module proxy, and the newest Python client `make env`. Prints one JSON object
 per target, with "skipped" if a tool is missing. Exits with 0 only if no target failed.
 
-The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Superset takes minutes
-to install, and runs only if it is named.
+The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Superset and pgAdmin
+take minutes to install, and run only if they are named.
 """
 
 import argparse
@@ -82,13 +82,13 @@ def node_command(scratch: Path) -> list[str]:
     return ["node", str(scratch / "node" / "main.mjs")]
 
 
-def superset_command(scratch: Path) -> list[str]:
-    """Install Superset, unless SUPERSET_PYTHON names an interpreter that has it."""
-    if (python := os.environ.get("SUPERSET_PYTHON")) is None:
+def application_command(name: str, script: str, scratch: Path) -> list[str]:
+    """Install an application, unless a variable such as SUPERSET_PYTHON names an interpreter that has it."""
+    if (python := os.environ.get(f"{name.upper()}_PYTHON")) is None:
         python = str(scratch / "venv" / "bin" / "python")
         build([sys.executable, "-m", "venv", "venv"], scratch)
-        build([python, "-m", "pip", "install", "--no-compile", "-r", "requirements/superset.txt"], ROOT)
-    return [python, str(HERE / "superset_chart.py"), str(scratch)]
+        build([python, "-m", "pip", "install", "--no-compile", "-r", f"requirements/{name}.txt"], ROOT)
+    return [python, str(HERE / script), str(scratch)]
 
 
 def run_java(sources: str, name: str, parts: list[str], cluster: Processes, scratch: Path) -> dict[str, Any]:
@@ -202,16 +202,17 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "pgjdbc": partial(run_postgres_client, partial(java_command, "postgres_java", "Postgres")),
     "pgx": partial(run_postgres_client, partial(go_command, "postgres_go")),
     "node-postgres": partial(run_postgres_client, node_command),
-    "superset": partial(run_postgres_client, superset_command),
+    "superset": partial(run_postgres_client, partial(application_command, "superset", "superset_chart.py")),
+    "pgadmin": partial(run_postgres_client, partial(application_command, "pgadmin", "pgadmin_browse.py")),
 }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="stock clients against a cluster of real processes")
     parser.add_argument(
-        "targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; default: all but superset"
+        "targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; default: all but the last two"
     )
-    targets = parser.parse_args().targets or [target for target in TARGETS if target != "superset"]
+    targets = parser.parse_args().targets or [target for target in TARGETS if target not in ("superset", "pgadmin")]
     unknown = [target for target in targets if target not in TARGETS]
     if unknown:
         parser.error(f"no such target: {', '.join(unknown)}")

@@ -159,6 +159,11 @@ _FUNCTIONS = (
     SystemFunction("current_setting", "text bool?", "text", _current_setting),
     SystemFunction("pg_backend_pid", "", "int4", lambda catalog: catalog.session.backend_pid),
     SystemFunction("pg_is_in_recovery", "", "bool", lambda _: False),
+    SystemFunction("pg_is_wal_replay_paused", "", "bool", lambda _: False),
+    SystemFunction("pg_blocking_pids", "int4", "_int4", lambda *_: ()),
+    SystemFunction("pg_postmaster_start_time", "", "timestamptz",
+                   lambda catalog: 1000 * catalog.session.server_start_ms),
+    SystemFunction("txid_current", "", "int8", lambda catalog: catalog.transaction_id),
     SystemFunction("pg_my_temp_schema", "", "oid", lambda _: 0),
     SystemFunction("pg_is_other_temp_schema", "oid", "bool", lambda *_: False),
     SystemFunction("pg_advisory_unlock_all", "", "text", lambda _: ""),  # no lock can be held

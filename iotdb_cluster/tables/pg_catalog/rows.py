@@ -56,6 +56,7 @@ def column_batches(
     objects, definitions = _CONTENTS[relation.name](catalog) if has_rows(relation) else ((), {})
     defaults = {column.name: _ZEROS.get(column.type.category) for column in relation.columns() if column.not_null}
     defaults["tableoid"] = relation.oid
+    defaults["xmin"] = catalog.transaction_id
     sources = [definitions.get(name, defaults.get(name)) for name in names]
     remaining = iter(objects)
     while batch := list(islice(remaining, BATCH_ROWS)):

@@ -60,6 +60,11 @@ class SessionCatalog:
         self.owner = auth.administrator  # objects have no owner of their own
         self._visible, self._auth = visible, auth
 
+    @property
+    def transaction_id(self) -> int:
+        """A number that grows with time. It is the xmin of every row, so tools that track changes read all again."""
+        return (self.session.transaction_start_ms or 0) // 1000 % (1 << 32)
+
     @cached_property
     def database_oids(self) -> dict[str, int]:
         names = {database.name for database in self._visible.databases()} - {INFORMATION_SCHEMA}

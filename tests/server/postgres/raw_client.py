@@ -1,6 +1,7 @@
 """A PostgreSQL client that sends and returns single messages. It shares no code with the server."""
 
 import socket
+import ssl
 import struct
 from collections.abc import Sequence
 
@@ -76,6 +77,13 @@ class RawClient:
     def __exit__(self, *_: object) -> None:
         self.stream.close()
         self.socket.close()
+
+    def start_tls(self, context: ssl.SSLContext) -> None:
+        self.socket.sendall(TLS_REQUEST)
+        assert self.stream.read(1) == b"S"
+        self.stream.close()
+        self.socket = context.wrap_socket(self.socket, server_hostname="127.0.0.1")
+        self.stream = self.socket.makefile("rb")
 
     def log_in(self, password: str = "root", **options: str) -> "RawClient":
         responses = self.exchange(startup(**options) + message("p", password))

@@ -1,5 +1,6 @@
 """The PostgreSQL port of a cluster with TLS and low limits."""
 
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -63,6 +64,20 @@ def test_the_startup_parameter_that_npgsql_sends_over_tls_is_accepted(node: Post
         assert connection.execute("SHOW ssl_renegotiation_limit").fetchall() == [("0",)]
         with pytest.raises(psycopg.errors.InvalidParameterValue):
             connection.execute("SET ssl_renegotiation_limit = 512")
+
+
+def test_the_startup_of_npgsql_over_tls_succeeds(node: PostgresNode) -> None:
+    types = (
+        "SELECT ns.nspname, a.typname, a.oid, CASE WHEN p.proname = 'array_recv' THEN 'a' ELSE a.typtype END "
+        "FROM pg_type a JOIN pg_namespace ns ON ns.oid = a.typnamespace JOIN pg_proc p ON p.oid = a.typreceive "
+        "LEFT JOIN pg_class c ON c.oid = a.typrelid LEFT JOIN pg_range r ON r.rngtypid = a.oid"
+    )
+    with RawClient(node.port) as client:
+        client.start_tls(ssl.create_default_context(cafile=node.cluster.directory / "ca.pem"))
+        client.log_in(client_encoding="UTF8", ssl_renegotiation_limit="0")
+        responses = client.exchange(raw.parse(types) + raw.describe("S") + raw.bind() + raw.execute() + SYNC)
+        assert any(kind == "D" and b"_int4" in row and row.endswith(b"a") for kind, row in responses)
+        assert states(responses + client.exchange(raw.query("DISCARD ALL"))) == []
 
 
 def test_plain_data_after_a_tls_request_is_refused(node: PostgresNode) -> None:

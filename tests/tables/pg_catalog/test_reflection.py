@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 
 import adbc_driver_postgresql.dbapi as adbc
@@ -98,6 +100,37 @@ def first_column(connection, sql):
 def test_arrays_and_system_functions_agree_with_postgres(connections, sql):
     ours, reference = (outcome(connection, sql) for connection in connections)
     assert ours == reference
+
+
+def test_the_statements_of_pgadmin_give_the_same_columns_and_objects(connections):
+    for sql in Path(__file__).with_name("pgadmin_statements.sql").read_text().splitlines()[2:]:
+        ours, reference = (connection.execute(sql) for connection in connections)
+        names = [column.name for column in reference.description or ()]
+        assert [column.name for column in ours.description or ()] == names, sql
+        if names and not re.search("pga4dash|spcname", sql):  # sessions, settings and databases differ
+            assert ours.rowcount == reference.rowcount, sql
+            if "name" in names:
+                index = names.index("name")
+                assert [row[index] for row in ours] == [row[index] for row in reference], sql
+
+
+def test_the_introspection_of_datagrip_sees_every_object_as_changed(connections):
+    ours, reference = connections
+    (started,) = first_column(ours, "SELECT extract(epoch FROM pg_postmaster_start_time() AT TIME ZONE 'UTC')")
+    (seen,) = first_column(ours, "SELECT (txid_current() % 4294967296)::varchar::bigint")
+    assert time.time() - 86_400 < started < time.time()
+    assert first_column(ours, "SELECT transactionid FROM pg_locks L ORDER BY pg_catalog.age(L.transactionid)") == []
+    changed = f"SELECT nspname, xmin FROM pg_namespace N WHERE age(N.xmin) <= age('{seen}'::varchar::xid) ORDER BY 1"
+    assert first_column(ours, changed) == ["information_schema", "pg_catalog", "public"]
+    abbreviations = "SELECT * FROM pg_timezone_abbrevs"
+    assert set() < set(ours.execute(abbreviations)) < set(reference.execute(abbreviations))
+
+
+def test_a_join_without_order_by_lists_columns_in_their_order(connections):
+    sql = """SELECT a.attname FROM pg_attribute a, pg_class c, pg_tables t, pg_namespace n WHERE a.attrelid = c.oid
+        AND relname = tablename AND relnamespace = n.oid AND attnum > 0 AND schemaname = nspname
+        AND relname = 'meters'"""
+    assert first_column(connections[0], sql) == first_column(connections[1], f"{sql} ORDER BY attnum")
 
 
 def test_system_relations_have_the_columns_of_postgres(connections):

@@ -521,7 +521,10 @@ def _check_aggregate_level(compiler: SqlCompiler, values: Sequence[SqlValue]) ->
     if not compiler.workspace.dialect.clauses.has_outer_aggregates:
         return
     outer = {field.value.name for field in visible_fields(compiler.scope.outer)}
-    if outer and (columns := joined(values).columns) and outer.issuperset(columns):
+    if not outer:
+        return
+    computed = {added.column.name: sql for sql, added in compiler.select_state.row_columns.items()}
+    if (columns := joined(values).with_columns(computed).columns) and outer.issuperset(columns):
         raise unsupported("an aggregate of only the columns of an enclosing query")
 
 

@@ -57,4 +57,4 @@ def _grouping_mask(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return compiler.select_state.grouping_masks.setdefault(keys, compiler.workspace.new_column(INT32))
 
 
-GROUPING = bound_function("grouping(key, ...)", _grouping_mask, subject="General")
+GROUPING = bound_function("grouping(key, ...)", _grouping_mask)

@@ -48,9 +48,10 @@ class RelationField:
     is_time: bool = False
     is_whole_row: bool = False  # the only result of a function, which the alias of the function also denotes
     is_system: bool = False  # a hidden column that an alias keeps and `alias.*` omits
+    is_listing_key: bool = False  # it sorts the rows of a statement that has no ORDER BY
 
     def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
-        return self.qualifier[-len(qualifier) :] == qualifier if qualifier else not self.hidden
+        return self.qualifier[-len(qualifier) :] == qualifier if qualifier else self.is_system or not self.hidden
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from iotdb_cluster.tables.select.bind.scopes import ColumnScope, Relation, Relat
 from iotdb_cluster.tables.select.bind.windows import named_windows, ordering
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.calls import SqlFunctionKind
-from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
+from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, as_sql, joined
 from iotdb_cluster.tables.select.expressions.types import INT64, NUMERIC, STRING_TYPES
 from iotdb_cluster.tables.select.expressions.values import (
@@ -113,6 +113,8 @@ class SelectBinder:
         keys = self._distinct_keys(fields, order, compiler)
         if node.parent is None and grouping is None and not self._distinct:
             fields = [_without_sort_key(field, order) for field in fields]
+            if not (order or keys or self._has_ties):
+                order = [ascending(field.value) for field in self._source.fields if field.is_listing_key]
         if state.row_sets and (state.has_window or qualify or keys or self._has_ties):
             raise unsupported("a set-returning function together with a window function or DISTINCT ON")
         is_barrier = self._is_barrier(fields)
@@ -128,12 +130,24 @@ class SelectBinder:
         elif state.gap_filled:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY")
         if state.row_sets:
-            rows, _ = expand_rows(self._workspace, rows, list(state.row_sets.values()), resolve)
+            rows, order = self._expand(rows, order, resolve)
         rows = self._with_window_calls(rows, grouping)
         if qualify:
             rows = Filter(rows, [replace(condition, sql=resolve(condition.sql)) for condition in qualify])
         rows, fields, order = self._choose_rows(rows, fields, order, keys)
         return self._result(rows, fields, order, grouping, is_barrier=is_barrier)
+
+    def _expand(
+        self, rows: PlanNode, order: list[OrderTerm], resolve: Callable[[Sql], Sql]
+    ) -> tuple[PlanNode, list[OrderTerm]]:
+        """Apply the set-returning calls, and return sort keys that keep each row's elements together and in order."""
+        sets = list(self._select_state.row_sets.values())
+        if not order or self._distinct:
+            return expand_rows(self._workspace, rows, sets, resolve)[0], order
+        number = self._workspace.new_column(INT64)
+        numbered = Window(rows, {number.name: WindowColumn(Sql("row_number() OVER ()"))})
+        expanded, index = expand_rows(self._workspace, numbered, sets, resolve)
+        return expanded, [*order, ascending(number), OrderTerm(index, INT64)]
 
     def _is_barrier(self, fields: Sequence[RelationField]) -> bool:
         """Count the SELECT if it computes columns, and return whether DuckDB must be kept from inlining them."""

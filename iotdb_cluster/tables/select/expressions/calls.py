@@ -224,7 +224,7 @@ class TableSqlFunction:
     dialects: Dialects = Dialects.BOTH  # a record for one dialect takes precedence over a record for both
     aliases: tuple[str, ...] = ()
     table_aliases: tuple[str, ...] = ()  # further names that only table sessions have
-    subject: str = ""  # the heading of a scalar function in the PostgreSQL reference
+    subject: str = "General"  # the heading of a scalar function in the PostgreSQL reference
     volatility: Volatility = Volatility.IMMUTABLE
     result_size: SizeEstimate = copied_size  # unless `returns` is a number or BOOLEAN
     binder: Callable[[Any, Any], SqlValue] | None = None  # takes a `SqlCompiler` and the syntax node of the call

@@ -6,7 +6,9 @@ from collections.abc import Callable, Hashable, Sequence
 
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+from iotdb_cluster.tables.select.expressions.tree import COORDINATOR, RESERVES_VECTOR, EngineFunction
 
+CALL_PYTHON = EngineFunction("call_python", COORDINATOR | RESERVES_VECTOR)
 PythonFunction = Callable[[Sequence[str | None]], str | None]
 
 

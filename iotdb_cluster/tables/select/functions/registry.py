@@ -22,6 +22,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
 )
 from iotdb_cluster.tables.select.expressions.operators import compare
 from iotdb_cluster.tables.select.expressions.result_sizes import (
+    STRING_GROWTH_BYTES_MAX,
     chosen_size,
     concatenated_size,
     formatted_size,
@@ -56,7 +57,6 @@ from iotdb_cluster.tables.select.functions.java_format import SPECIFIER_BYTES_MA
 from iotdb_cluster.tables.select.functions.records import functions_by_name, with_traits
 from iotdb_cluster.tables.select.functions.strings import (
     STRING_FUNCTIONS,
-    STRING_GROWTH_BYTES_MAX,
     limit_growth,
     string_parameter,
 )
@@ -312,7 +312,7 @@ _WINDOW = (
 _GROUPS = (
     with_traits(_NUMBERS, subject="Numbers"),
     with_traits((*_STRINGS, *STRING_FUNCTIONS), subject="Strings"),
-    with_traits(_GENERAL, subject="General"),
+    _GENERAL,
     with_traits(ARRAY_FUNCTIONS, subject="Arrays"),
     with_traits(BINARY_FUNCTIONS, dialects=Dialects.TABLE),
     *(COUNTS, SUMS, EXTREMES, MOMENTS, CHOSEN_ROWS, PERCENTILES, REGRESSIONS, READING_FUNCTIONS, STRING_AGGREGATES),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC
 from functools import partial
@@ -55,12 +55,12 @@ from iotdb_cluster.tables.select.functions.arrays import concatenate_arrays
 from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
-from iotdb_cluster.tables.select.postgres.casts import apply_modifiers, is_number
+from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, apply_modifiers, is_number
 from iotdb_cluster.tables.select.postgres.math_functions import bitwise_not
 from iotdb_cluster.tables.select.postgres.names import decode_names
 from iotdb_cluster.tables.select.postgres.numerics import fixed_scale
 from iotdb_cluster.tables.select.postgres.patterns import PATTERN_NODES
-from iotdb_cluster.tables.select.postgres.rules import is_unknown, number_type, rules_of, shared_type
+from iotdb_cluster.tables.select.postgres.rules import INFINITE_TIMES, is_unknown, number_type, rules_of, shared_type
 from iotdb_cluster.tables.select.postgres.strings import concatenate
 from iotdb_cluster.tables.select.postgres.text_input import parse_input
 from iotdb_cluster.tables.select.postgres.type_names import sql_name, type_of_name, type_of_oid
@@ -69,6 +69,7 @@ from iotdb_cluster.tables.select.postgres.whole_rows import is_argument_for, who
 PARAMETERS_MAX = 65_535
 GUARD_CHARS_MAX = 500  # length of a condition that may be repeated to protect a later operand
 _BOUNDED = (*COMPARISONS, exp.Between)
+_TIME_NAMES = ("timestamptz", "timestamp", "date")
 _RELATIVE_DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
 
@@ -88,14 +89,23 @@ def _literal(compiler: SqlCompiler, node: exp.Expr, sign: str = "") -> SqlValue:
     if kind == "string":
         return _untyped(compiler, text[1:-1].replace("''", "'"))
     if kind == "parameter":
-        return _parameter(compiler, int(text[1:]))
+        return _parameter(compiler, int(text[1:]), is_bound=_is_bound(node))
     value = parse_input(sign + text, NUMERIC, UTC)
     if kind == "integer" and fits(number := int(value.constant), INT64):
         return constant(number, INT32 if fits(number, INT32) else INT64)
     return value
 
 
-def _parameter(compiler: SqlCompiler, number: int) -> SqlValue:
+def _is_bound(node: exp.Expr) -> bool:
+    """Return whether a node is the right side of a comparison, apart from parentheses and casts to a time."""
+    while isinstance(parent := node.parent, exp.Paren) or (
+        isinstance(parent, Conversion) and parent.args["to"] in _TIME_NAMES
+    ):
+        node = parent
+    return isinstance(parent, _BOUNDED) and node.arg_key != "this"
+
+
+def _parameter(compiler: SqlCompiler, number: int, *, is_bound: bool) -> SqlValue:
     workspace, rules = compiler.workspace, rules_of(compiler)
     if not 1 <= number <= (PARAMETERS_MAX if workspace.is_describing else len(workspace.parameters)):
         raise semantic_error(f"there is no parameter ${number}", "42P02")
@@ -105,6 +115,8 @@ def _parameter(compiler: SqlCompiler, number: int) -> SqlValue:
         value = replace(_untyped(compiler, ""), placeholder=number)
     if (kind := type_of_oid(oid)) is None:
         kind = rules.parameter_types.get(number)
+    if is_bound and kind in DATE_TIMES and text in INFINITE_TIMES:
+        return value  # left untyped, which is how the comparison recognizes it
     return value if kind is None else rules.adapt(value, kind)
 
 
@@ -126,13 +138,9 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
         letter = compiler.value(node.this)  # catalog queries compare with 'f'::char; one letter needs no padding
         if letter.is_untyped and len(letter.constant) == 1 and letter.constant.isalpha():
             return constant(letter.constant, STRING)
-    if (
-        name in ("timestamptz", "timestamp", "date")
-        and isinstance(node.parent, _BOUNDED)
-        and isinstance(node.this, exp.Literal)
-    ):
+    if name in _TIME_NAMES and _is_bound(node) and isinstance(node.this, exp.Literal):
         bound = compiler.value(node.this)
-        if bound.constant in ("infinity", "-infinity") and node.arg_key != "this":
+        if bound.constant in INFINITE_TIMES:
             return bound  # left untyped, which is how the comparison recognizes it
     if name == "interval" and not modifiers and (multiple := _counted_interval(compiler, node.this)) is not None:
         return multiple
@@ -231,12 +239,12 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
     if node.args.get("symmetric"):
         return computed_value(evaluate_once((value, low, high), either), BOOLEAN)
-    # The lower comparison guards the division. That repeats its operands, which must not multiply with nesting.
-    is_nested = any(node.args[part].find(exp.Predicate, exp.Query) for part in ("this", "low"))
-    if is_nested or value.sql.is_random or low.sql.is_random:
-        return between(value, low, high, compiler.rules)
-    lower, upper = compiler.rules.compare(">=", value, low), compiler.rules.compare("<=", value, high)
-    return operators.all_of((lower, computed_value(Sql("if({} = false, false, {})", lower, upper), BOOLEAN)))
+    tests = [compiler.rules.compare(">=", value, low), compiler.rules.compare("<=", value, high)]
+    return (
+        _guarded(compiler, tests, is_or=False)
+        if _may_repeat(compiler, tests[0])
+        else between(value, low, high, compiler.rules)
+    )
 
 
 def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
@@ -248,17 +256,25 @@ def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
     is_condition = isinstance(node.find_ancestor(exp.Where, exp.Join, exp.Select), exp.Where | exp.Join)
     if is_condition or not any(part.find(exp.Div, exp.Mod, Conversion) for part in parts[1:]):
         return COMMON_NODES[type(node)](compiler, node)
-    combine, decisive = (any_of, "true") if isinstance(node, exp.Or) else (operators.all_of, "false")
     tests = [compiler.rules.condition(compiler.value(part), node.key.upper()) for part in parts]
-    guarded = tests[:1]
-    for index, test in enumerate(tests[1:], 1):
-        guard = combine(tests[:index]).sql
-        if compiler.workspace.subqueries.written_size(guard) > GUARD_CHARS_MAX or guard.is_random:
+    return _guarded(compiler, tests, is_or=isinstance(node, exp.Or))
+
+
+def _may_repeat(compiler: SqlCompiler, guard: SqlValue) -> bool:
+    return not guard.sql.is_random and compiler.workspace.subqueries.written_size(guard.sql) <= GUARD_CHARS_MAX
+
+
+def _guarded(compiler: SqlCompiler, tests: Sequence[SqlValue], *, is_or: bool) -> SqlValue:
+    """Combine conditions so that each is evaluated only if those before it leave the result open."""
+    combine, decisive = (any_of, "true") if is_or else (operators.all_of, "false")
+    guarded = list(tests)
+    for index in range(1, len(tests)):
+        if not _may_repeat(compiler, guard := combine(tests[:index])):
             break
-        guarded.append(
-            computed_value(Sql("if({guard} = {decisive}, {decisive}, {test})", guard, decisive, test), BOOLEAN)
+        guarded[index] = computed_value(
+            Sql("if({} = {decisive}, {decisive}, {})", guard, decisive, tests[index]), BOOLEAN
         )
-    return combine([*guarded, *tests[len(guarded) :]])
+    return combine(guarded)
 
 
 def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:

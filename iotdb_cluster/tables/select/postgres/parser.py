@@ -53,6 +53,7 @@ _TYPE_ALIASES = {
     "int": "int4",
     "integer": "int4",
     "bigint": "int8",
+    "xid": "int8",
     "real": "float4",
     "decimal": "numeric",
     "dec": "numeric",

@@ -82,6 +82,7 @@ _MISSING_FUNCTIONS = re.compile(
     r".*(json|xml|range|uuid).*|(array|bit|convert|generate|get|justify|make|pg|regexp|regr|set|string|to|ts)_.*|sha\d+"
     r"|a?(sin|cos|tan|cot)d?|random.*|normalize|factorial|min_scale|current_time|point"
 )
+INFINITE_TIMES = ("infinity", "-infinity")
 _SAMPLES: dict[Type, str] = {
     **dict.fromkeys(DATE_TIMES, "2000-01-01"),
     **dict.fromkeys(STRING_TYPES, ""),
@@ -218,7 +219,7 @@ class PostgresRules(TypeRules):
         return left, right
 
     def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
-        if left.type in DATE_TIMES and right.is_untyped and right.constant in ("infinity", "-infinity"):
+        if left.type in DATE_TIMES and right.is_untyped and right.constant in INFINITE_TIMES:
             is_true = ("<" if right.constant == "infinity" else ">") in symbol  # every time here is finite
             return computed_value(Sql("CASE WHEN {} IS NOT NULL THEN {} END", left, is_true), BOOLEAN)
         left, right = self.typed_operands(left, right)

@@ -12,7 +12,11 @@ from sqlglot import exp
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler, call_function
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
-from iotdb_cluster.tables.select.expressions.result_sizes import concatenated_size, expanded_size
+from iotdb_cluster.tables.select.expressions.result_sizes import (
+    STRING_GROWTH_BYTES_MAX,
+    concatenated_size,
+    expanded_size,
+)
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
@@ -20,7 +24,6 @@ from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, compu
 from iotdb_cluster.tables.select.functions.records import postgres_functions
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.functions.strings import (
-    STRING_GROWTH_BYTES_MAX,
     limit_growth,
     string_parameter,
 )

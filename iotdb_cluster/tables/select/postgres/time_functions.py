@@ -25,12 +25,13 @@ from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DATE,
     INT32,
+    INT64,
     INTERVAL,
     MICRO_TIMESTAMP,
     TIME_OF_DAY,
     TIMESTAMP,
 )
-from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, evaluate_once
+from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, evaluate_once
 from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, apply_modifiers
 from iotdb_cluster.tables.select.postgres.rules import no_function
@@ -82,6 +83,15 @@ def _clock(
     return apply_modifiers(now, [digits[0].constant])
 
 
+def _age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate the age of a time, or of a transaction id, which is a bigint here."""
+    rules = compiler.rules
+    values = compiler.arguments(node)
+    if [value.type for value in values] != [INT64]:
+        return age(compiler, node, values)
+    return rules.arithmetic("-", constant(rules.system.read_catalog().transaction_id, INT64), values[0])
+
+
 def _is_finite(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     (value,) = compiler.arguments(node)
     if value.type not in (*DATE_TIMES, INTERVAL):
@@ -98,7 +108,7 @@ POSTGRES_TIME_FUNCTIONS = postgres_functions(
     _stable("localtime([precision])", partial(_clock, local_time)),
     _stable("transaction_timestamp()", current_time),
     _stable("statement_timestamp()", statement_time, aliases=("clock_timestamp",)),
-    _stable("age(time [, start])", age),
+    _stable("age(time [, start])", _age),
     bound_function("isfinite(time)", _is_finite, fallible=False),
     bound_function("justify_days(interval)", partial(justify, carries_hours=False)),
     bound_function("justify_hours(interval)", partial(justify, carries_days=False)),

@@ -211,3 +211,14 @@ SELECT 1x
 SELECT time AT TIME ZONE 'EST5', time AT TIME ZONE '<+02>-02', time AT TIME ZONE 'cet' FROM readings ORDER BY id
 SELECT timestamptz '2025-07-01 12:00 europe/berlin', timestamptz '2025-07-01 12:00 Japan', timestamptz '2025-07-01 12:00 EST', timestamptz '2025-07-01 12:00 CET'
 SELECT time AT TIME ZONE z, time::timestamp AT TIME ZONE z, date_trunc('day', time, z), date_trunc('hour', time, z) FROM readings, unnest(ARRAY['America/New_York', 'australia/lord_howe', 'EST5', 'CET', '+02', NULL]) z ORDER BY id, z
+
+-- Elements follow the order of their rows, infinite parameters, and text after a pattern
+SELECT id, generate_series(1, 30) FROM readings ORDER BY id DESC LIMIT 40
+SELECT site, unnest(ARRAY[3, 1, 2]) FROM readings ORDER BY site
+SELECT site, count(*), generate_series(3, 1, -1) FROM readings GROUP BY 1 ORDER BY 1
+SELECT count(*) FROM readings WHERE time > $1 AND time < $2::timestamptz AND due BETWEEN $3 AND $4 USING: -infinity,infinity,-infinity,2025-03-01
+SELECT to_date('2025-01-02 10:00:00', 'YYYY-MM-DD'), to_date('2025-01-02T10:00', 'YYYY-MM-DD'), to_date(time::text, 'YYYY-MM-DD') FROM readings ORDER BY id
+SELECT to_char(seen, 'HH24:MI TZ tz'), to_char(time::timestamp, 'HH24 TZ') FROM readings ORDER BY id
+SELECT n BETWEEN 1 AND 100 / n, n >= 1 AND n <= 100 / n FROM readings ORDER BY id
+SELECT has_table_privilege('missing', 'SELECT')
+SELECT sum(random()) = sum(random()) FROM readings

@@ -162,6 +162,8 @@ def test_generated_queries_give_the_same_results(servers, zone):
         "SELECT 1e2000",
         "SELECT big::numeric * big * big FROM readings",
         "SELECT (SELECT max(r.n)) FROM readings r",
+        "SELECT (SELECT max((SELECT v.k))) FROM (VALUES (1), (2)) v(k)",
+        "SELECT site, (SELECT n FROM readings x WHERE x.id = max(r.id)) FROM readings r GROUP BY 1",
         "SELECT DISTINCT n FROM readings ORDER BY n FETCH FIRST 1 ROW WITH TIES",
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import date
 
@@ -181,10 +182,10 @@ def interval_literal(compiler: SqlCompiler, node: exp.Interval) -> SqlValue:
     return interval if unit == "second" else truncate_interval(interval, unit)
 
 
-def age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def age(compiler: SqlCompiler, node: exp.Anonymous, values: Sequence[SqlValue]) -> SqlValue:
     """Translate `age`, the difference of two wall-clock times in months, days and time."""
     calendar = compiler.workspace.calendar
-    times = [time_argument(value, compiler.rules, "age") for value in compiler.arguments(node)]
+    times = [time_argument(value, compiler.rules, "age") for value in values]
     if len(times) == 1:
         times.insert(0, current_date(compiler, node))
     kinds = {time.type for time in times}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from zoneinfo import ZoneInfo
 
 from sqlglot import exp
 
@@ -19,6 +20,7 @@ from iotdb_cluster.tables.select.bind.temporal.fields import utc_offset
 from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.number_patterns import format_number
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.system_access import CALL_PYTHON
 from iotdb_cluster.tables.select.expressions.temporal.arguments import constant_text, time_argument
 from iotdb_cluster.tables.select.expressions.temporal.bins import unit_bins
 from iotdb_cluster.tables.select.expressions.temporal.conversions import (
@@ -35,6 +37,7 @@ from iotdb_cluster.tables.select.expressions.temporal.conversions import (
 )
 from iotdb_cluster.tables.select.expressions.temporal.intervals import interval_of
 from iotdb_cluster.tables.select.expressions.temporal.units import HOUR_US, MINUTE_US, SECOND_US
+from iotdb_cluster.tables.select.expressions.temporal.zones import abbreviation_at
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
@@ -155,10 +158,7 @@ def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         value = to_instant(value, calendar)
     tokens = [token for token in _TOKEN.finditer(_pattern(pattern, rules, "HH24:MI")) if token[0]]
     names = {token["name"].upper() for token in tokens if token["name"]}
-    pieces = [
-        _format_field(token, value.type, calendar) if token["name"] else Literal(_literal_text(token))
-        for token in tokens
-    ]
+    pieces = [_format_field(token, value.type) if token["name"] else Literal(_literal_text(token)) for token in tokens]
     if not pieces:
         return widen(NULL, STRING)
     text = Sql("WHEN w IS NOT NULL THEN concat({})", joined(pieces))
@@ -168,16 +168,29 @@ def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     def build(time: SqlValue) -> SqlValue:
         offset = utc_offset(time, calendar) if names & _OFFSETS.keys() else ZERO
         sql = Sql("CASE WHEN year(w) < 1 THEN {} {} END", failure("to_char does not support years before 1"), text)
-        return computed_value(bind(sql, w=Sql("make_timestamp({})", to_local(time, calendar)), o=offset.sql), STRING)
+        zone = {"z": _zone_abbreviation(time, rules)} if "TZ" in names else {}
+        return computed_value(
+            bind(sql, w=Sql("make_timestamp({})", to_local(time, calendar)), o=offset.sql, **zone), STRING
+        )
 
     result = with_repeatable([value], build)
-    if names & {"SS", "SSSS", "SSSSS", *_FRACTION_DIGITS}:
+    if names & {"SS", "SSSS", "SSSSS", *_FRACTION_DIGITS} or not result.sql.is_portable:
         return result
     unit = "minute" if "MI" in names else "hour" if names & _HOUR_FIELDS else "day"
     return compiler.workspace.time_keys.record_steps(result, value, unit_bins(unit, calendar, value.sql))
 
 
-def _format_field(token: re.Match[str], kind: Type, calendar: Calendar) -> str:
+def _zone_abbreviation(time: SqlValue, rules: TypeRules) -> Sql:
+    zone = rules.calendar.zone
+    if time.type is LOCAL_TIMESTAMP or str(zone) in ("UTC", "Etc/UTC"):
+        return Literal("" if time.type is LOCAL_TIMESTAMP else "UTC")
+    if not isinstance(zone, ZoneInfo):
+        raise unsupported("the pattern TZ of to_char in a time zone that is not a region")
+    name = rules.system.register(abbreviation_at, lambda micros: micros[0] and abbreviation_at(zone, int(micros[0])))
+    return Sql("{}('{}', [CAST({} AS VARCHAR)])", CALL_PYTHON, name, micros_of(time, rules.calendar))
+
+
+def _format_field(token: re.Match[str], kind: Type) -> str:
     spelling, prefix = token["name"], (token["prefix"] or "").upper()
     name = spelling.upper()
     if kind is INTERVAL and name not in _INTERVAL_FIELDS:
@@ -194,8 +207,8 @@ def _format_field(token: re.Match[str], kind: Type, calendar: Calendar) -> str:
         return sql
     if name in _OFFSETS and not prefix:
         return _OFFSETS[name]
-    if name == "TZ" and (kind is LOCAL_TIMESTAMP or str(calendar.zone) in ("UTC", "Etc/UTC")):
-        sql = "''" if kind is LOCAL_TIMESTAMP else "'UTC'"
+    if name == "TZ":
+        sql = "z"
     elif name in _WORDS:
         sql = f"rpad({_WORDS[name]}, 9, ' ')" if name in ("MONTH", "DAY") and not prefix else _WORDS[name]
     else:
@@ -206,7 +219,8 @@ def _format_field(token: re.Match[str], kind: Type, calendar: Calendar) -> str:
 def _input_syntax(pattern: str) -> tuple[str, list[str]]:
     """Return a regular expression for the lower-case inputs of a pattern, and the pattern's name for each group.
 
-    It accepts less than PostgreSQL, which guesses at malformed input. The input may end before the pattern does.
+    It accepts less than PostgreSQL, which guesses at malformed input. The input may end before the pattern does,
+    or go on after a space or a T.
     """
     tokens = [token for token in _TOKEN.finditer(pattern) if token[0]]
     pieces, names = [], list[str]()
@@ -228,7 +242,7 @@ def _input_syntax(pattern: str) -> tuple[str, list[str]]:
             pieces.append(f"([0-9]{{{'' if is_packed else '1,'}{_NUMBERS[name][1]}}})")
     if not names:
         raise semantic_error(f"the pattern '{pattern}' has no field, such as YYYY")
-    return "^ *" + "".join(f"(?:{piece}|$)" for piece in pieces) + " *$", names
+    return "^ *" + "".join(f"(?:{piece}|$)" for piece in pieces) + "(?: .*|t[0-9].*)?$", names
 
 
 def _parsed_number(name: str, text: SqlValue, default: int) -> SqlValue:

@@ -47,6 +47,10 @@ def offset_at(zone: tzinfo, instant: int) -> int:
     return (_datetime(instant).astimezone(zone).utcoffset() or timedelta()) // _MICROSECOND
 
 
+def abbreviation_at(zone: tzinfo, instant: int) -> str | None:
+    return _datetime(instant).astimezone(zone).tzname()
+
+
 def instant_at(zone: tzinfo, local: int, *, prefers_later: bool) -> int:
     """Return the instant of a wall-clock time. A skipped time gets the offset from before the clock change."""
     offsets = (zone.utcoffset(_datetime(local).replace(tzinfo=zone, fold=fold)) for fold in range(1 + prefers_later))

@@ -9,9 +9,10 @@ from functools import partial
 
 from sqlglot import exp
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.errors import semantic_error, sqlstate_of
 from iotdb_cluster.tables.pg_catalog.functions import SYSTEM_FUNCTIONS, SystemFunction
 from iotdb_cluster.tables.pg_catalog.relations import PG_CATALOG
 from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet, array_rows
@@ -30,13 +31,14 @@ from iotdb_cluster.tables.select.expressions.types import (
     INT64,
     OBJECT_TYPES,
     OID,
+    SQL_TYPES,
     STRING,
     STRING_TYPES,
     ArrayType,
     QueryType,
     Type,
 )
-from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, widen
+from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, failure, widen
 from iotdb_cluster.tables.select.functions.java_format import SPECIFIER_BYTES_MAX
 from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.postgres.numerics import WHOLE
@@ -44,6 +46,7 @@ from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, is_u
 from iotdb_cluster.tables.select.postgres.system.rules import CatalogRules
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_name, type_of_oid
 
+_MISSING_OBJECT_STATES = ("3F000", "42P01")  # of a schema, and of a table
 _RECORD_FIELDS: dict[str, Type] = {"x": INT16, "n": INT32}
 
 
@@ -56,13 +59,21 @@ def _system_call(overloads: Sequence[SystemFunction], compiler: SqlCompiler, nod
     for function in overloads:
         if (names := function.parameter_types(len(values))) is None:
             continue
-        arguments = [_argument(rules, value, name) for value, name in zip(values, names, strict=True)]
-        if None in arguments:
-            continue
         returns = type_of_oid(TYPES_BY_NAME[function.returns].oid)
-        if function.compute is None:
-            return widen(NULL, returns)
-        return rules.call(function.compute, list(filter(None, arguments)), returns, strict=function.strict)
+        try:
+            arguments = [_argument(rules, value, name) for value, name in zip(values, names, strict=True)]
+            if None in arguments:
+                continue
+            if function.compute is None:
+                return widen(NULL, returns)
+            return rules.call(function.compute, list(filter(None, arguments)), returns, strict=function.strict)
+        except CallerError as error:
+            if (sqlstate := sqlstate_of(error)) not in _MISSING_OBJECT_STATES:
+                raise
+            # Clients guard such a call with a test that the object exists, so it must fail only if it is reached.
+            return computed_value(
+                Sql("CAST({} AS {})", failure(error.message, sqlstate=sqlstate), SQL_TYPES[returns]), returns
+            )
     raise no_function(node.name, values)
 
 

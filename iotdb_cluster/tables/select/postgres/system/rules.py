@@ -9,8 +9,9 @@ from typing import Any
 from iotdb_cluster.tables.pg_catalog.object_names import OBJECT_CLASSES
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import build_array, reserve_copy
+from iotdb_cluster.tables.select.expressions.system_access import CALL_PYTHON
 from iotdb_cluster.tables.select.expressions.temporal.intervals import parse_interval
-from iotdb_cluster.tables.select.expressions.tree import COORDINATOR, RESERVES_VECTOR, EngineFunction, Sql
+from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     INDEXED_ELEMENT,
@@ -25,8 +26,6 @@ from iotdb_cluster.tables.select.expressions.types import (
 from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, computed_value, constant, widen
 from iotdb_cluster.tables.select.postgres.rules import PostgresRules
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type
-
-_CALL_PYTHON = EngineFunction("call_python", COORDINATOR | RESERVES_VECTOR)
 
 
 class CatalogRules(PostgresRules):
@@ -53,7 +52,7 @@ class CatalogRules(PostgresRules):
         name = self.system.register((compute, kinds), evaluate)
         arguments = build_array([computed_value(Sql("CAST({} AS VARCHAR)", value), STRING) for value in values], STRING)
         has_strings = any(value.type in STRING_TYPES and value.constant is None for value in values)
-        sql = Sql("{}('{}', {})", _CALL_PYTHON, name, reserve_copy(arguments) if has_strings else arguments)
+        sql = Sql("{}('{}', {})", CALL_PYTHON, name, reserve_copy(arguments) if has_strings else arguments)
         return computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[returns]), returns)
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:

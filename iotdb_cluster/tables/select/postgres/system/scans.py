@@ -18,14 +18,25 @@ from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.expressions.tree import Sql
-from iotdb_cluster.tables.select.expressions.types import INTERVAL, OID, SQL_TYPES, STRING, ArrayType, client_type
+from iotdb_cluster.tables.select.expressions.types import (
+    INT64,
+    INTERVAL,
+    OID,
+    SQL_TYPES,
+    STRING,
+    ArrayType,
+    Type,
+    client_type,
+)
 from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.parse.parser import allow_only
 from iotdb_cluster.tables.select.plan.nodes import TableRead
 from iotdb_cluster.tables.select.postgres.type_names import type_of_oid
 
 _RELATION_NAMES = frozenset(name for _, name in SYSTEM_RELATIONS)
+_LISTING_KEYS = ("attrelid", "attnum")  # clients rely on the order in which PostgreSQL's index returns pg_attribute
 _FUNCTION_RELATIONS = {
+    "pg_show_all_settings": SYSTEM_RELATIONS[PG_CATALOG, "pg_settings"],
     "pg_get_keywords": KEYWORD_RELATION,
     "pg_available_extensions": CatalogRelation(
         0, PG_CATALOG, "pg_available_extensions", "v", None, ("name:name", "default_version:text", "comment:text")
@@ -54,16 +65,20 @@ def _scan(workspace: Workspace, relation: CatalogRelation) -> Relation:
     """Plan a scan. Its columns have the nearest types that can be stored, and the fields cast them."""
     fields, columns = [], {}
     types = {column.name: type_of_oid(column.type.oid) for column in relation.columns()}
-    if relation.kind == "r":
-        types["tableoid"] = OID
+    system_types: dict[str, Type] = {"tableoid": OID, "xmin": INT64} if relation.kind == "r" else {}
+    types.update(system_types)
     for name, kind in types.items():
         stored = STRING if isinstance(kind, ArrayType) or kind is INTERVAL else client_type(kind)
         value = workspace.new_column(kind)
         columns[value.name] = TableColumn(name, stored, Category.ATTRIBUTE)
         if SQL_TYPES[stored] != SQL_TYPES[kind]:
             value = SqlValue(Sql("(CAST({} AS {}))", value, SQL_TYPES[kind]), kind, is_repeatable=True)
-        is_system, qualifier = name == "tableoid", (relation.schema, relation.name)
-        fields.append(RelationField(name, value, qualifier, hidden=is_system, is_system=is_system))
+        is_system, qualifier = name in system_types, (relation.schema, relation.name)
+        fields.append(
+            RelationField(
+                name, value, qualifier, hidden=is_system, is_system=is_system, is_listing_key=name in _LISTING_KEYS
+            )
+        )
     table = Table(relation.schema, relation.name, tuple(columns.values()))
     scan = workspace.add_scan(table, columns)
     scan.compute_rows = partial(_read, workspace.rules.system.read_catalog(), relation, table)
