@@ -57,12 +57,14 @@ def array_of(cells: Sequence[Any], kind: ClientType) -> pa.Array:
 
 
 def integer_array(values: Array, kind: ClientType = ClientType.INT64) -> pa.Array:
-    return to_arrow(Column(kind.stored_type, values.astype(kind.stored_type.dtype, copy=False)), kind)
+    cells = pa.py_buffer(np.ascontiguousarray(values, kind.stored_type.dtype))
+    return pa.Array.from_buffers(ARROW_TYPES[kind], len(values), [None, cells], 0)
 
 
 def to_int64(array: pa.Array | pa.ChunkedArray) -> Int64Array:
     """Return the values of an array of integers without nulls."""
-    return np.asarray(from_arrow(array, ClientType.INT64).values)
+    kind = ClientType.INT32 if isinstance(array, pa.Int32Array) else ClientType.INT64  # Arrow's cast is slow to call
+    return np.asarray(from_arrow(array, kind).values, np.int64)
 
 
 def labels_at(labels: pa.Array, devices: Array, counts: Int64Array) -> pa.Array:
@@ -85,7 +87,7 @@ def string_lengths(strings: pa.Array) -> Int64Array:
 def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:
     """Return an array that can be cast to `ARROW_TYPES[kind]` as a stored column."""
     if isinstance(array, pa.ChunkedArray):
-        array = array.combine_chunks()
+        array = array.chunk(0) if array.num_chunks == 1 else array.combine_chunks()
     if array.type != ARROW_TYPES[kind]:
         array = array.cast(ARROW_TYPES[kind])
     count, first, buffers = len(array), array.offset, array.buffers()

@@ -53,6 +53,9 @@ def order_by_set(fleet: Fleet) -> Int64Array:
 
 def runs_by_set(fleet: Fleet, positions: Int64Array) -> Iterator[tuple[MatchedMeasurementSet, int, Int64Array]]:
     """Split devices that are sorted by measurement set into runs. Yield (set, start in `positions`, positions)."""
+    if len(fleet.sets) == 1:
+        yield fleet.sets[0], 0, positions
+        return
     starts = run_starts(fleet.set_of[positions]).tolist()
     for start, stop in zip(starts, [*starts[1:], len(positions)], strict=True):
         yield fleet.sets[fleet.set_of[positions[start]]], start, positions[start:stop]
@@ -169,7 +172,7 @@ class RowCursor:
         devices = np.concatenate([piece.devices for piece in pieces])
         self._missing -= len(devices)
         labels, starts = self._devices.labels, run_starts(devices)
-        runs = devices[starts], np.diff(starts, append=len(devices))
+        runs = devices[starts], np.concatenate((starts[1:], (len(devices),))) - starts
         arrays = [
             labels_at(labels[column.name], *runs) if column.name in labels else _values(column, pieces)
             for column in self._columns

@@ -49,8 +49,11 @@ class DeviceList:
 
     def take(self, positions: Array) -> DeviceList:
         """Return the devices at these distinct, ascending positions."""
-        indexes = integer_array(positions)
-        labels = {name: values.take(indexes) for name, values in self.labels.items()}
+        if len(positions) == 1:
+            labels = {name: values.slice(positions.item(0), 1) for name, values in self.labels.items()}
+        else:
+            indexes = integer_array(positions)
+            labels = {name: values.take(indexes) for name, values in self.labels.items()}
         return DeviceList(self.table, labels, self.fleet.take(positions))
 
     def groups(self, labels: Collection[str]) -> Int64Array:

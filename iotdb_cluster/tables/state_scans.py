@@ -62,6 +62,13 @@ def _parts(
     return tuple(parts)
 
 
+def _number_groups(groups: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return the distinct groups of some devices, and the index of each device's group among them."""
+    if (groups == groups[:1]).all():
+        return groups[:1], np.zeros(len(groups), np.int64)
+    return np.unique(groups, return_inverse=True)
+
+
 def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) -> States:
     """Extract one output's aggregation states from a response, with keys renumbered from 0 to `cells` - 1."""
     states = response.get(kind)
@@ -93,19 +100,24 @@ class _AlignedStates:
     """A field's partial aggregates, aligned with the result rows whose ascending keys are `cells`."""
 
     def __init__(self, states: States, cells: Int64Array) -> None:
-        is_full = np.array_equal(cells, states.keys)
-        rows = np.arange(len(cells)) if is_full else np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
+        self.partials = states.partials
+        self.rows: Int64Array = np.arange(len(cells))
+        self._count = len(cells)
+        self._valid: BoolArray | None = None
+        if np.array_equal(cells, states.keys):
+            return
+        rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
         matched = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
         self.partials = states.partials if len(matched) == len(rows) else take(states.partials, matched)
-        self.rows, self._count = rows[matched], len(cells)
-        self.valid = spread(np.ones(len(matched), np.bool_), self.rows, len(cells))
+        self.rows = rows[matched]
+        self._valid = spread(np.ones(len(matched), np.bool_), self.rows, len(cells))
 
     def array(self, values: Values | None, kind: ClientType) -> pa.Array:
         if values is None or not len(self.rows):
             return pa.nulls(self._count, ARROW_TYPES[kind])
         if len(self.rows) == self._count:
             return to_arrow(Column(kind.stored_type, values), kind)
-        return to_arrow(Column(kind.stored_type, spread(values, self.rows, self._count), self.valid), kind)
+        return to_arrow(Column(kind.stored_type, spread(values, self.rows, self._count), self._valid), kind)
 
 
 def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
@@ -151,6 +163,9 @@ class AggregateCursor:
         order = order_by_set(scan.devices.fleet)
         cells = max(1, scale_to_budget(STATES_MAX) // (len(self._fields) + 1))
         size = max(1, min(CHUNK_DEVICES_MAX, cells // windows))
+        if len(order) <= size and windows <= cells:
+            yield order, 0, windows
+            return
         batches = np.unique(scan.groups, return_inverse=True)[1][order] // size
         by_batch = np.argsort(batches, kind="stable")
         for devices in np.split(order[by_batch], run_starts(batches[by_batch])[1:]):
@@ -165,7 +180,7 @@ class AggregateCursor:
         scan = self._scan
         with_times = scan.row_times or self._has_ends
         for chunk, first, stop in self._requests:
-            leaders, groups = np.unique(scan.groups[chunk], return_inverse=True)
+            leaders, groups = _number_groups(scan.groups[chunk])
             starts, ends, windows = scan.starts[first:stop], scan.ends[first:stop], stop - first
             response: StatesByKind = {}
             for begin in range(0, len(chunk), CHUNK_DEVICES_MAX):

@@ -66,9 +66,12 @@ def _read_page(
         return ScanPage(0)
     done = len(part.devices)
     long: list[int] = []
-    if request.rows_per_device:  # a few rows of a long history are found faster by a scan of that device
+    is_filtered = part.where is not None or len(request.intervals) > 1
+    if request.rows_per_device and done == 1 and not is_filtered:
+        long = [0]
+    elif request.rows_per_device:  # a few rows of a long history are found faster by a scan of that device
         long = np.flatnonzero(has_long_history(readers_within(shards, *request.span), part.devices)).tolist()
-        if long and (part.where is not None or len(request.intervals) > 1):  # the coordinator streams and filters it
+        if long and is_filtered:  # the coordinator streams and filters it
             done = long[0]
             long = []
             part = structs.replace(part, devices=part.devices[:done])

@@ -237,7 +237,8 @@ def _build_input(
     labels: Mapping[str, pa.Array],
 ) -> OpenInput:
     """Build an input that renames a cursor's `columns` for the SQL and adds each row's device `labels`."""
-    source = open_cursor().schema
+    unused = [open_cursor()]  # serves the first read
+    source = unused[0].schema
     is_repeated = plan.partials is None or plan.partials.bins is not None
     fields = [(name, source.field(column).type) for name, column in columns.items()]
     schema = pa.schema(
@@ -255,7 +256,7 @@ def _build_input(
             arrays += [values.take(batch[DEVICE]) for values in labels.values()]
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
-    return OpenInput(plan, devices, schema, open_cursor, convert)
+    return OpenInput(plan, devices, schema, lambda: unused.pop() if unused else open_cursor(), convert)
 
 
 def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[WindowGrid]:
