@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import islice
 from typing import TypeVar
 
@@ -31,6 +31,29 @@ class TurnBudget:
         if self._spent >= self._per_turn:
             self._spent = 0
             await next_turn()
+
+
+class TurnGate:
+    """Admits tasks to short work on the event loop in their order of arrival, for about `per_turn_ms` in each turn."""
+
+    def __init__(self, monotonic_ms: Callable[[], float], per_turn_ms: float) -> None:
+        self._monotonic_ms = monotonic_ms
+        self._per_turn_ms = per_turn_ms
+        self._spent_ms = 0.0
+        self._lock = asyncio.Lock()
+
+    async def run(self, work: Callable[[], T]) -> T:
+        await self._lock.acquire()
+        began_ms = self._monotonic_ms()
+        try:
+            return work()
+        finally:
+            self._spent_ms += self._monotonic_ms() - began_ms
+            if self._spent_ms < self._per_turn_ms:
+                self._lock.release()
+            else:
+                self._spent_ms = 0.0
+                asyncio.get_running_loop().call_soon(self._lock.release)
 
 
 async def paced(items: Iterable[T], per_turn: int = ITEMS_PER_TURN) -> AsyncIterator[T]:

@@ -35,6 +35,7 @@ ARROW_TYPES: dict[ClientType, pa.DataType] = {
     ClientType.TIMESTAMP: pa.int64(),
     ClientType.DATE: pa.date32(),
 }
+_KINDS = {arrow.id: kind for kind, arrow in ARROW_TYPES.items()}
 LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # the type of tags and attributes in row batches
 
 
@@ -102,6 +103,11 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:
     offsets = np.frombuffer(buffers[1], np.int64, first + count + 1)[first:]
     strings = TextColumn(offsets, b"" if buffers[2] is None else memoryview(buffers[2]).cast("B"))
     return Column(kind.stored_type, encode_blobs(strings) if kind is ClientType.BLOB else strings, valid)
+
+
+def column_of(array: pa.Array) -> Column:
+    """Return an array of one of the `ARROW_TYPES` as a stored column."""
+    return from_arrow(array, _KINDS[array.type.id])
 
 
 def days_of_dates(dates: Array) -> Array:

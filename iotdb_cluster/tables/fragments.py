@@ -10,6 +10,7 @@ import pyarrow as pa
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.catalog import TableColumn
+from iotdb_cluster.tables.value_tests import RowFilter
 
 INPUT, DEVICE, TIME = "scanned", "device", "time"  # names in a fragment's SQL
 Spans = list[tuple[int, int]]  # ascending, disjoint, inclusive time ranges
@@ -31,6 +32,7 @@ class Fragment(msgspec.Struct, frozen=True):
     bounds: dict[str, tuple[float, float]] = {}
     built_bytes: dict[int, int] = {}
     has_keys: bool = False
+    row_filter: RowFilter | msgspec.UnsetType = msgspec.UNSET  # if set, it does all that `sql` does
 
     @property
     def schema(self) -> pa.Schema:

@@ -149,8 +149,7 @@ def test_multi_device_plans_match_series_by_series_plans(
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
     monkeypatch.setattr(merged_states, "CHUNK_DEVICES_MAX", 7)
     monkeypatch.setattr(last_rows, "CHUNK_SERIES_MAX", 11)
-    for module in (pushdown, part_rows, aggregation):
-        monkeypatch.setattr(module, "SLICE_CELLS", 100)
+    monkeypatch.setattr(part_rows, "SLICE_CELLS", 100)
     monkeypatch.setattr(aggregation, "SEPARATE_SERIES_MAX", 0)
     monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.SORTED_ROWS_MIN", 1)
     for module in (pushdown, aggregation):

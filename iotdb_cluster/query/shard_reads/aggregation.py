@@ -23,6 +23,7 @@ from iotdb_cluster.query.shard_reads.rows import (
     part_rows,
     round_rows,
     slice_bytes,
+    slice_cells_max,
 )
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import reads_time
@@ -35,7 +36,6 @@ from iotdb_cluster.storage import (
     statistics_enabled,
     summarize_shards,
 )
-from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.read.series_statistics import series_states
 from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
 from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_points, run_starts, sparse
@@ -152,7 +152,7 @@ class _Aggregation:
             *(np.maximum(request.starts[expired:], part.visible_from), request.ends[expired:]),
             counts_only=not request.with_times and len(presence_only) == len(part.measurements),
             presence_only=presence_only,
-            slice_cells=scale_to_budget(SLICE_CELLS),
+            slice_cells=slice_cells_max(),
             with_times=self._with_times,
             counters=self._counters,
         )

@@ -24,14 +24,13 @@ from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.query.shard_reads.aggregation import aggregate
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.latest import read_latest
-from iotdb_cluster.query.shard_reads.rows import part_rows
+from iotdb_cluster.query.shard_reads.rows import part_rows, slice_cells_max
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import (
     DeviceRows,
     ScanCounters,
     has_long_history,
 )
-from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
 
 
 def execute(shards: Sequence[ReadableShard], request: PointRequest, counters: ScanCounters | None = None) -> Any:
@@ -97,7 +96,7 @@ def _page_slices(
     counters: ScanCounters | None,
 ) -> Iterator[DeviceRows]:
     """Yield the requested rows of a part by device and time. The devices at the positions `long` are read singly."""
-    cells = scale_to_budget(SLICE_CELLS)
+    cells = slice_cells_max()
     cells = cells if part.where is not None else min(cells, available // 8 + 1)
     first = 0
     for stop in interruptible((*long, len(part.devices))):

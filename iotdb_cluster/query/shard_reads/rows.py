@@ -22,13 +22,19 @@ from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.value_bounds import value_bounds
-from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_devices, scan_shards
 from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.statistics.sums import round_column
 
+INLINE_SLICE_CELLS = 1 << 17  # reading a slice cannot be interrupted
 SLICE_COPIES = 3  # a slice, and the arrays that are computed from it
+
+
+def slice_cells_max() -> int:
+    """Return how many cells the current query may read at a time."""
+    return scale_to_budget(INLINE_SLICE_CELLS if is_inline() else SLICE_CELLS)
 
 
 def columns_of(part: DevicePart) -> list[tuple[str, DataType]]:
@@ -73,7 +79,7 @@ def part_rows(
     slices = scan(
         *(readers, part.devices, columns_of(part), low, high),
         presence_only=presence_only,
-        slice_cells=slice_cells or scale_to_budget(SLICE_CELLS),
+        slice_cells=slice_cells or slice_cells_max(),
         bounds=bounds,
         counters=counters,
     )

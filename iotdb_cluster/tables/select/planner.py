@@ -21,9 +21,10 @@ from iotdb_cluster.tables.select.generate.queries import probe_sql, query_sql
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.parse.parser import parse
+from iotdb_cluster.tables.select.plan.operators import DirectPlan
 from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
-from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +46,7 @@ class Translation:
     scans: Sequence[ScanPlan]
     probes: Mapping[Probe, str]
     tables: Mapping[TableName, Table]
-    direct: DirectRead | WindowRead | None
+    direct: DirectPlan | None
     operations: Sequence[str]
     outline: Sequence[str]
     used_column_count: int

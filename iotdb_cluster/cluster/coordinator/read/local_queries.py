@@ -27,13 +27,17 @@ from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Request
-from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
+from iotdb_cluster.runtime.cancellation import Abandoned
+from iotdb_cluster.runtime.turns import TurnGate
+from iotdb_cluster.runtime.world import Clock
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
 
 T = TypeVar("T")
 
 PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
+SLICE_MS = 2  # after this long, a query lets other tasks run before its next request or step
+SLICES_MAX = 8  # each has its own limit of CPU time
 _LITERAL = re.compile(r"\d+|'[^']*'")
 
 
@@ -97,27 +101,32 @@ class LocalStatement(NamedTuple, Generic[T]):
 class _Attempt(Generic[T]):
     """One attempt to run a statement on the fast path."""
 
-    def __init__(self, steps: Steps[T], reads: LocalReads, privileges: QueryPrivileges) -> None:
+    def __init__(self, steps: Steps[T], reads: LocalReads, privileges: QueryPrivileges, clock: Clock) -> None:
+        self._clock = clock
         self._steps = steps
         self._reads = reads
         self._privileges = privileges
         self._request: Request | None = None
+        self._response: object = None
         self.result: T | None = None
 
     def advance(self) -> bool:
-        """Resume the query. Return True if its result is complete, or False if some groups must be confirmed first."""
-        if self.result is None:
-            try:
-                request = self._request or next(self._steps)
-                while True:
-                    self._request = request
-                    interruption_point()
-                    request = self._steps.send(self._execute(request))
-            except BarrierNeeded:
-                return False
-            except StopIteration as stop:
-                self.result = stop.value
-        return not self._reads.transport.unconfirmed
+        """Resume the query for one slice of time. Return whether some groups must be confirmed next."""
+        until_ms = self._clock.monotonic_ms() + SLICE_MS
+        try:
+            while True:
+                if self._request is None:
+                    self._request = self._steps.send(self._response)
+                else:
+                    self._response = self._execute(self._request)
+                    self._request = None
+                if self._clock.monotonic_ms() >= until_ms:
+                    return False
+        except BarrierNeeded:
+            return True
+        except StopIteration as stop:
+            self.result = stop.value
+            return bool(self._reads.transport.unconfirmed)
 
     def _execute(self, request: Request) -> object:
         for path in self._privileges.request_paths(request):
@@ -146,6 +155,7 @@ class LocalQueries:
         self._services = services
         self._matches = MatchCache("matched_series", entries_max=MATCHES_CACHED_MAX)
         self._results = ResultCache()
+        self._gate = TurnGate(self._node.world.clock.monotonic_ms, SLICE_MS)
         self._slow = _SlowShapes()
 
     async def try_execute(
@@ -225,14 +235,17 @@ class LocalQueries:
         privileges = QueryPrivileges(node.meta.state.auth, local.user, local.dialect, local.statement)
         reads = LocalReads(self._services, self._matches, local.now_ms, reader, indexes)
         steps = local.plan()
-        run = _Attempt(steps, reads, privileges)
+        run = _Attempt(steps, reads, privileges, node.world.clock)
         account = MemoryAccount(node.query_budget, node.settings)
         try:
-            while not node.world.workers.inline(lambda: account.run(run.advance)):
-                await reads.transport.confirm()
-                if not reads.transport.is_unchanged:
-                    return None
-            return None if run.result is None else (run.result, reads.transport.recorder)
+            for _ in range(SLICES_MAX):
+                if await self._gate.run(lambda: node.world.workers.inline(lambda: account.run(run.advance))):
+                    await reads.transport.confirm()
+                    if not reads.transport.is_unchanged:
+                        return None
+                if run.result is not None:
+                    return run.result, reads.transport.recorder
+            raise Abandoned
         finally:
             account.close()
             steps.close()

@@ -17,7 +17,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INLINE_SERIES_MAX, INT64_MIN, MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.query.devices.sets import Fleet
-from iotdb_cluster.query.requests import Concurrent, ListTableDevices, MatchSeries, MatchSets, Request, Scan, SeriesInfo
+from iotdb_cluster.query.requests import Concurrent, ListTableDevices, MatchSeries, MatchSets, Request, SeriesInfo
 
 
 class _CachedMatch(NamedTuple):
@@ -52,8 +52,6 @@ class LocalReads:
 
     def execute(self, request: Request) -> Any:
         """Return the result of a request. Raises FastPathUnavailable, BarrierNeeded, CallerError or CorruptData."""
-        if isinstance(request, Scan) and request.fragment:
-            raise FastPathUnavailable
         if isinstance(request, Concurrent):
             return self._execute_all(request.requests)
         return self._match(request) if isinstance(request, (MatchSeries, MatchSets)) else self._route(request)

@@ -34,6 +34,7 @@ T = TypeVar("T")
 LocalShards: TypeAlias = list[tuple[int, int, SlotLocation]]  # (database id, shard key, location), in time order
 
 CURSOR_SHARDS = 4  # number of shards that a cursor opens at a time
+FILTERED_DEVICES_PER_PIECE = 10
 PAGE_BYTES_MAX = 8 * INLINE_CELLS_MAX
 
 
@@ -138,10 +139,20 @@ class LocalTransport:
     async def read_points(
         self, calls: Sequence[tuple[LocalShards, PointRequest]], merge: Callable[[list[Any]], T]
     ) -> T:
-        self._admit(sum([len(shards) * len(part.devices) for shards, request in calls for part in request.parts]))
-        return merge(
-            [execute(self._open(shards), _limit_page_size(request), self._counters) for shards, request in calls]
-        )
+        self._admit(sum([len(shards) * _device_cost(request) for shards, request in calls]))
+        return merge([self._execute(self._open(shards), _limit_page_size(request)) for shards, request in calls])
+
+    def _execute(self, shards: Sequence[ReadableShard], request: PointRequest) -> Any:
+        if not (isinstance(request, Scan) and request.fragment):
+            return execute(shards, request, self._counters)
+        # Only table queries have fragments, and they have loaded these modules.
+        from iotdb_cluster.tables.select.execute.engine import EngineNeededError
+        from iotdb_cluster.tables.select.execute.fragment_execution import run_without_engine
+
+        try:
+            return run_without_engine(shards, request, self._counters)
+        except EngineNeededError:
+            raise FastPathUnavailable from None
 
     async def open_cursors(self, calls: Sequence[tuple[LocalShards, Scan]]) -> range:
         self._admit(sum([len(part.devices) for _, request in calls for part in request.parts]))
@@ -195,6 +206,12 @@ class LocalTransport:
 
     async def pause(self) -> None:
         interruption_point()
+
+
+def _device_cost(request: PointRequest) -> int:
+    """Return the pieces that a request reads in each shard. A filter returns little of most devices."""
+    devices = sum([len(part.devices) for part in request.parts])
+    return 1 + devices // FILTERED_DEVICES_PER_PIECE if isinstance(request, Scan) and request.fragment else devices
 
 
 def _limit_page_size(request: PointRequest) -> PointRequest:

@@ -22,7 +22,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.queries_engine")
 
-MODULES = ("iotdb_cluster.cluster.coordinator.tables.small_queries", "iotdb_cluster.cluster.coordinator.tables.reader")
+MODULES = (
+    "iotdb_cluster.tables.select.execute.fragment_execution",
+    "iotdb_cluster.cluster.coordinator.tables.small_queries",
+    "iotdb_cluster.cluster.coordinator.tables.reader",
+)
 SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile
 SPILL_STEP_BYTES_MAX = 4 * GIB  # how much one query may spill between two samples

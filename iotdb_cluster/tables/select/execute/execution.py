@@ -41,7 +41,7 @@ from iotdb_cluster.tables.select.execute.inputs import (
     open_input,
 )
 from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener
-from iotdb_cluster.tables.select.execute.window_rows import window_rows
+from iotdb_cluster.tables.select.execute.operators import direct_batches
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef
 from iotdb_cluster.tables.select.expressions.types import TEXT, Type, client_type
@@ -51,7 +51,7 @@ from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parse.literals import QueryText, split_statement
 from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
-from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.planner import Translation, translate
 
 TRANSLATION_CACHE_BYTES = 8 * MIB
@@ -144,15 +144,11 @@ class Execution:
         query, inputs = yield from self.open(text)
         self.columns, self.types, statement = query.columns, query.types, query.statement
         if statement.analyze or not statement.explain:
-            sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
                 self._run(_materialize(query.sql), query, inputs)
-            elif isinstance(direct, DirectRead) and first and (first.devices <= 1 or not direct.by_time):
-                self._batches = (batch.select(direct.columns) for batch in sources[first.plan.name].batches())
-                self._connection.close()
-            elif isinstance(direct, WindowRead) and first and (windows := window_rows(direct, first, self._read)):
-                self._batches = windows
+            elif direct is not None and (batches := direct_batches(direct, first, self._read)) is not None:
+                self._batches = batches
                 self._connection.close()
             else:
                 self._run(query.sql, query, inputs)

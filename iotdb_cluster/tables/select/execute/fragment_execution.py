@@ -18,8 +18,10 @@ from iotdb_cluster.query.codec import encode_response
 from iotdb_cluster.query.requests import DECLINED, Scan
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.storage import ScanCounters
+from iotdb_cluster.tables.arrays import integer_array
+from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragment_input import FragmentInput, InputRegion, InputSlice
-from iotdb_cluster.tables.fragments import INPUT, FragmentRequest, FragmentResponse, serialize_batches
+from iotdb_cluster.tables.fragments import INPUT, TIME, FragmentRequest, FragmentResponse, serialize_batches
 from iotdb_cluster.tables.select.execute.engine import (
     VECTOR_ROWS,
     WIDE_COLUMNS,
@@ -28,6 +30,7 @@ from iotdb_cluster.tables.select.execute.engine import (
     QueryProfile,
 )
 from iotdb_cluster.tables.select.execute.footprint import BATCH_ROWS_MAX, built_string_bytes, plan_bytes
+from iotdb_cluster.tables.value_tests import RowFilter, passing_rows
 
 RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
@@ -62,6 +65,14 @@ class FragmentExecution:
         return encode_response(self._scan, runs.response(), Counter(asdict(self._counters)))
 
 
+def run_without_engine(shards: Sequence[ReadableShard], scan: Scan, counters: ScanCounters) -> bytes:
+    """Return the result of a fragment that has a `row_filter`. Raises EngineNeededError for any other."""
+    runs = _Runs(shards, scan, counters)
+    while not runs.is_finished:
+        runs.run(EngineConnection())
+    return runs.response()
+
+
 class _Runs:
     """The input position and the accumulated results of a fragment request, across its DuckDB runs.
 
@@ -78,6 +89,8 @@ class _Runs:
         states = len(outputs) * sum(len(part.devices) for part in scan.parts) if self._fragment.is_grouped else 0
         is_bounded = not self._fragment.has_keys and all(kind.stored_type.width for kind in outputs)
         self.engine_bytes = ENGINE_BASE_BYTES + STATE_BYTES * states if is_bounded else math.inf
+        if self._fragment.row_filter:
+            self.engine_bytes = 0
         self._results: list[pa.RecordBatch] = []
         self._held = Reservation("the rows of a scan")
         self._built = Reservation("the strings that it computes")
@@ -110,7 +123,7 @@ class _Runs:
         """Pass the next rows through the fragment, and close the connection. Raises CallerError."""
         count, size = len(self._results), self._held.size
         try:
-            fits = self._collect(connection)
+            fits = self._filter(self._fragment.row_filter) if self._fragment.row_filter else self._collect(connection)
         except CallerError:
             if not connection.is_exhausted or self._run_rows == 1:
                 raise
@@ -174,6 +187,19 @@ class _Runs:
             for batch in iter(connection.next, None):
                 self._held.add(batch.get_total_buffer_size())
                 self._results.append(batch.rename_columns(self._schema.names).cast(self._schema))
+                if self._is_too_large:
+                    return False
+        return True
+
+    def _filter(self, alternatives: RowFilter) -> bool:
+        """Keep the next rows that pass a filter, without DuckDB. Return False as soon as they are too many."""
+        times = [name for name, column in self._fragment.inputs.items() if column.category is Category.TIME]
+        names = [times[0] if name == TIME else name for name in self._schema.names]
+        for batch in self._batches():
+            if len(positions := passing_rows(alternatives, batch)):
+                kept = batch.select(names).take(integer_array(positions))
+                self._results.append(pa.RecordBatch.from_arrays(kept.columns, schema=self._schema))
+                self._held.add(self._results[-1].get_total_buffer_size())
                 if self._is_too_large:
                     return False
         return True

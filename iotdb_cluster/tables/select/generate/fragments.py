@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec import UNSET
+
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
 from iotdb_cluster.tables.select.expressions.ordering import order_by
@@ -53,4 +55,13 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))
     }
     has_keys = reduction is not None and bool(reduction.keys)
-    return Fragment(sql, inputs, outputs, reduction is not None, bounds, built if any(built.values()) else {}, has_keys)
+    return Fragment(
+        sql,
+        inputs,
+        outputs,
+        reduction is not None,
+        bounds,
+        built if any(built.values()) else {},
+        has_keys,
+        scan.row_filter or UNSET,
+    )

@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.optimize.conditions import (
     share_join_keys,
     simplify_outer_joins,
 )
-from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine
+from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine, filter_without_engine
 from iotdb_cluster.tables.select.optimize.distinct import push_distinct
 from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_before_joins
 from iotdb_cluster.tables.select.optimize.limits import push_limits
@@ -47,5 +47,6 @@ RULES: tuple[Rule, ...] = (
     join_lookups,
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
+    filter_without_engine,
     bypass_engine,
 )

@@ -9,7 +9,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.tables.select.expressions.picks import RowPick
-from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql, joined
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import DATE, NUMBERS, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.tables.select.plan.conditions import Condition
@@ -118,14 +118,13 @@ def _required_field(scan: ScanPlan) -> str | None:
     return test[0] if test is not None and not test[1] and scan.category_of(test[0]) is Category.FIELD else None
 
 
-def unmerged_columns(
-    plan: QueryPlan, scan: ScanPlan, partials: StateScanPlan, aggregate: SqlAggregate
-) -> tuple[str, str | None] | None:
-    """Return the scan column, and any divisor column, that hold an aggregate's result if no merge is needed."""
-    states = _States(plan.names, TableRows(scan, ()), partials, are_merged=False)
-    sql = states.aggregate(aggregate)
-    column, divisor = states.quotients.get(sql, (sql, EMPTY)) if isinstance(sql, Sql) else (EMPTY, EMPTY)
-    return (column.name, divisor.name or None) if column.name in partials.columns else None
+def unmerged_aggregates(plan: QueryPlan, scan: ScanPlan, node: Aggregate) -> dict[str, Sql | RowPick] | None:
+    """Return the columns of a merge of states for groups that have a single row, if the scan has what they read."""
+    if scan.partials is None:
+        return None
+    partials = replace(scan.partials, fields=dict(scan.partials.fields), columns=dict(scan.partials.columns))
+    columns = _States(plan.names, TableRows(scan, ()), partials, are_merged=False).aggregates(node.calls)
+    return columns if partials == scan.partials else None
 
 
 def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
@@ -138,7 +137,6 @@ class _States:
 
     def __init__(self, names: ColumnNames, rows: TableRows, partials: StateScanPlan, *, are_merged: bool) -> None:
         self.are_merged = are_merged
-        self.quotients: dict[Sql, tuple[Sql, Sql]] = {}
         self._names = names
         self._rows = rows
         self._partials = partials
@@ -189,9 +187,7 @@ class _States:
         return Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", count) if self.are_merged else count
 
     def quotient(self, total: Sql, count: Sql) -> Sql:
-        sql = Sql("{} / {}", total, count)
-        self.quotients[sql] = total, count
-        return sql
+        return Sql("{} / {}", total, count)
 
     def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> Sql | RowPick | None:
         if self._is_field(by):

@@ -10,8 +10,9 @@ from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead
+from iotdb_cluster.tables.select.plan.operators import DirectPlan
 from iotdb_cluster.tables.select.plan.probes import Probe
-from iotdb_cluster.tables.select.plan.scans import DirectRead, ScanPlan, WindowRead
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries
 
 
@@ -42,7 +43,7 @@ class QueryPlan:
     calendar: Calendar
     now: int
     fallbacks: Fallbacks = NO_FALLBACKS
-    direct: DirectRead | WindowRead | None = None
+    direct: DirectPlan | None = None
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
 
     def top_down(self) -> Iterator[PlanNode]:

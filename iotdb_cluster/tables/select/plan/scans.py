@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql
 from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.value_tests import RowFilter
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
 ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
@@ -108,33 +109,6 @@ class StateScanPlan:
         return not self.ends and not any(Needs.ENDS in needs for needs in self.fields.values())
 
 
-@dataclass(frozen=True, slots=True)
-class DirectRead:
-    """A query that returns these columns of its only scan, and so does not need DuckDB.
-
-    If the rows must be ordered `by_time`, that is true only for a single device.
-    """
-
-    columns: tuple[str, ...]
-    by_time: bool
-
-
-@dataclass(frozen=True, slots=True)
-class WindowRead:
-    """A query that only merges the partial aggregates of each window.
-
-    If no window has several, each result column is a column of the scan, divided by a second one for a mean. The scan's
-    column `time` represents the label of the window, which is divided by `time_divisor`. If the query `is_unmerged`,
-    each row of the scan is known to be a whole group, and the rows need no order.
-    """
-
-    columns: tuple[tuple[str, str | None], ...]
-    time: str
-    bins: Bins
-    time_divisor: int = 1
-    is_unmerged: bool = False
-
-
 @dataclass(eq=False, slots=True)
 class ScanPlan:
     """The scan for one table reference. It must apply the time range, `choices`, `device_tests` and `filters` exactly.
@@ -158,6 +132,7 @@ class ScanPlan:
     top: TopRows | None = None
     bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
     filters: list[Condition] = field(default_factory=list)
+    row_filter: RowFilter | None = None  # equals `filters`, if the fragment does nothing else
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None

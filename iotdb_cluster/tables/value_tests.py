@@ -1,0 +1,70 @@
+"""Filters that compare columns with constants, and so can be applied to Arrow arrays without an engine."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Mapping
+from functools import reduce
+from typing import TypeAlias
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.arrays import array_of, column_of
+
+IS_NULL = "IS NULL"
+IS_NOT_NULL = "IS NOT NULL"
+COMPARISONS = {
+    "=": operator.eq,
+    "<>": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+class ValueTest(msgspec.Struct, frozen=True, array_like=True):
+    """A test for null, or a comparison of a column with a finite number or, for equality, with a string.
+
+    Numbers are compared as in IEEE 754, except that NaN passes if the test `admits_nan`.
+    """
+
+    column: str
+    symbol: str
+    constant: int | float | str = 0
+    admits_nan: bool = False
+
+
+RowFilter: TypeAlias = tuple[tuple[ValueTest, ...], ...]
+"""Alternatives. A row passes if it passes all tests of one."""
+
+
+def passing_rows(alternatives: RowFilter, columns: Mapping[str, pa.Array] | pa.RecordBatch) -> Int64Array:
+    """Return the positions of the rows that pass a filter."""
+    masks = (reduce(operator.and_, (_passes(test, columns[test.column]) for test in tests)) for tests in alternatives)
+    return np.flatnonzero(reduce(operator.or_, masks))
+
+
+def _passes(test: ValueTest, array: pa.Array) -> BoolArray:
+    if test.symbol in (IS_NULL, IS_NOT_NULL):
+        return _flags(array.is_null() if test.symbol == IS_NULL else array.is_valid())
+    if isinstance(test.constant, str):
+        is_equal = _flags(pc.is_in(array, value_set=array_of([test.constant], ClientType.STRING)))
+        return is_equal if test.symbol == "=" else ~is_equal & _flags(array.is_valid())
+    column = column_of(array)
+    values = np.asarray(column.values)
+    # A Python float would be rounded to the precision of the column.
+    constant = np.float64(test.constant) if isinstance(test.constant, float) else np.int64(test.constant)
+    passes: BoolArray = COMPARISONS[test.symbol](values, constant)
+    if test.admits_nan and values.dtype.kind == "f":
+        passes |= np.isnan(values)
+    return passes if column.valid is None else passes & column.valid
+
+
+def _flags(booleans: pa.Array) -> BoolArray:
+    return np.asarray(column_of(booleans).values)
