@@ -23,7 +23,16 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
 from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_TOGETHER, GroupRequest, RemoteFailure
-from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.errors import (
+    CallerError,
+    CorruptData,
+    Moved,
+    NotLeader,
+    OutcomeUnknown,
+    OverBudget,
+    StaleSchema,
+    Status,
+)
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
@@ -41,6 +50,7 @@ FAILURES: list[CallerError] = [
     NotReady("n", True),
     NotReady("n", False),
     Retiring("d", 7, (1, -2)),
+    OverBudget("too large", 701),
 ]
 
 

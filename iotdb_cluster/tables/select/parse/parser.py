@@ -65,6 +65,7 @@ _FOREIGN_SYNTAX = {
     r"\bSIMILAR\s+TO\b": "SIMILAR TO",
     r"\bOVERLAY\s*\(": "overlay",
     r"\)\s*OVERLAPS\b": "OVERLAPS",
+    r"\bARRAY\s*\[\s*\[": "an array with several dimensions",
     r"\bCOLLATE\b": "COLLATE",
     r"\bFOR\s+(?:UPDATE|SHARE)\b": "row locking",
 }

@@ -129,6 +129,14 @@ def test_explain_takes_options(servers, options, analyzes):
     assert len(actual) > len(plain) if analyzes else actual == plain
 
 
+@pytest.mark.parametrize("bounds", ["$1, $2", "$1, $2::date + 0", "'UTC', $1, $2"])
+def test_the_bounds_of_gap_filling_can_be_parameters(servers, bounds):
+    set_zone(servers, "UTC")
+    text = f"SELECT time_bucket_gapfill('1 day', time, {bounds}), locf(max(n), 7) FROM readings WHERE id < 0 GROUP BY 1"
+    response = run(servers[1], GeneratedQuery(text, parameters=("2030-01-01", "2030-01-03")))
+    assert response.rows == [[b"2030-01-01 00:00:00+00", b"7"], [b"2030-01-02 00:00:00+00", b"7"]], response.message
+
+
 def test_jsonb_has_a_binary_format(servers):
     assert servers[1].execute("SELECT %b -> 'a', NULL::jsonb", [Jsonb({"a": [1]})], binary=True).fetchall() == [
         ([1], None)
@@ -160,6 +168,7 @@ def test_generated_queries_give_the_same_results(servers, zone):
         "SELECT now() AT TIME ZONE 'IST'",
         "EXPLAIN (FORMAT XML) SELECT 1",
         "SELECT 1e2000",
+        "SELECT ARRAY[[1], [2]]",
         "SELECT big::numeric * big * big FROM readings",
         "SELECT (SELECT max(r.n)) FROM readings r",
         "SELECT (SELECT max((SELECT v.k))) FROM (VALUES (1), (2)) v(k)",

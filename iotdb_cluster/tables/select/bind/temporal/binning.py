@@ -167,12 +167,9 @@ def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 def time_bucket_gapfill(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate a call with the arguments of `time_bucket`, or with TimescaleDB's `[, timezone] [, start, finish]`."""
     options = [compiler.value(option) for option in node.expressions[2:] if not isinstance(option, exp.Kwarg)]
-    # Two parameters of a query that is only described are taken for the bounds.
-    has_zone = (
-        bool(options)
-        and _is_zone(options[0])
-        and not (len(options) == 2 and options[0].placeholder and options[1].placeholder)
-    )
+    has_zone = bool(options) and _is_zone(options[0])
+    if len(options) == 2 and options[0].placeholder and options[0].is_untyped:  # before a time, it is the start
+        has_zone = options[1].type is INTERVAL
     if len(options) == len(node.expressions) - 2 and len(options) <= has_zone + 1:
         return _bucket(compiler, node, options, fills_gaps=True)
     names = ("timezone", "start", "finish") if has_zone else ("start", "finish", "timezone")
