@@ -88,6 +88,7 @@ class MemoryTables:
 
     def __init__(self):
         self.tables, self.rows, self.requests = {}, {}, []
+        self.now = NOW_MS
 
     def create(self, name, definition, rows=()):
         """Create a table from "name TYPE [CATEGORY], ...". A row is a dict, or a tuple that starts with the time."""
@@ -174,7 +175,7 @@ class MemoryTables:
     def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = TableQueryOptions(ParseContext(zone, NOW_MS, precision), "db", pushdown, rules=rules)
+        options = TableQueryOptions(ParseContext(zone, self.now, precision), "db", pushdown, rules=rules)
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]
@@ -189,7 +190,7 @@ class MemoryTables:
     def postgres_query(self, text, parameters=(), *, zone=UTC, precision="ms", pushdown=True, rules=RULES):
         """Run a query of the PostgreSQL dialect. Return the header as "name:type", and the rows."""
         options = TableQueryOptions(
-            ParseContext(zone, NOW_MS, precision),
+            ParseContext(zone, self.now, precision),
             "db",
             pushdown,
             dialect=POSTGRES_DIALECT,

@@ -15,7 +15,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.rollups.counters import CounterQueries
 from iotdb_cluster.tables.rollups.windows import RollupWindows
 from iotdb_cluster.tables.select.bind.scopes import GroupedSelect, Workspace
-from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
+from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.planner import translate

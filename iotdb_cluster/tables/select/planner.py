@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.common.errors import CallerError
@@ -14,6 +14,7 @@ from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import Type, client_type
+from iotdb_cluster.tables.select.expressions.variables import Late, Variable, late_dict, late_record, late_tuple, pinned
 from iotdb_cluster.tables.select.generate.expressions import expression_sql
 from iotdb_cluster.tables.select.generate.fragments import fragment_of
 from iotdb_cluster.tables.select.generate.outline import outline
@@ -29,7 +30,7 @@ from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
 @dataclass(frozen=True, slots=True)
 class Translation:
-    """A query that is ready to run. If it `is_reusable`, it is valid while `tables` keep their definitions.
+    """A query that is ready to run. If it `is_reusable`, it depends on no state of the session or catalog but `tables`.
 
     `columns` have the nearest types that can be stored, and `types` the exact ones. `scans` have their fragments, and
     only the columns that `sql` reads. `probes` have their SQL. It does not refer to the tree of the plan, through
@@ -43,6 +44,7 @@ class Translation:
     vector_count: int
     columns: Sequence[tuple[str, ClientType]]
     types: Sequence[Type]
+    parameter_types: Mapping[int, Type]  # those that were inferred while the query was described
     scans: Sequence[ScanPlan]
     probes: Mapping[Probe, str]
     tables: Mapping[TableName, Table]
@@ -61,12 +63,23 @@ def translate(
     fallbacks: Fallbacks = NO_FALLBACKS,
 ) -> Translation:
     """Plan the workspace's statement. Raises CallerError."""
+    return pinned(late_translation(workspace, workspace.statement, lookup, rules, fallbacks))
+
+
+def late_translation(
+    workspace: Workspace,
+    executed: Late[QueryText],
+    lookup: Callable[[str | None, str], Table],
+    rules: Sequence[Rule],
+    fallbacks: Fallbacks,
+) -> Late[Translation]:
+    """Plan a statement whose literals may be variables. `executed` has their values. Raises CallerError."""
     try:
         plan, labels, tables = bind_query(workspace, parse(workspace.statement), lookup)
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():
             rule(plan)
-        return _generate(workspace, plan, labels, tables)
+        return _generate(workspace, executed, plan, labels, tables)
     except RecursionError:
         raise too_complex() from None
     except CallerError as error:
@@ -75,31 +88,47 @@ def translate(
 
 
 def _generate(
-    workspace: Workspace, plan: QueryPlan, labels: Sequence[str], tables: Mapping[TableName, Table]
-) -> Translation:
+    workspace: Workspace,
+    executed: Late[QueryText],
+    plan: QueryPlan,
+    labels: Sequence[str],
+    tables: Mapping[TableName, Table],
+) -> Late[Translation]:
     sql = query_sql(plan)
-    used, scans = plan.used_columns(), []
-    for scan in plan.scans():
-        columns = {name: column for name, column in scan.columns.items() if name in used}
-        tests = [replace(test, sql=expression_sql(test.condition.sql)) for test in scan.device_tests]
-        fragment = fragment_of(scan, columns, workspace.statement)
-        scans.append(replace(scan, columns=columns, device_tests=tests, fragment=fragment))
+    used = plan.used_columns()
     types = [value.type for value in plan.results]
-    return Translation(
-        statement=workspace.statement,
+    return late_record(
+        Translation,
+        statement=executed,
         calendar=workspace.calendar,
         sql=sql.text,
         code_chars=sql.code_chars,
         vector_count=sql.vector_count,
         columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
         types=types,
-        scans=scans,
-        probes={probe: probe_sql(plan, probe) for probe in plan.probes},
+        parameter_types=workspace.rules.parameter_types,
+        scans=late_tuple(_finished_scan(scan, used, workspace.statement) for scan in plan.scans()),
+        probes=late_dict({probe: probe_sql(plan, probe) for probe in plan.probes}),
         tables=tables,
         direct=plan.direct,
         operations=plan.operations(),
         outline=list(outline(plan)) if workspace.statement.explain else (),
         used_column_count=len(used),
-        is_reusable=not (workspace.uses_now or workspace.uses_session or workspace.rules.system.is_used),
+        is_reusable=not (workspace.uses_session or workspace.rules.system.is_used),
         python_functions=workspace.rules.system.functions,
+    )
+
+
+def _finished_scan(scan: ScanPlan, used: Collection[str], statement: QueryText) -> Late[ScanPlan]:
+    """Return a scan with only the `used` columns, its generated SQL, and values in place of its variables."""
+    columns = {name: column for name, column in scan.columns.items() if name in used}
+    tests = (late_record(replace, test, sql=expression_sql(test.condition.sql)) for test in scan.device_tests)
+    finished = scan.changed(
+        columns=columns,
+        device_tests=late_tuple(tests),
+        bounds=late_dict(scan.bounds),
+        fragment=fragment_of(scan, columns, statement),
+    )
+    return late_record(
+        finished.changed, **{name: value for name, value in vars(finished).items() if isinstance(value, Variable)}
     )

@@ -9,8 +9,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
+from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 from iotdb_cluster.tables.select.generate import queries
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.planner import translate

@@ -40,8 +40,9 @@ if TYPE_CHECKING:
     )
     from iotdb_cluster.tables.scans import DeviceList, TableReader
     from iotdb_cluster.tables.select.execute.engine import EngineConnection
-    from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
+    from iotdb_cluster.tables.select.execute.execution import Execution
     from iotdb_cluster.tables.select.execute.inputs import ClusterRead, Read, Reads
+    from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
 STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
@@ -162,7 +163,7 @@ class TableQueries:
         return PostgresReader(self._node, call.session, start_ms), options
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
-        from iotdb_cluster.tables.select.execute.execution import TableQueryOptions
+        from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)

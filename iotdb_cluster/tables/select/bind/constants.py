@@ -26,7 +26,8 @@ from iotdb_cluster.tables.select.expressions.types import (
     fits,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
-from iotdb_cluster.tables.select.parse.literals import LiteralToken
+from iotdb_cluster.tables.select.expressions.variables import assume, derive, pinned
+from iotdb_cluster.tables.select.parse.literals import LiteralToken, string_content
 
 LITERAL_CHARS_MAX = 64 * KIB
 
@@ -36,32 +37,40 @@ def literal_of(node: exp.Expr, workspace: Workspace) -> LiteralToken | None:
 
 
 def literal_value(literal: LiteralToken, workspace: Workspace, sign: str = "") -> SqlValue:
-    kind, text, _ = literal
-    if len(text) > LITERAL_CHARS_MAX:
+    kind, source, _ = literal
+    if assume(lambda text: len(text) > LITERAL_CHARS_MAX, source):
         raise semantic_error(f"a literal in a query may have at most {LITERAL_CHARS_MAX} characters")
     if kind == "integer":
-        number = integer_of(sign + text) or 0
-        if not fits(number, INT64):
-            raise semantic_error(f"{shorten(text)} is out of the range of INT64")
-        return constant(number, INT32 if fits(number, INT32) else INT64)
+        if (integer := integer_value(literal, sign)) is None:
+            raise semantic_error(f"{shorten(literal.text)} is out of the range of INT64")
+        return integer
     if kind == "decimal":
-        return constant(float(text), DOUBLE)
+        return constant(derive(float, source), DOUBLE)
     if kind == "time":
-        time = constant(workspace.calendar.parse(text), TIMESTAMP)
-        return replace(time, ambiguous_text=text) if may_be_arithmetic(text) else time
+        time = constant(derive(workspace.calendar.parse, source), TIMESTAMP)
+        return replace(time, ambiguous_text=literal.text) if assume(may_be_arithmetic, source) else time
     if kind == "duration":
-        duration = duration_of(text, workspace.calendar.precision, calendar_years=True)
+        duration = duration_of(literal.text, workspace.calendar.precision, calendar_years=True)
         return replace(constant(duration.fixed, DURATION), months=duration.months)
-    content = text[text.index("'") + 1 : -1].replace("''", "'")
+    content = derive(string_content, source)
     if kind == "blob":
-        digits = "".join(content.split())
+        digits = "".join(pinned(content).split())
         if len(digits) % 2 or not re.fullmatch("[0-9a-fA-F]*", digits):
-            raise syntax_error(f"{shorten(text)} is not a BLOB: write two hexadecimal digits for each byte")
+            raise syntax_error(f"{shorten(literal.text)} is not a BLOB: write two hexadecimal digits for each byte")
         return constant(bytes.fromhex(digits), BLOB)
     value = constant(content, STRING)
-    return (
-        value if kind == "string" else coerce_to_time(value, DATE if text[0] in "dD" else TIMESTAMP, workspace.calendar)
+    if kind == "string":
+        return value
+    return coerce_to_time(
+        value, assume(lambda text: DATE if text[0] in "dD" else TIMESTAMP, source), workspace.calendar
     )
+
+
+def integer_value(literal: LiteralToken, sign: str) -> SqlValue | None:
+    """Return an integer literal as an INT32 or else an INT64, or None if it fits neither."""
+    number = derive(lambda digits: integer_of(sign + digits) or 0, literal.source)
+    kind = assume(lambda value: INT32 if fits(value, INT32) else INT64 if fits(value, INT64) else None, number)
+    return None if kind is None else constant(number, kind)
 
 
 def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:

@@ -24,7 +24,7 @@ from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
-from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql, joined
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DOUBLE,
@@ -49,6 +49,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     constant,
     evaluate_once,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late
 from iotdb_cluster.tables.select.functions.aggregates.strings import (
     is_result_column,
     limit_length,
@@ -95,7 +96,7 @@ class SelectState:
     group_windows: dict[GroupWindow, str] = field(default_factory=dict)
     grouping_masks: dict[tuple[Sql, ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[Sql] = field(default_factory=set)
-    gap_bounds: tuple[int | None, int | None] = (None, None)  # inclusive; they replace those of WHERE
+    gap_bounds: tuple[Late[int] | None, Late[int] | None] = (None, None)  # inclusive; they replace those of WHERE
     group_keys: dict[Sql, SqlValue] = field(default_factory=dict)  # the column of each key of GROUP BY
     row_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
     group_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
@@ -201,7 +202,9 @@ def _structure(part: Any, workspace: Workspace) -> Hashable:
         return tuple(_structure(item, workspace) for item in part)
     if not isinstance(part, exp.Expr):
         return str(part)
-    return literal_of(part, workspace) or (part.key, *part.args, _structure(list(part.args.values()), workspace))
+    if (literal := literal_of(part, workspace)) is not None:
+        return Literal(literal.source, literal.kind), literal.miswritten_date
+    return (part.key, *part.args, _structure(list(part.args.values()), workspace))
 
 
 def calls_in(node: exp.Expr, dialect: SqlDialect) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
@@ -553,7 +556,7 @@ def _apply_aggregate(
     if compiler.rows and not call.over and _has_volatile_window(function, call):
         values = tuple(
             value
-            if value.constant is not None
+            if value.is_constant
             else compiler.rows.as_column(computed_value(call.apply_filter(value.sql), value.type))
             for value in call.values
         )
@@ -606,7 +609,7 @@ def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence
     if any(_has_over(call) for argument in arguments for _, call in calls_in(argument, compiler.workspace.dialect)):
         raise semantic_error("a window function is not allowed in diff")
     value, *skip_nulls = function.check_arguments([compiler.row_operand(argument) for argument in arguments])
-    if skip_nulls and skip_nulls[0].constant is None:
+    if skip_nulls and not skip_nulls[0].is_constant:
         raise semantic_error("the second argument of diff must be true or false")
     nulls = " IGNORE NULLS" if not skip_nulls or skip_nulls[0].constant else ""
     compiler.select_state.has_window = True

@@ -51,7 +51,7 @@ def translate_fill(
         if node.args.get("time") or node.args.get("groups"):
             raise syntax_error("FILL METHOD CONSTANT takes neither TIME_COLUMN nor FILL_GROUP")
         value = compiler.value(node.args["constant"])
-        if value.constant is None and value.type is not None:
+        if not value.is_constant and value.type is not None:
             raise semantic_error("FILL METHOD CONSTANT needs a literal")
         return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
     groups = [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from operator import gt, itemgetter
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
@@ -17,6 +18,7 @@ from iotdb_cluster.tables.select.expressions.temporal.arithmetic import POINTS
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue, column_value
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, Filter, GapFill, PlanNode, WindowColumn
 
@@ -126,16 +128,19 @@ class GroupByBinder:
         if more or key not in self._columns:
             raise semantic_error("date_bin_gapfill must be a key of GROUP BY, and a query can have only one")
         bins, window = self._workspace.time_keys.bins[key], self._columns[key].name
-        low, high = all_of(conditions).facts.ranges.get(bins.source.name, (INT64_MIN, INT64_MAX))
+        span = all_of(conditions).facts.ranges.get(bins.source.name, (INT64_MIN, INT64_MAX))
         first, last = self._select_state.gap_bounds
-        has_outer_groups = (first is not None and first > low) or (last is not None and last < high)
+        low, high = (derive(itemgetter(end), span) for end in range(2))
+        has_outer_groups = (first is not None and assume(gt, first, low)) or (
+            last is not None and assume(gt, high, last)
+        )
         low = low if first is None else first
         high = high if last is None else last
         if low == INT64_MIN or high == INT64_MAX:
             raise semantic_error("date_bin_gapfill needs constant lower and upper bounds of its time column in WHERE")
         if self._workspace.is_describing:  # a parameter has only a sample value
             high = low
-        if bins.count(low, high) > GAP_FILL_WINDOWS_MAX:
+        if assume(gt, derive(bins.count, low, high), GAP_FILL_WINDOWS_MAX):
             raise semantic_error(
                 f"date_bin_gapfill would add more than {GAP_FILL_WINDOWS_MAX:,} windows: use wider windows or a "
                 "shorter time range"

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
+from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
@@ -25,6 +25,7 @@ from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import Type
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
+from iotdb_cluster.tables.select.expressions.variables import Late
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.parse.parser import allow_only
 from iotdb_cluster.tables.select.plan.nodes import PlanNode
@@ -137,7 +138,7 @@ class Workspace:
     dialect: SqlDialect
     statement: QueryText
     calendar: Calendar
-    now: int
+    now: Late[int]
     pushdown: bool = True
     uses_now: bool = False
     scans: list[ScanPlan] = field(default_factory=list)
@@ -148,7 +149,8 @@ class Workspace:
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None
     catalog: SessionCatalog | None = None
-    parameters: Sequence[BoundParameter] = ()
+    parameters: Sequence[tuple[int, Late[str] | None]] = ()  # the OID and text of each
+    transaction_start_ms: Late[int | None] = None
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
     rules: TypeRules = field(init=False)

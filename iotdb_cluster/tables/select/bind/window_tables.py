@@ -165,7 +165,7 @@ class _WindowCall:
 
     def _constant(self, parameter: str) -> SqlValue:
         value = self._compiler.value(self._arguments[parameter])
-        if value.constant is None:
+        if not value.is_constant:
             raise semantic_error(f"the {parameter.upper()} of {self._name} must be a constant")
         return value
 

@@ -96,7 +96,7 @@ def over_clause(
 
 def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> Sql:
     """Return the distance from a time to a bound of its frame. With days or months, it depends on the time."""
-    if offset.constant is None or min(offset.constant) < 0:
+    if not offset.is_constant or min(offset.constant) < 0:
         raise semantic_error("the offset of a window frame must be constant and not negative", "22013")
     if key.type in (DATE, INTERVAL):
         return offset.sql
@@ -135,7 +135,7 @@ def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], S
             return Sql("{} {}", _interval_offset(rules.cast(offset, INTERVAL), keys[0], side, rules.calendar), side)
         if rules.conventions.has_standard_frames:
             return Sql("{} {}", _postgres_offset(offset, keys if unit == "RANGE" else None, rules), side)
-        if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or offset.constant is None:
+        if offset.type not in (AS_NUMBER if unit == "RANGE" else INTEGERS) or not offset.is_constant:
             raise semantic_error("the offset of a window frame must be a constant number, or a duration with RANGE")
         if offset.constant < 0:
             raise semantic_error("the offset of a window frame must not be negative")
@@ -157,7 +157,7 @@ def _postgres_offset(offset: SqlValue, keys: Sequence[OrderTerm] | None, rules: 
     if not (kind in FLOATS or (is_whole and (kind in (INT16, *INTEGERS) or isinstance(kind, DecimalType)))):
         raise unsupported(f"RANGE over {type_name(kind)} with an offset of type {type_name(offset.type)}")
     offset = rules.cast(offset, DOUBLE if kind in FLOATS else INT64)
-    if offset.constant is None:
+    if not offset.is_constant:
         raise unsupported("a frame offset that is not a constant")
     if not offset.constant >= 0:
         raise semantic_error("the offset of a window frame must not be negative", "22013")

@@ -3,29 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 import pyarrow as pa
 from sqlglot import exp
 
-from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
-from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.scans import DeviceList, TableReader
-from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
-from iotdb_cluster.tables.select.bind.scopes import ColumnScope, RelationField, Workspace
-from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.tables.select.bind.scopes import ColumnScope, RelationField
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.execute.device_selection import device_input
 from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineNeededError
@@ -42,63 +34,17 @@ from iotdb_cluster.tables.select.execute.inputs import (
 )
 from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener
 from iotdb_cluster.tables.select.execute.operators import direct_batches
-from iotdb_cluster.tables.select.expressions.times import Calendar
+from iotdb_cluster.tables.select.execute.options import TableQueryOptions
+from iotdb_cluster.tables.select.execute.plan_cache import planned_query
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef
 from iotdb_cluster.tables.select.expressions.types import TEXT, Type, client_type
 from iotdb_cluster.tables.select.expressions.values import SqlValue, condition
 from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
-from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
-from iotdb_cluster.tables.select.parse.literals import QueryText, split_statement
+from iotdb_cluster.tables.select.parse.literals import split_statement
 from iotdb_cluster.tables.select.parse.parser import parse
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.planner import Translation, translate
-
-TRANSLATION_CACHE_BYTES = 8 * MIB
-SCAN_BYTES = 2 * KIB  # estimated size of a cached scan
-
-
-_translations: Cache[Hashable, Translation] = Cache("table_query_plans", bytes_max=TRANSLATION_CACHE_BYTES)
-
-
-@dataclass(frozen=True, slots=True)
-class TableQueryOptions:
-    """The session and cluster settings that affect a table query.
-
-    `target_id` is the table to which the result is written: the query finishes reading it before it returns a row.
-    """
-
-    times: ParseContext
-    database: str | None = None
-    pushdown: bool = True
-    target_id: int | None = None
-    time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
-    dialect: SqlDialect = TABLE_DIALECT
-    session: PostgresSession | None = None
-    catalog: SessionCatalog | None = None
-    parameters: tuple[BoundParameter, ...] = ()
-    rules: tuple[Rule, ...] = RULES
-
-    @property
-    def calendar(self) -> Calendar:
-        date_style = "MDY" if self.session is None else self.session.settings.get("datestyle", "MDY")
-        return Calendar(self.times.zone, self.times.precision, self.dialect.rules.conventions, date_style[-3:])
-
-    def workspace(self, statement: QueryText) -> Workspace:
-        if self.parameters:
-            statement = replace(
-                statement, parameter_bytes=max(len((value or "").encode()) for _, value in self.parameters)
-            )
-        return Workspace(
-            self.dialect,
-            statement,
-            self.calendar,
-            self.times.now,
-            self.pushdown and statement.pushdown,
-            session=self.session,
-            catalog=self.catalog,
-            parameters=self.parameters,
-        )
+from iotdb_cluster.tables.select.planner import Translation
 
 
 class Execution:
@@ -195,23 +141,7 @@ class Execution:
 
     def translation(self, text: str, fallbacks: Fallbacks = NO_FALLBACKS) -> Translation:
         """Return the plan of a query. Raises CallerError, and on the event loop Abandoned unless it is cached."""
-        options, lookup = self._options, self._reader.table
-        context = options.dialect, options.database, options.calendar, options.pushdown
-        key = text, options.parameters, context, options.rules, fallbacks
-        query = _translations.get(key)
-        # The lookup also checks this user's privileges.
-        if query is not None and all(lookup(*name) == table for name, table in query.tables.items()):
-            return query
-        if is_inline():
-            raise Abandoned
-        workspace = options.workspace(options.dialect.split(text))
-        query = translate(workspace, lookup, options.rules, fallbacks)
-        length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
-        if query.is_reusable and length <= STATEMENT_CACHE_CHARS_MAX:
-            chars = 2 * len(query.sql) + sum(map(len, query.probes.values()))
-            chars += sum(2 * len(scan.fragment.sql) for scan in query.scans if scan.fragment)
-            _translations.put(key, query, 100 * length + chars + SCAN_BYTES * len(query.scans))
-        return query
+        return planned_query(text, self._options, self._reader.table, fallbacks)
 
     def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
         """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.

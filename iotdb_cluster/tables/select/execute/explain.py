@@ -12,6 +12,7 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.select.expressions.variables import pinned
 from iotdb_cluster.tables.select.parse.parser import to_sql
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
@@ -60,7 +61,8 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     if scan.filters:
         yield "Pushed row filter: " + " AND ".join(_spelled(scan.filters, query))
     if scan.fragment is not None and scan.fragment.bounds:
-        yield "Pushed value ranges: " + ", ".join(f"{name} [{a:g}, {b:g}]" for name, (a, b) in scan.bounds.items())
+        ranges = ("{} [{:g}, {:g}]".format(name, *pinned(span)) for name, span in scan.bounds.items())
+        yield "Pushed value ranges: " + ", ".join(ranges)
     if scan.nearest is not None and scan.nearest.are_all:
         yield f"Pushed lookups: {'last' if scan.nearest.newest else 'first'} rows at {len(scan.nearest.times)} times"
     if scan.rows_each:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pyarrow as pa
@@ -15,7 +15,9 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.scans import TableReader
-from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
+from iotdb_cluster.tables.select.execute.execution import Execution
+from iotdb_cluster.tables.select.execute.options import TableQueryOptions
+from iotdb_cluster.tables.select.execute.plan_cache import planned_query
 from iotdb_cluster.tables.select.expressions.types import (
     CHAR,
     INSTANTS,
@@ -35,7 +37,6 @@ from iotdb_cluster.tables.select.expressions.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.tables.select.planner import translate
 from iotdb_cluster.tables.select.postgres.names import decode_names
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type, type_of_oid
 
@@ -73,12 +74,10 @@ class PostgresExecution(Execution):
 
 def describe(text: str, reader: TableReader, options: TableQueryOptions) -> QueryDescription:
     """Return a query's parameter types and result columns without running it. Raises CallerError."""
-    statement = options.dialect.split(text)
-    workspace = options.workspace(statement)
-    workspace.is_describing, workspace.pushdown = True, False
-    query = translate(workspace, reader.table)
+    query = planned_query(text, replace(options, is_describing=True, pushdown=False), reader.table)
+    statement = query.statement
     used = {int(literal.text[1:]) for literal in statement.literals if literal.kind == "parameter"}
-    types: dict[int, Type] = {**dict.fromkeys(used, STRING), **workspace.rules.parameter_types}
+    types: dict[int, Type] = {**dict.fromkeys(used, STRING), **query.parameter_types}
     for number, parameter in enumerate(options.parameters, 1):
         if (declared := type_of_oid(parameter.oid)) is not None:
             types[number] = declared

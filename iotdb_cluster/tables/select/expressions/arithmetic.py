@@ -27,6 +27,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure, widen
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 
 _FOLDED = {"+": operator.add, "-": operator.sub, "*": operator.mul}
 _OPERANDS = (*AS_NUMBER, TIMESTAMP, None)
@@ -45,9 +46,9 @@ def arithmetic(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar)
         if value.ambiguous_text and contradicts:
             raise ambiguous_date(value.ambiguous_text)
     kind = _result_type(symbol, left.type, right.type)
-    if kind not in FLOATS and symbol in _FOLDED and None not in (left.constant, right.constant):
-        number = _FOLDED[symbol](left.constant, right.constant)
-        if not fits(number, kind):
+    if kind not in FLOATS and symbol in _FOLDED and left.is_constant and right.is_constant:
+        number = derive(_FOLDED[symbol], left.known, right.known)
+        if not assume(fits, number, kind):
             message = f"{left.constant} {symbol} {right.constant} overflows {type_name(kind)}"
             raise table_error(TableStatus.NUMERIC_OVERFLOW, message)
         return constant(number, kind)
@@ -81,7 +82,7 @@ def _result_type(symbol: str, left: Type, right: Type) -> Type:
 def _shift_date(symbol: str, day: SqlValue, shift: SqlValue, calendar: Calendar) -> SqlValue:
     """Add or subtract a number of days, or a duration of whole months and days."""
     per_day = 86_400 * calendar.per_second if shift.type is DURATION else 1
-    if None not in (day.constant, shift.constant) and not shift.months and not shift.constant % per_day:
+    if day.is_constant and shift.is_constant and not shift.months and not shift.constant % per_day:
         ordinal = _FOLDED[symbol](day.constant.toordinal(), shift.constant // per_day)
         if 1 <= ordinal <= date.max.toordinal():
             return constant(date.fromordinal(ordinal), DATE)
@@ -99,7 +100,8 @@ def _with_months(symbol: str, time: SqlValue, duration: SqlValue, calendar: Cale
         raise semantic_error("a duration in months or years can only be added to or subtracted from a time or date")
     months = duration.months if symbol == "+" else -duration.months
     time = widen(time, TIMESTAMP)
-    if time.constant is not None and (timestamp := calendar.add_months(time.constant, months)) is not None:
+    timestamp = derive(calendar.add_months, time.known, months) if time.is_constant else None
+    if assume(operator.is_not, timestamp, None):
         moved = constant(timestamp, TIMESTAMP)
     else:
         moved = computed_value(calendar.add_months_sql(time.sql, months), TIMESTAMP)
@@ -112,7 +114,9 @@ def negative(value: SqlValue) -> SqlValue:
     if value.type is TIMESTAMP and value.ambiguous_text:
         raise ambiguous_date(value.ambiguous_text)
     kind = value.type or INT32
-    if value.constant is not None and (kind in FLOATS or fits(-value.constant, kind)):
-        return constant(-value.constant, kind)
+    if value.is_constant:
+        number = derive(operator.neg, value.known)
+        if kind in FLOATS or assume(fits, number, kind):
+            return constant(number, kind)
     minus = "-" if kind in FLOATS else "0 - "  # DuckDB's negation widens the least integer if it is a constant
     return SqlValue(Sql("({}{})", minus, widen(value, kind)), kind, is_repeatable=value.is_repeatable)

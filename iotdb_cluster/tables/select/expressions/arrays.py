@@ -38,6 +38,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     constant,
     widen,
 )
+from iotdb_cluster.tables.select.expressions.variables import derive, late_elements, late_tuple
 
 ELEMENT_BYTES = 32  # estimated size of an element in DuckDB or as text, without the content of a string
 
@@ -64,14 +65,14 @@ def array_type(element: Type) -> ArrayType:
 def build_array(elements: Sequence[SqlValue], kind: Type) -> SqlValue:
     """Return an array of values that have the type `kind`."""
     null = widen(NULL, kind).sql
-    if all(element.constant is not None or element.sql == null for element in elements):
-        return constant(tuple(element.constant for element in elements), array_type(kind))
+    if all(element.is_constant or element.sql == null for element in elements):
+        return constant(late_tuple(element.known for element in elements), array_type(kind))
     return computed_value(Sql("list_value({})", joined(elements)), array_type(kind))
 
 
 def constant_elements(array: SqlValue) -> list[SqlValue]:
     kind = element_type(array)
-    return [widen(NULL, kind) if element is None else constant(element, kind) for element in array.constant]
+    return [widen(NULL, kind) if element is None else constant(element, kind) for element in late_elements(array.known)]
 
 
 def with_reservation(size: str, sql: SqlText) -> Sql:
@@ -106,13 +107,13 @@ def cast_array(value: SqlValue, target: Type, cast: Cast, conventions: Conventio
     if target in STRING_TYPES:
         return cast(_array_text(element_strings(value, cast, conventions)), target)
     if value.type in STRING_TYPES:
-        if value.constant is None:
+        if not value.is_constant:
             raise unsupported("a cast to an array of text that is not a constant")
-        value = constant(parse_array(value.constant), ArrayType(STRING))
+        value = constant(derive(parse_array, value.known), ArrayType(STRING))
     if not isinstance(target, ArrayType) or not isinstance(value.type, ArrayType):
         raise semantic_error(f"cannot cast {type_name(value.type)} to {type_name(target)}", "42846")
     kind = target.element
-    if value.constant is None:
+    if not value.is_constant:
         return map_elements(value, lambda element: cast(element, kind))
     return build_array([cast(element, kind) for element in interruptible(constant_elements(value))], kind)
 

@@ -39,6 +39,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     failure,
     widen,
 )
+from iotdb_cluster.tables.select.expressions.variables import derive
 
 _TYPES = {
     **ClientType.__members__,
@@ -90,8 +91,8 @@ def cast(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool 
         return _cast_string(value, target, calendar, COMPACT_DATE, safe=safe)
     if source is INT32 and target in (INT64, TIMESTAMP):
         return widen(value, target)
-    if source is DATE and target is TIMESTAMP and value.constant is not None:
-        return constant(calendar.parse(value.constant.isoformat()), TIMESTAMP)
+    if source is DATE and target is TIMESTAMP and value.is_constant:
+        return constant(derive(lambda day: calendar.parse(day.isoformat()), value.known), TIMESTAMP)
     if target in STRING_TYPES:
         return computed_value(_as_text(value, calendar), target)
     if target is DATE and source in INTEGERS:
@@ -118,24 +119,24 @@ def _try_convert(attempt: SqlText, value: SqlValue, target: ClientType, *, safe:
 
 def _cast_string(value: SqlValue, target: ClientType, calendar: Calendar, ambiguous: str, *, safe: bool) -> SqlValue:
     """Translate a cast from a string. Digits are a valid TIMESTAMP unless they match the pattern `ambiguous`."""
-    if value.constant is None or target not in (DATE, TIMESTAMP):
+    if not value.is_constant or target not in (DATE, TIMESTAMP):
         return _try_convert(_from_text(target, calendar, ambiguous), value, target, safe=safe)
     try:
-        return _time_constant(value.constant, target, calendar, ambiguous)
+        return constant(derive(_parse_time, value.known, target, calendar, ambiguous), target)
     except CallerError:
         if not safe:
             raise
         return widen(NULL, target)
 
 
-def _time_constant(text: str, target: ClientType, calendar: Calendar, ambiguous: str) -> SqlValue:
+def _parse_time(text: str, target: ClientType, calendar: Calendar, ambiguous: str) -> date | int:
     if target is DATE:
-        return constant(parse_date(text), DATE)
+        return parse_date(text)
     if re.fullmatch(ambiguous, text):
         raise ambiguous_date(f"'{text}'")
     if (number := integer_of(text)) is not None and fits(number, INT64):
-        return constant(number, TIMESTAMP)
-    return constant(calendar.parse(text), TIMESTAMP)
+        return number
+    return calendar.parse(text)
 
 
 def _between_numbers(value: SqlValue, target: ClientType, calendar: Calendar, operator: str) -> Sql:

@@ -7,7 +7,7 @@ import re
 import struct
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
@@ -45,6 +45,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     unify,
     widen,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive
 
 Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
@@ -79,24 +80,24 @@ def _coerce_operand(value: SqlValue, other: Type, calendar: Calendar) -> SqlValu
     if value.type is not DOUBLE or other is not FLOAT:
         return value
     # The DOUBLE is rounded as INSERT would round it, so that a FLOAT equals the number that was stored in it.
-    if value.constant is not None and abs(value.constant) < FLOAT_OVERFLOW:
-        return constant(struct.unpack("f", struct.pack("f", value.constant))[0], FLOAT)
+    if value.is_constant and assume(lambda number: abs(number) < FLOAT_OVERFLOW, value.known):
+        return constant(derive(lambda number: struct.unpack("f", struct.pack("f", number))[0], value.known), FLOAT)
     rounded = bind("coalesce(CAST(TRY_CAST(v AS FLOAT) AS DOUBLE), v)", v=value.sql)
     return SqlValue(Sql("({})", rounded), DOUBLE, is_repeatable=value.is_repeatable)
 
 
 def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue:
-    if left.constant is not None and right.constant is None:
+    if left.is_constant and not right.is_constant:
         symbol, left, right = MIRRORED[symbol], right, left
     larger = left if symbol[0] == ">" else right
-    may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and larger.constant is None
+    may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and not larger.is_constant
     bounds = value_bounds(symbol, left, right)
     sides = left, right
     left, right = comparable(left, right, calendar, f"the comparison {symbol}")
 
     def without_nan(first: SqlValue, second: SqlValue) -> Sql:  # DuckDB orders NaN above all numbers
         high, low = (first, second) if symbol[0] == ">" else (second, first)
-        unknown = Sql(" OR {} IS NULL", low) if low.constant is None else EMPTY
+        unknown = Sql(" OR {} IS NULL", low) if not low.is_constant else EMPTY
         return Sql("{first} {symbol} {second} AND (NOT isnan({high}){unknown})", first, symbol, second, high, unknown)
 
     sql = evaluate_once((left, right), without_nan) if may_be_nan else Sql("{} {} {}", left, symbol, right)
@@ -133,41 +134,58 @@ def quantified(
     return computed_value(bind(body, v=value.sql, s=summary), BOOLEAN)
 
 
-def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, tuple[float, float]]:
+def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, Late[tuple[float, float]]]:
     """Return the range that a comparison with a constant implies for a numeric column.
 
     It is widened to hold in whichever numeric type the sides are compared, and for both signs of zero.
     """
     if not column.is_column or column.type not in NUMBERS or other.type not in NUMBERS or symbol == "<>":
         return {}
-    if other.constant is None or not abs(other.constant) < BOUND_MAX:
+    if not other.is_constant or not assume(lambda number: abs(number) < BOUND_MAX, other.known):
         return {}
-    margin = abs(other.constant) / 2**22 + 1 / BOUND_MAX  # exceeds the error of rounding to FLOAT
-    low = -math.inf if symbol[0] == "<" else other.constant - margin
-    return {column.name: (low, math.inf if symbol[0] == ">" else other.constant + margin)}
+    return {column.name: derive(_number_range, symbol, other.known)}
 
 
-def narrow_bounds(bounds: dict[str, tuple[Bound, Bound]], name: str, low: Bound, high: Bound) -> None:
-    current = bounds.get(name, (low, high))
-    bounds[name] = max(low, current[0]), min(high, current[1])
+def _number_range(symbol: str, bound: float) -> tuple[float, float]:
+    margin = abs(bound) / 2**22 + 1 / BOUND_MAX  # exceeds the error of rounding to FLOAT
+    return -math.inf if symbol[0] == "<" else bound - margin, math.inf if symbol[0] == ">" else bound + margin
+
+
+def _integer_range(symbol: str, bound: int) -> tuple[int, int]:
+    low = INT64_MIN if symbol[0] == "<" else bound + (symbol == ">")
+    return low, INT64_MAX if symbol[0] == ">" else bound - (symbol == "<")
+
+
+def common_range(first: tuple[Any, Any], second: tuple[Any, Any]) -> tuple[Any, Any]:
+    return max(first[0], second[0]), min(first[1], second[1])
+
+
+def _enclosing_range(*ranges: tuple[Any, Any]) -> tuple[Any, Any]:
+    return min(low for low, _ in ranges), max(high for _, high in ranges)
+
+
+def _string_set(*strings: str) -> frozenset[str]:
+    return frozenset(strings)
+
+
+def narrow_bounds(bounds: dict[str, Late[tuple[Bound, Bound]]], name: str, span: Late[tuple[Bound, Bound]]) -> None:
+    bounds[name] = derive(common_range, span, bounds[name]) if name in bounds else span
 
 
 def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence[SqlValue]) -> ConditionFacts:
     """Return the facts of a comparison whose `sides` were `converted` to one type. A constant must be on the right."""
     column, other = converted
-    if other.constant is None:
+    if not other.is_constant:
         mirrored = _column_comparisons(sides[1], other, MIRRORED[symbol], column)
         return ConditionFacts(comparisons=(*_column_comparisons(sides[0], column, symbol, other), *mirrored))
     if not column.is_column or symbol == "<>":
         return NO_FACTS
-    bound = other.constant
+    bound = other.known
     if column.type in STRING_TYPES and symbol == "=":
-        return ConditionFacts(choices={column.name: frozenset((bound,))}, exact=True)
+        return ConditionFacts(choices={column.name: derive(_string_set, bound)}, exact=True)
     if column.type not in (TIMESTAMP, INT64):
         return NO_FACTS
-    low = {"=": bound, ">=": bound, ">": bound + 1}.get(symbol, INT64_MIN)
-    high = {"=": bound, "<=": bound, "<": bound - 1}.get(symbol, INT64_MAX)
-    return ConditionFacts({column.name: (low, high)}, exact=True)
+    return ConditionFacts({column.name: derive(_integer_range, symbol, bound)}, exact=True)
 
 
 def _column_comparisons(
@@ -202,7 +220,7 @@ def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRule
         return [_in_list(*pair) for pair in by_conversion.values()]
 
     # DuckDB copies the value for each candidate, unless it can look the value up among many constants.
-    is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.constant is not None for each in candidates)
+    is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.is_constant for each in candidates)
     if value.is_repeatable or is_lookup:
         tests = lists(value, *candidates)
         if len(tests) == 1 or value.is_repeatable:
@@ -211,26 +229,26 @@ def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRule
 
 
 def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
-    constants, facts = [candidate.constant for candidate in candidates], NO_FACTS
-    if value.is_column and None not in constants:
+    constants, facts = [candidate.known for candidate in candidates], NO_FACTS
+    if value.is_column and all(candidate.is_constant for candidate in candidates):
         if value.type in STRING_TYPES:
-            facts = ConditionFacts(choices={value.name: frozenset(constants)}, exact=True)
+            facts = ConditionFacts(choices={value.name: derive(_string_set, *constants)}, exact=True)
         elif value.type is TIMESTAMP:
-            facts = ConditionFacts({value.name: (min(constants), max(constants))})
+            facts = ConditionFacts({value.name: derive(lambda *times: (min(times), max(times)), *constants)})
     return computed_value(Sql("{} IN ({})", value, joined(candidates)), BOOLEAN, facts)
 
 
 def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
-    ranges: dict[str, tuple[int, int]] = {}
-    choices: dict[str, frozenset[str]] = {}
-    bounds: dict[str, tuple[float, float]] = {}
+    ranges: dict[str, Late[tuple[int, int]]] = {}
+    choices: dict[str, Late[frozenset[str]]] = {}
+    bounds: dict[str, Late[tuple[float, float]]] = {}
     for facts in (value.facts for value in conditions):
         for name, pair in facts.bounds.items():
-            narrow_bounds(bounds, name, *pair)
+            narrow_bounds(bounds, name, pair)
         for name, span in facts.ranges.items():
-            narrow_bounds(ranges, name, *span)
+            narrow_bounds(ranges, name, span)
         for name, strings in facts.choices.items():
-            choices[name] = choices.get(name, strings) & strings
+            choices[name] = derive(frozenset.intersection, choices[name], strings) if name in choices else strings
     sql = joined((condition(value, "AND").sql for value in conditions), " AND ")
     exact = all(value.facts.exact for value in conditions)
     comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
@@ -240,17 +258,17 @@ def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
 def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
     branches = [value.facts for value in conditions]
     ranges = {
-        name: (min(facts.ranges[name][0] for facts in branches), max(facts.ranges[name][1] for facts in branches))
+        name: derive(_enclosing_range, *(facts.ranges[name] for facts in branches))
         for name in branches[0].ranges
         if all(name in facts.ranges for facts in branches)
     }
     choices = {
-        name: frozenset[str]().union(*(facts.choices[name] for facts in branches))
+        name: derive(frozenset[str]().union, *(facts.choices[name] for facts in branches))
         for name in branches[0].choices
         if all(name in facts.choices for facts in branches)
     }
     bounds = {
-        name: (min(facts.bounds[name][0] for facts in branches), max(facts.bounds[name][1] for facts in branches))
+        name: derive(_enclosing_range, *(facts.bounds[name] for facts in branches))
         for name in branches[0].bounds
         if all(name in facts.bounds for facts in branches)
     }
@@ -265,8 +283,8 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores
         raise semantic_error("ESCAPE needs a string of one character")
     text = widen(value, STRING).sql
     # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
-    if pattern.constant is not None:
-        expression: Sql = Literal(_like_expression(pattern.constant, escape.constant if escape else ""))
+    if pattern.is_constant:
+        expression: Sql = Literal(derive(_like_expression, pattern.known, escape.constant if escape else ""))
     else:
         expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
     if ignores_case:

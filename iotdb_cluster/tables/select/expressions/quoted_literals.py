@@ -42,15 +42,16 @@ def is_wall_clock_time(text: str) -> bool:
 
 def typed_beside(value: SqlValue, other: Type, calendar: Calendar) -> SqlValue:
     """Convert a string constant so that it combines with the type `other`. Return any other value unchanged."""
-    if not isinstance(text := value.constant, str):
+    if not value.is_constant_string or other is None:
         return value
+    if other in (TIMESTAMP, DATE):
+        return coerce_to_time(value, client_type(other), calendar)
+    text = value.constant
     # A bare number is not an interval: it could mean seconds, the timestamp unit or a date.
     if other in (DURATION, INTERVAL) and re.search("[a-zA-Z:]", text):
         return constant(parse_interval(text), INTERVAL)
     if other is LOCAL_TIMESTAMP and is_wall_clock_time(text):  # the session's zone may skip this time
         return constant(Calendar(UTC, "us").parse(text), LOCAL_TIMESTAMP)
-    if other in (TIMESTAMP, DATE):
-        return coerce_to_time(value, client_type(other), calendar)
     if other is BOOLEAN and text.lower() in ("true", "false"):
         return constant(text.lower() == "true", BOOLEAN)
     return _number(text) if other in NUMBERS and re.fullmatch(DECIMAL_TEXT, text) else value
@@ -61,4 +62,4 @@ def _number(text: str) -> SqlValue:
         return constant(integer, INT32 if fits(integer, INT32) else INT64)
     number = constant(float(text), DOUBLE)
     # Comparisons assume that no known constant is NaN.
-    return replace(number, constant=None) if math.isnan(number.constant) else number
+    return replace(number, known=None) if math.isnan(number.constant) else number

@@ -6,11 +6,12 @@ functions whose calls have traits. Nodes are immutable, and are equal if their s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from string import Formatter
 from typing import Any, NoReturn, Protocol, TypeAlias
 
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.tables.select.expressions.variables import Late, Variable, assume, current_trace, pinned
 
 TEMPLATES_MAX = 2_048  # exceeds the number of templates in the source
 LITERAL_SIZE = 24  # of any literal but a long string
@@ -23,6 +24,8 @@ RANDOM = 2
 COORDINATOR = 4  # only the query's own engine can evaluate it
 RESERVES_VECTOR = 8  # it builds values outside DuckDB's memory limit
 SUBQUERY = 16
+LITERAL = 32
+VARIABLE = 64  # a literal that is bound at execution
 
 
 class HasSql(Protocol):
@@ -141,6 +144,8 @@ class Sql:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Sql):
             return False
+        if hash(self) != hash(other):  # this also tells the trace about both
+            return False
         pending = [(self, other)]
         for left, right in pending:
             if left is not right:
@@ -150,6 +155,8 @@ class Sql:
         return True
 
     def __hash__(self) -> int:
+        if self.traits & LITERAL and (trace := current_trace.get(None)) is not None:
+            trace.compared[id(self)] = self
         return self._hash
 
     def __bool__(self) -> bool:
@@ -226,18 +233,52 @@ class ColumnRef(Leaf):
 
 
 class Literal(Leaf):
-    """A string, a BLOB, or any other value whose text DuckDB casts to its type `sql_type`."""
+    """A string, a BLOB, or any other value whose text DuckDB casts to its type `sql_type`.
 
-    __slots__ = ("sql_type", "value")
+    `source` may be a variable, which reading `value` pins.
+    """
 
-    def __init__(self, value: Any, sql_type: str = "VARCHAR") -> None:
-        Leaf.__init__(self, f"{sql_type} {value}", _literal_size(value))
-        self.value = value
+    __slots__ = ("source", "sql_type")
+
+    def __init__(self, source: Late[Any], sql_type: str = "VARCHAR") -> None:
+        value = source
+        traits = LITERAL
+        if isinstance(source, Variable):  # `assume_same_equalities` makes up for this look at the value
+            value = current_trace.get().values[source.slot]
+            traits |= VARIABLE
+        size = assume(_literal_size, source) if isinstance(value, str | bytes) else LITERAL_SIZE
+        Leaf.__init__(self, f"{sql_type} {value}", size, traits=traits)
+        self.source = source
         self.sql_type = sql_type
 
+    @property
+    def value(self) -> Any:
+        return pinned(self.source)
 
-def _literal_size(value: object) -> int:
-    if not isinstance(value, str | bytes) or len(value) <= SHORT_STRING_CHARS_MAX:
+
+def assume_same_equalities(compared: Collection[Sql]) -> None:
+    """Restrict a plan to the executions in which the same literals of these expressions are equal.
+
+    The planner then finds the same expressions equal, such as `x + 1` in the select list and in GROUP BY.
+    """
+    if not any(sql.traits & VARIABLE for sql in compared):
+        return
+    by_type: dict[str, list[object]] = {}
+    for node in joined(compared).walk(LITERAL):
+        if isinstance(node, Literal):
+            by_type.setdefault(node.sql_type, []).append(node.source)
+    for sources in by_type.values():
+        assume(_first_equals, *sources)
+
+
+def _first_equals(*values: object) -> list[int]:
+    """Return, for each value, the index of the first that has the same text."""
+    firsts: dict[str, int] = {}
+    return [firsts.setdefault(str(value), index) for index, value in enumerate(values)]
+
+
+def _literal_size(value: str | bytes) -> int:
+    if len(value) <= SHORT_STRING_CHARS_MAX:
         return LITERAL_SIZE
     return LITERAL_SIZE + 2 * len(value.encode(errors="replace") if isinstance(value, str) else value)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from iotdb_cluster.common.limits import MIB
@@ -43,6 +44,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     common_type,
     type_name,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive, late_elements, pinned
 
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 
@@ -73,11 +75,11 @@ class ConditionFacts:
     that a column is null (True) or is not (False).
     """
 
-    ranges: Mapping[str, tuple[int, int]] = field(default_factory=dict)
-    choices: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
+    choices: Mapping[str, Late[frozenset[str]]] = field(default_factory=dict)
     exact: bool = False
     comparisons: tuple[ColumnComparison, ...] = ()
-    bounds: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    bounds: Mapping[str, Late[tuple[float, float]]] = field(default_factory=dict)
     null_test: tuple[str, bool] | None = None
 
     @property
@@ -103,7 +105,8 @@ class NumericDerivation:
 class SqlValue:
     """An expression with its type.
 
-    `constant` is its value if known and not null; `months` is the calendar part of a duration.
+    `known` is its value if that is constant and not null, and may be a variable. `months` is the calendar part of a
+    duration.
 
     Columns, constants and plain arithmetic on them are repeatable: a template may write them several times.
     `ambiguous_text` is the source of a number that looks like a date, or of a date that looks like arithmetic.
@@ -114,7 +117,7 @@ class SqlValue:
 
     sql: Sql
     type: Type
-    constant: Any = None
+    known: Late[Any] = None
     facts: ConditionFacts = NO_FACTS
     months: int = 0
     is_column: bool = False
@@ -133,6 +136,19 @@ class SqlValue:
     def name(self) -> str:
         """The name of the column if the expression is one, and otherwise an empty string."""
         return self.sql.name
+
+    @property
+    def is_constant(self) -> bool:
+        return self.known is not None
+
+    @property
+    def is_constant_string(self) -> bool:
+        return self.known is not None and self.type is not NUMERIC and SQL_TYPES[self.type] == "VARCHAR"
+
+    @property
+    def constant(self) -> Any:
+        """The value if it `is_constant`, or else None. Reading it makes its literals part of the plan's key."""
+        return pinned(self.known)
 
 
 NULL = SqlValue(Sql("(NULL)"), None, is_repeatable=True)
@@ -176,7 +192,7 @@ def evaluate_once(values: Sequence[SqlValue], template: Callable[..., Sql]) -> S
         return template(*values)
     parameters, operands = list(values), {}
     for index, value in enumerate(values):
-        if value.constant is None:
+        if not value.is_constant:
             parameters[index] = SqlValue(
                 Sql("p{}", index), value.type, is_repeatable=True, ambiguous_text=value.ambiguous_text
             )
@@ -188,22 +204,25 @@ def computed_value(sql: SqlText, kind: Type, facts: ConditionFacts = NO_FACTS) -
     return SqlValue(Sql("({})", sql), kind, facts=facts)
 
 
-def constant(value: Any, kind: Type) -> SqlValue:
-    sql: Sql
-    if isinstance(value, str):
-        sql = Literal(value)
-    elif isinstance(value, Decimal):
-        sql = Literal(sortable_text(value)) if kind is NUMERIC else Literal(value, SQL_TYPES[kind])
-    elif isinstance(kind, ArrayType):
-        elements = ("NULL" if element is None else constant(element, kind.element).sql for element in value)
+def constant(value: Late[Any], kind: Type) -> SqlValue:
+    if isinstance(kind, ArrayType) and not isinstance(value, str):
+        elements = ("NULL" if each is None else constant(each, kind.element).sql for each in late_elements(value))
         sql = Sql("CAST([{}] AS {})", joined(elements), SQL_TYPES[kind])
     elif isinstance(value, Interval):
-        sql = Sql("to_months({}) + to_days({}) + to_microseconds({})", value.months, value.days, value.micros)
-    elif isinstance(value, bytes):
-        sql = Literal(value, "BLOB")
+        sql = Sql("to_months({}) + to_days({}) + to_microseconds({})", *value)
+    elif kind is NUMERIC and assume(isinstance, value, Decimal):
+        sql = Literal(derive(sortable_text, value))
     else:
         sql = Literal(value, SQL_TYPES[kind])
     return SqlValue(Sql("({})", sql), kind, value, is_repeatable=True)
+
+
+def late_constant(build: Callable[..., SqlValue], *arguments: object) -> SqlValue:
+    """Call a pure function that returns a plain constant, given arguments that may be variables."""
+    result = derive(build, *arguments)
+    if isinstance(result, SqlValue):
+        return result
+    return constant(derive(attrgetter("known"), result), assume(attrgetter("type"), result))
 
 
 def failure(message: str, shown: str = "", sqlstate: str = "") -> Sql:
@@ -236,8 +255,8 @@ def widen(value: SqlValue, kind: Type) -> SqlValue:
         raise ambiguous_date(value.ambiguous_text)
     if value.type is not None and SQL_TYPES[value.type] == SQL_TYPES[kind]:
         return replace(value, type=kind)
-    if isinstance(value.constant, int) and kind not in FLOATS:
-        return constant(value.constant, kind)
+    if kind not in FLOATS and assume(isinstance, value.known, int):
+        return constant(value.known, kind)
     source = Sql("NULL") if value.type is None else value.sql
     return SqlValue(Sql("(CAST({} AS {}))", source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
 

@@ -94,8 +94,8 @@ def _bytes(text: str) -> int:
 
 def _concat(call: SqlCall) -> Sql:
     sql = Sql("concat({})", joined(call.sql))
-    variable = [value.sql for value in call.values if value.constant is None]
-    sizes = [_bytes(value.constant) for value in call.values if value.constant is not None]
+    variable = [value.sql for value in call.values if not value.is_constant]
+    sizes = [_bytes(value.constant) for value in call.values if value.is_constant]
     fixed = sum(sizes)
     if len(variable) == len(call.values):
         sql = Sql("CASE WHEN coalesce({}) IS NOT NULL THEN {} END", joined(variable), sql)
@@ -159,7 +159,7 @@ def _nullif(call: SqlCall) -> Sql:
 def _offset(name: str) -> Callable[[SqlCall], Sql]:
     def build(call: SqlCall) -> Sql:
         arguments = call.sql
-        if len(arguments) > 1 and (call.values[1].constant is None or call.values[1].constant < 0):
+        if len(arguments) > 1 and (not call.values[1].is_constant or call.values[1].constant < 0):
             refusal = failure(f"the offset of {name} must not be negative")
             arguments[1] = bind(Sql("CASE WHEN n < 0 THEN {} ELSE n END", refusal), n=arguments[1])
         return call.apply(name, *arguments)

@@ -11,26 +11,38 @@ from iotdb_cluster.tables.select.expressions.tree import (
     HOLE,
     LITERAL_SIZE,
     RESERVES_VECTOR,
+    VARIABLE,
     EngineFunction,
     Leaf,
     Literal,
     Sql,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late, derive
 
 
 class ExpressionWriter:
     """Writes the expressions of one query, which must not have subqueries.
 
     `vector_count` counts the written calls that keep a vector outside DuckDB's memory limit, and `string_chars` the
-    characters of long literals.
+    characters of long literals. A writer pins the variables among the literals, unless it `defers` them: it then writes
+    placeholders, and the whole query must pass through `finish`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, defers: bool = False) -> None:
+        self._defers = defers
+        self._literals: list[Late[str]] = []
         self.vector_count = 0
         self.string_chars = 0
 
     def expression(self, sql: Sql) -> str:
         return self._text(sql)
+
+    def finish(self, query: str) -> Late[str]:
+        """Return a query in which each execution's literals fill the placeholders."""
+        if not self._literals:
+            return query
+        pieces = query.split(HOLE)
+        return derive(_fill, pieces, *(self._literals[int(number)] for number in pieces[1::2]))
 
     def select_with_picks(self, leading: Sequence[str], columns: Mapping[str, Sql | RowPick], clauses: str) -> str:
         """Build a SELECT of the `leading` items and the named `columns`, followed by `clauses`.
@@ -65,16 +77,26 @@ class ExpressionWriter:
     def _leaf(self, leaf: Leaf) -> str:
         if isinstance(leaf, Literal):
             self.string_chars += leaf.size - LITERAL_SIZE
-            return _literal_text(leaf.value, leaf.sql_type)
+            if not (self._defers and leaf.traits & VARIABLE):
+                return _literal_text(leaf.value, leaf.sql_type)
+            self._literals.append(derive(_literal_text, leaf.source, leaf.sql_type))
+            return f"{HOLE}{len(self._literals) - 1}{HOLE}"
         if not isinstance(leaf, EngineFunction):
             raise TypeError(f"{leaf!r} can only be written as part of a plan")
         self.vector_count += bool(leaf.traits & RESERVES_VECTOR)
         return leaf.function
 
 
-def expression_sql(sql: Sql) -> str:
+def expression_sql(sql: Sql) -> Late[str]:
     """Return the text of an expression without subqueries."""
-    return ExpressionWriter().expression(sql)
+    writer = ExpressionWriter(defers=True)
+    return writer.finish(writer.expression(sql))
+
+
+def _fill(pieces: list[str], *literals: str) -> str:
+    filled = pieces.copy()
+    filled[1::2] = literals
+    return "".join(filled)
 
 
 def _literal_text(value: Any, sql_type: str) -> str:

@@ -11,6 +11,7 @@ from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
 from iotdb_cluster.tables.select.expressions.ordering import order_by
 from iotdb_cluster.tables.select.expressions.tree import joined
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
+from iotdb_cluster.tables.select.expressions.variables import Late, derive, late_dict
 from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
 from iotdb_cluster.tables.select.parse.literals import QueryText
@@ -20,12 +21,12 @@ from iotdb_cluster.tables.select.plan.scans import ScanPlan
 SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 
 
-def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Fragment | None:
+def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Late[Fragment] | None:
     """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
     reduction = scan.reduction
     if reduction is None and scan.top is None and not scan.filters:
         return None
-    writer = ExpressionWriter()
+    writer = ExpressionWriter(defers=True)
     test = joined(scan.filters, " AND ")
     body = f"FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
     if reduction is None:
@@ -55,13 +56,14 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))
     }
     has_keys = reduction is not None and bool(reduction.keys)
-    return Fragment(
-        sql,
+    return derive(
+        Fragment,
+        writer.finish(sql),
         inputs,
         outputs,
         reduction is not None,
-        bounds,
+        late_dict(bounds),
         built if any(built.values()) else {},
         has_keys,
-        scan.row_filter or UNSET,
+        UNSET if scan.row_filter is None else scan.row_filter,
     )

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     SqlValue,
     comparison_key,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late
 from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -48,7 +49,7 @@ from iotdb_cluster.tables.select.plan.subqueries import Subquery
 class QuerySql(NamedTuple):
     """The text of a query, its length without long literals, and its `ExpressionWriter.vector_count`."""
 
-    text: str
+    text: Late[str]
     code_chars: int
     vector_count: int
 
@@ -59,15 +60,19 @@ def query_sql(plan: QueryPlan) -> QuerySql:
     sql = writer.relation(plan.root)
     if plan.converts_results:
         sql = f"(SELECT {writer.expression(joined(plan.results))} FROM {sql})"
-    return QuerySql(sql, len(sql) - writer.string_chars, writer.vector_count)
+    return QuerySql(writer.finish(sql), len(sql) - writer.string_chars, writer.vector_count)
 
 
-def probe_sql(plan: QueryPlan, probe: Probe) -> str:
+def probe_sql(plan: QueryPlan, probe: Probe) -> Late[str]:
+    writer = _Writer()
+    return writer.finish(_probe_query(probe, writer.relation(plan.probes[probe])))
+
+
+def _probe_query(probe: Probe, values: str) -> str:
     """Return a query for a probe's distinct strings, or for the least and the greatest of its times.
 
     If it `finds_nearest`, the query lists the distinct times with their number, or only the two if they are too many.
     """
-    values = _Writer().relation(plan.probes[probe])
     distinct = f"SELECT DISTINCT {PROBED} FROM {values} WHERE {PROBED} IS NOT NULL"
     if probe.finds_nearest:
         is_listed = f"total <= {PROBED_VALUES_MAX} OR row_number() OVER (ORDER BY {PROBED}) IN (1, total)"
@@ -81,7 +86,7 @@ class _Writer(ExpressionWriter):
     """Writes the SQL of nodes. The method for each kind of node returns a relation that can follow FROM."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(defers=True)
         self._renamings: Sequence[Mapping[Sql, Sql]] = ()  # of the subqueries that enclose the current node
         self._numbers = count()
         self._expression_chars = 0

@@ -17,8 +17,9 @@ from iotdb_cluster.tables.select.expressions.result_sizes import (
     concatenated_size,
 )
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, NUMBERS
+from iotdb_cluster.tables.select.expressions.variables import Variable, assume
 from iotdb_cluster.tables.select.functions.aggregates.strings import is_result_column
-from iotdb_cluster.tables.select.parse.literals import QueryText
+from iotdb_cluster.tables.select.parse.literals import LiteralToken, QueryText, rounded_size
 from iotdb_cluster.tables.select.parse.parser import Conversion, parse
 
 _SOURCES = ("with_", "from_", "joins")
@@ -34,7 +35,8 @@ class StringSizes:
     def __init__(self, statement: QueryText, columns: int) -> None:
         self._copies = 1
         self._functions = statement.functions
-        self._literals, self._parameter_bytes = statement.literals, statement.parameter_bytes
+        self._literals = statement.literals
+        self._literal_bytes = [_literal_bytes(literal, statement) for literal in statement.literals]
         self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
         self._has_positional_names = False
         self.constant_rows = 1
@@ -62,9 +64,7 @@ class StringSizes:
             if isinstance(node, exp.Column):
                 length = longest if self._has_positional_names else named.get(node.name.lower(), 0)
             elif isinstance(node, exp.Literal):
-                literal = self._literals[int(node.this)]
-                length = len(literal.text.encode(errors="replace")) - 2 if literal.kind in ("string", "blob") else 0
-                length = self._parameter_bytes if literal.kind == "parameter" else length
+                length = self._literal_bytes[int(node.this)]
             elif isinstance(node, exp.Star) or self._expands_columns(node):
                 length = longest
             elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With) or (
@@ -106,6 +106,14 @@ class StringSizes:
         count = count.this if isinstance(count, exp.Neg) else count
         number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
         return STRING_GROWTH_BYTES_MAX if number is None else number
+
+
+def _literal_bytes(literal: LiteralToken, statement: QueryText) -> int:
+    if literal.kind not in ("string", "blob"):
+        return statement.parameter_bytes if literal.kind == "parameter" else 0
+    if isinstance(literal.source, Variable):
+        return assume(rounded_size, literal.source)
+    return len(literal.text.encode(errors="replace")) - 2
 
 
 def _is_sort_key(node: exp.Expr) -> bool:

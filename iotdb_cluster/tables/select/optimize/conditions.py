@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import contains, itemgetter
 
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.operators import narrow_bounds
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     Filter,
@@ -89,12 +91,13 @@ def share_join_keys(plan: QueryPlan) -> None:
 
 def _share(scan: ScanPlan, name: str, source: ScanPlan, source_name: str) -> bool:
     """Restrict a scan's column to the values that another's can have. Return whether that excludes anything new."""
-    before = scan.low, scan.high, dict(scan.choices)
+    before = {field: scan.late(field) for field in ("low", "high", "choices")}
+    label = source.columns[source_name].name
     if scan.is_time(name) and source.is_time(source_name):
-        scan.narrow(source.low, source.high)
-    elif scan.is_label(name) and (strings := source.choices.get(source.columns[source_name].name)) is not None:
-        scan.choose(scan.columns[name].name, strings)
-    return before != (scan.low, scan.high, scan.choices)
+        scan.narrow(source.late("low"), source.late("high"))
+    elif scan.is_label(name) and assume(contains, source.late("choices"), label):
+        scan.choose(scan.columns[name].name, derive(itemgetter(label), source.late("choices")))
+    return any(scan.late(field) != value for field, value in before.items())
 
 
 def _without_pushed_conditions(node: PlanNode) -> PlanNode:
@@ -125,15 +128,15 @@ def _push(node: PlanNode, condition: Condition) -> bool:
 
 def _apply(scan: ScanPlan, condition: Condition) -> bool:
     facts = condition.facts
-    for name, (low, high) in facts.ranges.items():
+    for name, span in facts.ranges.items():
         if scan.is_time(name):
-            scan.narrow(low, high)
+            scan.narrow(derive(itemgetter(0), span), derive(itemgetter(1), span))
     for name, strings in facts.choices.items():
         if scan.is_label(name):
             scan.choose(scan.columns[name].name, strings)
     for name, pair in facts.bounds.items():
         if scan.category_of(name) is Category.FIELD and len(scan.bounds) < BOUNDED_FIELDS_MAX:
-            narrow_bounds(scan.bounds, scan.columns[name].name, *pair)
+            narrow_bounds(scan.bounds, scan.columns[name].name, pair)
     if facts.exact and all(map(scan.is_time, facts.ranges)) and all(map(scan.is_label, facts.choices)):
         return True
     if condition.can_fail or not (condition.is_whole and condition.sql.columns and scan.is_local(condition.sql)):

@@ -10,6 +10,7 @@ from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.tree import HOLE, LITERAL_SIZE, ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
 from iotdb_cluster.tables.select.expressions.values import SqlValue
+from iotdb_cluster.tables.select.expressions.variables import Late, derive, late_dict, late_tuple, pinned
 from iotdb_cluster.tables.select.optimize.states import unmerged_aggregates
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -75,7 +76,7 @@ def bypass_engine(plan: QueryPlan) -> None:
     try:
         for node in reversed(chain):
             builder.add(node)
-        plan.direct = DirectPlan(tuple(builder.operators), tuple(map(builder.result, plan.results)))
+        plan.direct = derive(DirectPlan, late_tuple(builder.operators), tuple(map(builder.result, plan.results)))
     except _NoOperatorError:
         plan.direct = None
 
@@ -84,7 +85,7 @@ class _Builder:
     """Collects the operators for a chain of nodes, from the bottom up. Its methods raise `_NoOperatorError`."""
 
     def __init__(self, plan: QueryPlan, scan: ScanPlan | None) -> None:
-        self.operators: list[PhysicalOperator] = []
+        self.operators: list[Late[PhysicalOperator]] = []
         self._plan = plan
         self._scan = scan
         self._states = {} if scan is None or scan.partials is None else scan.partials.columns
@@ -93,7 +94,7 @@ class _Builder:
     def add(self, node: PlanNode) -> None:
         match node:
             case Filter() if alternatives := row_filter([condition.sql for condition in node.conditions]):
-                self.operators.append(FilterRows(alternatives))
+                self.operators.append(derive(FilterRows, alternatives))
             case Compute():
                 self.operators.append(ProjectRows(self._sources(node.columns), keeps_input=True))
             case Aggregate():
@@ -147,7 +148,7 @@ class _Builder:
             self.operators.append(SortRows(order, self._is_device_order(order[0])))
         if node.skips_rows:
             self.operators.append(LimitRows(node.offset, node.limit))
-        self.operators.append(ProjectRows(outputs))
+        self.operators.append(derive(ProjectRows, late_dict(outputs)))
 
     def _number(self, name: str, partition: Sequence[SqlValue], order: Sequence[OrderTerm]) -> None:
         keys = self._sort_columns(list(map(ascending, partition)))
@@ -161,7 +162,8 @@ class _Builder:
         for key in order:
             name = key.name or self._plan.names.new()
             if not key.name:
-                self.operators.append(ProjectRows({name: self._typed_source(key.sql, key.type)}, keeps_input=True))
+                source: ColumnSource = pinned(self._typed_source(key.sql, key.type))
+                self.operators.append(ProjectRows({name: source}, keeps_input=True))
             columns.append(SortColumn(name, key.descending, key.nulls_first))
         return tuple(columns)
 
@@ -172,7 +174,7 @@ class _Builder:
             return False
         return scan.is_time(key.name) and not key.descending
 
-    def _typed_source(self, sql: Sql, kind: Type) -> ColumnSource:
+    def _typed_source(self, sql: Sql, kind: Type) -> Late[ColumnSource]:
         if sql in self._seconds and kind in (DOUBLE, _SECONDS):
             return self._seconds[sql]
         if (
@@ -181,7 +183,7 @@ class _Builder:
             and sql.size <= 2 * LITERAL_SIZE
             and (constant := plain_constant(sql)) is not None
         ):
-            return RepeatedConstant(constant, kind)
+            return derive(RepeatedConstant, constant, kind)
         return self._source(sql)
 
     def _sources(self, columns: Mapping[str, Sql | RowPick]) -> dict[str, ColumnSource]:

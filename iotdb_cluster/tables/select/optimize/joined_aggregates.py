@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.tables.select.expressions.variables import assume
 from iotdb_cluster.tables.select.optimize.reductions import push_reduction
 from iotdb_cluster.tables.select.optimize.states import push_states
 from iotdb_cluster.tables.select.plan.nodes import (
@@ -46,12 +47,13 @@ def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> b
     """Return whether a fragment would compute nothing that could fail for a row that the join drops."""
     scan = rows.scan
     # Computing the window of an extreme time overflows.
-    is_ordinary = max(-scan.low, scan.high) < min(INT64_MAX // 2, plan.calendar.units_of(ORDINARY_MICROS_MAX))
+    time_max = min(INT64_MAX // 2, plan.calendar.units_of(ORDINARY_MICROS_MAX))
+    is_ordinary = assume(lambda low, high: max(-low, high) < time_max, scan.late("low"), scan.late("high"))
     windows = {label for label, bins in plan.time_keys.bins.items() if is_ordinary and scan.is_time(bins.source.name)}
     keys = [key for key in node.keys.values() if key.sql not in windows and not rows.is_per_device(key.sql)]
     values = [*keys, *(value for call in node.calls for value in call.call.values)]
     has_filter = any(call.call.filter for call in node.calls)
-    return not has_filter and all(value.is_column or value.constant is not None for value in values)
+    return not has_filter and all(value.is_column or value.is_constant for value in values)
 
 
 def _joined_tables(node: PlanNode) -> Iterator[TableRead]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.tables.select.expressions.tree import Sql
+from iotdb_cluster.tables.select.expressions.variables import pinned
 from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.plan.nodes import Window
 from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inputs
@@ -22,7 +23,7 @@ def read_end_rows(plan: QueryPlan) -> None:
                 # Any other column of the window would need all rows.
                 if isinstance(below, Window) and len(below.columns) == 1:
                     for name in below.columns.keys() & arrived.facts.ranges.keys():
-                        highest = arrived.facts.ranges[name][1]
+                        highest = pinned(arrived.facts.ranges[name])[1]
                         ranks[below] = min(highest, ranks.get(below, highest))
     for window, highest in ranks.items():
         _limit_ranks(plan, window, max(highest, 1))

@@ -178,7 +178,7 @@ class _States:
     def count(self, value: SqlValue) -> Sql | None:
         if self._is_field(value):
             count = self.column("count", value)
-        elif self.is_time(value) or value.constant is not None:
+        elif self.is_time(value) or value.is_constant:
             count = self.column("rows")
         elif self._rows.is_per_device(value.sql):
             count = Sql("CASE WHEN {} IS NULL THEN 0 ELSE {} END", value, self.column("rows"))

@@ -21,6 +21,7 @@ from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.expressions.calls import TableSqlFunction
+from iotdb_cluster.tables.select.expressions.variables import Late, pinned
 
 _TOKEN = re.compile(
     r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
@@ -54,11 +55,26 @@ class LiteralToken(NamedTuple):
     """A literal as written in a query. `kind` is the name of a group of `_TOKEN`.
 
     If an integer continues arithmetic that looks like a date, `miswritten_date` is the text of that arithmetic.
+    `source` is its text, which may be a variable; reading `text` pins that.
     """
 
     kind: str
-    text: str
+    source: Late[str]
     miswritten_date: str = ""
+
+    @property
+    def text(self) -> str:
+        return pinned(self.source)
+
+
+def rounded_size(text: str) -> int:
+    """Return an upper bound for the bytes of a text that is the same for similar texts, so that they share a plan."""
+    return len(text.encode(errors="replace")) | 63
+
+
+def string_content(literal: str) -> str:
+    """Return the content of a quoted literal, which may follow a keyword."""
+    return literal[literal.index("'") + 1 : -1].replace("''", "'")
 
 
 @dataclass(frozen=True, slots=True)

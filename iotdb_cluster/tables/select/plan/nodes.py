@@ -18,6 +18,7 @@ from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.values import SqlValue
+from iotdb_cluster.tables.select.expressions.variables import Late
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
@@ -251,8 +252,8 @@ class GapFill(UnaryNode):
     keys: Sequence[SqlValue]
     aggregates: Sequence[str]
     bins: Bins
-    low: int
-    high: int
+    low: Late[int]
+    high: Late[int]
     has_outer_groups: bool = False  # the input may have windows outside the range, which are kept
     fills_empty_input: bool = False
 

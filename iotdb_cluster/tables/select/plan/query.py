@@ -9,6 +9,7 @@ from typing import NamedTuple
 from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue
+from iotdb_cluster.tables.select.expressions.variables import Late
 from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead
 from iotdb_cluster.tables.select.plan.operators import DirectPlan
 from iotdb_cluster.tables.select.plan.probes import Probe
@@ -41,9 +42,9 @@ class QueryPlan:
     names: ColumnNames
     time_keys: TimeKeys
     calendar: Calendar
-    now: int
+    now: Late[int]
     fallbacks: Fallbacks = NO_FALLBACKS
-    direct: DirectPlan | None = None
+    direct: Late[DirectPlan] | None = None
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
 
     def top_down(self) -> Iterator[PlanNode]:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
 
 import pyarrow as pa
 
@@ -16,6 +17,7 @@ from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql
+from iotdb_cluster.tables.select.expressions.variables import Late, LateField, derive
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.value_tests import RowFilter
 
@@ -109,7 +111,7 @@ class StateScanPlan:
         return not self.ends and not any(Needs.ENDS in needs for needs in self.fields.values())
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False)
 class ScanPlan:
     """The scan for one table reference. It must apply the time range, `choices`, `device_tests` and `filters` exactly.
 
@@ -121,18 +123,18 @@ class ScanPlan:
     number: int
     table: Table
     columns: dict[str, TableColumn]
-    low: int = INT64_MIN
-    high: int = INT64_MAX
-    choices: dict[str, frozenset[str]] = field(default_factory=dict)
+    low: LateField[int] = LateField(lambda: INT64_MIN)  # noqa: RUF009
+    high: LateField[int] = LateField(lambda: INT64_MAX)  # noqa: RUF009
+    choices: LateField[Mapping[str, frozenset[str]]] = LateField(dict)  # noqa: RUF009
     device_tests: list[DevicePredicate] = field(default_factory=list)
     nearest: NearestRows | None = None
     rows_each: int = 0
     rows_max: int = 0
     limit: TimeLimit | None = None
     top: TopRows | None = None
-    bounds: dict[str, tuple[float, float]] = field(default_factory=dict)
+    bounds: dict[str, Late[tuple[float, float]]] = field(default_factory=dict)
     filters: list[Condition] = field(default_factory=list)
-    row_filter: RowFilter | None = None  # equals `filters`, if the fragment does nothing else
+    row_filter: Late[RowFilter] | None = None  # equals `filters`, if the fragment does nothing else
     partials: StateScanPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
@@ -174,16 +176,27 @@ class ScanPlan:
 
     def within(self, low: int, high: int) -> ScanPlan:
         """Return a copy of the plan that reads only the rows in [low, high]."""
-        return replace(self, low=max(self.low, low), high=min(self.high, high))
+        return self.changed(low=max(self.low, low), high=min(self.high, high))
 
-    def narrow(self, low: int, high: int) -> None:
-        self.low, self.high = max(self.low, low), min(self.high, high)
+    def late(self, name: str) -> Late[Any]:
+        """Return `low`, `high` or `choices` without pinning the literals from which it comes."""
+        return vars(self)[name]
+
+    def narrow(self, low: Late[int], high: Late[int]) -> None:
+        self.low = derive(max, self.late("low"), low)
+        self.high = derive(min, self.late("high"), high)
+
+    def changed(self, **fields: Any) -> ScanPlan:
+        """Return a copy with new values for some fields. Unlike `replace`, this pins nothing."""
+        plan = object.__new__(ScanPlan)
+        vars(plan).update(vars(self), **fields)
+        return plan
 
     def test_devices(self, condition: Condition, *, is_optional: bool = False) -> None:
         """Read only the devices that satisfy a condition on their tags and attributes."""
         labels = {name: self.columns[name].name for name in condition.sql.columns}
         self.device_tests.append(DevicePredicate(condition, labels, is_optional))
 
-    def choose(self, label: str, strings: frozenset[str]) -> None:
+    def choose(self, label: str, strings: Late[frozenset[str]]) -> None:
         """Read only the devices whose tag or attribute has one of these values."""
-        self.choices[label] = self.choices.get(label, strings) & strings
+        self.choices = derive(lambda old, new: {**old, label: old.get(label, new) & new}, self.late("choices"), strings)

@@ -215,7 +215,7 @@ def _correlation(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Appl
 
 
 def _positive(value: SqlValue, name: str, sqlstate: str) -> Sql:
-    if value.constant is None:
+    if not value.is_constant:
         raise unsupported(f"{name} with a number that is not a constant")
     if value.constant <= 0:
         raise semantic_error(f"argument of {name} must be greater than zero", sqlstate)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant, evaluate_once, failure
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 from iotdb_cluster.tables.select.postgres.text_input import integer_constant
 
 
@@ -27,23 +28,23 @@ FLOAT_RANGE_FAILURE = failure("value out of range: overflow or underflow", sqlst
 
 def integer_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
     """Apply an operator to two integers of the same type."""
-    if None not in (left.constant, right.constant) and (right.constant or symbol in "+-*"):
-        return integer_constant(_INTEGER_FOLDS[symbol](left.constant, right.constant), left.type)
+    if left.is_constant and right.is_constant and (symbol in "+-*" or right.known):
+        return integer_constant(derive(_INTEGER_FOLDS[symbol], left.known, right.known), left.type)
     sql = Sql("({} {} {})", left, "//" if symbol == "/" else symbol, right)
     return SqlValue(sql, left.type, is_repeatable=left.is_repeatable and right.is_repeatable)
 
 
 def float_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
     """Apply an operator to two floats of the same type."""
-    if left.type is DOUBLE and left.constant and right.constant:
-        number = _FLOAT_FOLDS[symbol](left.constant, right.constant)
-        if number and math.isfinite(number):
+    if left.type is DOUBLE and left.known and right.known:
+        number = derive(_FLOAT_FOLDS[symbol], left.known, right.known)
+        if number and assume(math.isfinite, number):
             return constant(number, DOUBLE)
 
     def checked(first: SqlValue, second: SqlValue) -> Sql:
         a, b = first.sql, second.sql
         result, cases = Sql("{} {} {}", a, symbol, b), EMPTY
-        if symbol == "/" and not second.constant:
+        if symbol == "/" and not second.known:
             cases = Sql("WHEN {} = 0 AND NOT isnan({}) THEN {} ", b, a, failure("division by zero", sqlstate="22012"))
         underflow = Sql(" OR {} = 0 AND {} <> 0 AND {} <> 0", result, a, b) if symbol in "*/" else EMPTY
         is_lost = Sql("(isinf({result}){underflow}) AND isfinite({a}) AND isfinite({b})", result, underflow, a, b)

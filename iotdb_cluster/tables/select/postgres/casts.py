@@ -49,8 +49,10 @@ from iotdb_cluster.tables.select.expressions.values import (
     computed_value,
     constant,
     failure,
+    late_constant,
     widen,
 )
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 from iotdb_cluster.tables.select.postgres.numerics import (
     ALL_INTEGERS,
     NUMERIC_TEXT,
@@ -95,7 +97,7 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if source in STRING_TYPES:
         return _from_string(value, target, calendar)
     if target in STRING_TYPES:
-        if source in ALL_INTEGERS and value.constant is not None:
+        if source in ALL_INTEGERS and value.is_constant:
             return _from_string(constant(str(value.constant), STRING), target, calendar)
         if source is INTERVAL:
             return _from_string(computed_value(interval_text_sql(value.sql), STRING), target, calendar)
@@ -118,7 +120,7 @@ def apply_modifiers(value: SqlValue, modifiers: Sequence[int]) -> SqlValue:
     """Apply the length or precision of a type, as in varchar(10) or numeric(8, 2), to a value of that type."""
     size, scale = (*modifiers, 0)[:2]
     if value.type is VARCHAR and len(modifiers) == 1 and size > 0:
-        if value.constant is not None:
+        if value.is_constant:
             return constant(value.constant[:size], VARCHAR)
         return computed_value(Sql("left({}, {})", value, size), VARCHAR)
     if is_numeric(value.type) and len(modifiers) <= 2 and size > 0 and 0 <= scale <= size <= NUMERIC_DIGITS_MAX:
@@ -139,15 +141,16 @@ def apply_modifiers(value: SqlValue, modifiers: Sequence[int]) -> SqlValue:
 
 
 def _number(value: SqlValue, target: Type) -> SqlValue:
-    source, number = value.type, value.constant
+    source, number = value.type, value.known
     if target is NUMERIC:
         return to_varying(value)
     if isinstance(target, DecimalType):
         return to_fixed(to_varying(value) if source in FLOATS else value, target.scale)
     if number is not None and target in FLOATS:
-        return float_constant(Decimal(number), target)
-    if number is not None and math.isfinite(number):
-        return integer_constant(int(calculate("round", number)) if is_numeric(source) else round(number), target)
+        return late_constant(float_constant, derive(Decimal, number), target)
+    if number is not None and assume(math.isfinite, number):
+        rounded = derive(lambda exact: int(calculate("round", exact)) if is_numeric(source) else round(exact), number)
+        return integer_constant(rounded, target)
     overflow = failure(out_of_range(target).message, sqlstate="22003")
     attempt = f"TRY_CAST(v AS {SQL_TYPES[target]})"
     if source in (NUMERIC, DOUBLE) and target in FLOATS:
@@ -192,21 +195,21 @@ def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         kind, fold = MICRO_TIMESTAMP, partial(instant_of, zone=calendar.zone)
         sql = micros.instant(Sql("make_timestamp({})", sql))
     try:
-        step = computed_value(sql, kind) if value.constant is None else constant(fold(value.constant), kind)
+        step = computed_value(sql, kind) if not value.is_constant else constant(derive(fold, value.known), kind)
     except OverflowError:
         raise unsupported("a time outside the years 1 to 9999") from None
     return convert(step, target, calendar)
 
 
 def _from_string(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
-    text = value.constant
+    text = value.known
     if target is CHAR:
-        return computed_value(Sql("left({}, 1)", value), CHAR) if text is None else constant(text[:1], CHAR)
+        return computed_value(Sql("left({}, 1)", value), CHAR) if text is None else constant(value.constant[:1], CHAR)
     if target in STRING_TYPES:
         return replace(value, type=target)
     kind = MICRO_TIMESTAMP if target is TIMESTAMP else NUMERIC if is_numeric(target) else target
     if text is not None and kind is INTERVAL:
-        return constant(parse_interval(text), INTERVAL)
+        return constant(parse_interval(value.constant), INTERVAL)
     if text is not None:
         return convert(parse_input(text, kind, calendar.zone, calendar.date_order), target, calendar)
     if kind is BLOB:

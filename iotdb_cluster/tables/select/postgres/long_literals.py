@@ -9,6 +9,7 @@ from iotdb_cluster.tables.select.bind.constants import LITERAL_CHARS_MAX
 from iotdb_cluster.tables.select.expressions.arrays import parse_array
 from iotdb_cluster.tables.select.expressions.types import ArrayType, Type
 from iotdb_cluster.tables.select.expressions.values import SqlValue
+from iotdb_cluster.tables.select.expressions.variables import assume
 
 ARRAY_CHARS_MAX = 1 * MIB
 ARRAY_ELEMENTS_MAX = 32_768
@@ -40,8 +41,12 @@ class LongLiterals:
 
 def check_use(value: SqlValue, target: Type) -> None:
     """Raise 54000 if a text that was admitted as an array is given another type."""
-    if value.is_untyped and not isinstance(target, ArrayType) and len(value.constant or "") > LITERAL_CHARS_MAX:
+    if value.is_untyped and not isinstance(target, ArrayType) and assume(_is_long, value.known):
         raise _too_long()
+
+
+def _is_long(text: str | None) -> bool:
+    return len(text or "") > LITERAL_CHARS_MAX
 
 
 def _too_long() -> CallerError:

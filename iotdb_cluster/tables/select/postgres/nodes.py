@@ -13,7 +13,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, syntax_error
-from iotdb_cluster.tables.select.bind.constants import integer_literal, literal_of
+from iotdb_cluster.tables.select.bind.constants import LITERAL_CHARS_MAX, integer_value, literal_of
 from iotdb_cluster.tables.select.bind.expressions import (
     COMMON_NODES,
     COMPARISONS,
@@ -32,13 +32,11 @@ from iotdb_cluster.tables.select.expressions.types import (
     FLOATS,
     INSTANTS,
     INT32,
-    INT64,
     INTERVAL,
     NUMERIC,
     STRING,
     VARCHAR,
     ArrayType,
-    fits,
     is_numeric,
 )
 from iotdb_cluster.tables.select.expressions.values import (
@@ -50,10 +48,13 @@ from iotdb_cluster.tables.select.expressions.values import (
     computed_value,
     constant,
     evaluate_once,
+    late_constant,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive, pinned
 from iotdb_cluster.tables.select.functions.arrays import concatenate_arrays
 from iotdb_cluster.tables.select.functions.records import bound_function, postgres_functions
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.parse.literals import string_content
 from iotdb_cluster.tables.select.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, apply_modifiers, is_number
 from iotdb_cluster.tables.select.postgres.math_functions import bitwise_not
@@ -74,7 +75,15 @@ _RELATIVE_DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
 
 
-def _untyped(compiler: SqlCompiler, text: str) -> SqlValue:
+def _needs_context(text: str) -> bool:
+    """Return whether a string counts against the limits of its statement, or may stand for a time near the present."""
+    return len(text) > LITERAL_CHARS_MAX or text.lower() in ("now", *_RELATIVE_DAYS)
+
+
+def _untyped(compiler: SqlCompiler, source: Late[str]) -> SqlValue:
+    if not assume(_needs_context, source):
+        return replace(constant(source, STRING), is_untyped=True)
+    text = pinned(source)
     rules_of(compiler).long_literals.admit(text)
     if (word := text.lower()) == "now" or word in _RELATIVE_DAYS:
         time = compiler.value(exp.Anonymous(this="now" if word == "now" else "current_date"))
@@ -85,15 +94,14 @@ def _untyped(compiler: SqlCompiler, text: str) -> SqlValue:
 
 
 def _literal(compiler: SqlCompiler, node: exp.Expr, sign: str = "") -> SqlValue:
-    kind, text, _ = compiler.workspace.statement.literals[int(node.name)]
-    if kind == "string":
-        return _untyped(compiler, text[1:-1].replace("''", "'"))
-    if kind == "parameter":
-        return _parameter(compiler, int(text[1:]), is_bound=_is_bound(node))
-    value = parse_input(sign + text, NUMERIC, UTC)
-    if kind == "integer" and fits(number := int(value.constant), INT64):
-        return constant(number, INT32 if fits(number, INT32) else INT64)
-    return value
+    literal = compiler.workspace.statement.literals[int(node.name)]
+    if literal.kind == "string":
+        return _untyped(compiler, derive(string_content, literal.source))
+    if literal.kind == "parameter":
+        return _parameter(compiler, int(literal.text[1:]), is_bound=_is_bound(node))
+    if literal.kind == "integer" and (integer := integer_value(literal, sign)) is not None:
+        return integer
+    return late_constant(lambda digits: parse_input(sign + digits, NUMERIC, UTC), literal.source)
 
 
 def _is_bound(node: exp.Expr) -> bool:
@@ -122,14 +130,14 @@ def _parameter(compiler: SqlCompiler, number: int, *, is_bound: bool) -> SqlValu
 
 def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
     operand = operands(node.this, exp.Paren)[0]
-    if integer_literal(operand, compiler.workspace) is not None:
+    if (literal := literal_of(operand, compiler.workspace)) is not None and literal.kind == "integer":
         return _literal(compiler, operand, "-")
     return compiler.rules.negative(compiler.value(operand))
 
 
 def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
     name, sizes = node.args["to"], [compiler.value(size) for size in node.args.get("modifiers") or ()]
-    if any(size.type is not INT32 or size.constant is None for size in sizes):
+    if any(size.type is not INT32 or not size.is_constant for size in sizes):
         raise syntax_error("the length or precision of a type must be an integer")
     modifiers = [size.constant for size in sizes]
     if name == "float" and len(modifiers) == 1 and 1 <= modifiers[0] <= 53:
@@ -140,7 +148,7 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
             return constant(letter.constant, STRING)
     if name in _TIME_NAMES and _is_bound(node) and isinstance(node.this, exp.Literal):
         bound = compiler.value(node.this)
-        if bound.constant in INFINITE_TIMES:
+        if bound.known in INFINITE_TIMES:
             return bound  # left untyped, which is how the comparison recognizes it
     if name == "interval" and not modifiers and (multiple := _counted_interval(compiler, node.this)) is not None:
         return multiple

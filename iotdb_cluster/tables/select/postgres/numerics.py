@@ -31,7 +31,15 @@ from iotdb_cluster.tables.select.expressions.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.tables.select.expressions.values import NumericDerivation, SqlValue, bind, computed_value, constant
+from iotdb_cluster.tables.select.expressions.values import (
+    NumericDerivation,
+    SqlValue,
+    bind,
+    computed_value,
+    constant,
+    late_constant,
+)
+from iotdb_cluster.tables.select.expressions.variables import derive
 
 DECIMAL_SCALE_MAX = 18  # leaves room for any bigint before the point
 ALL_INTEGERS = (INT16, *INTEGERS)
@@ -91,9 +99,11 @@ def to_varying(value: SqlValue) -> SqlValue:
     if value.type is NUMERIC:
         return value
     if value.type not in FLOATS:
-        return from_text(numeric_text(value)) if value.constant is None else constant(Decimal(value.constant), NUMERIC)
+        return (
+            from_text(numeric_text(value)) if not value.is_constant else constant(derive(Decimal, value.known), NUMERIC)
+        )
     pattern = f"%.{_RELIABLE_DIGITS[value.type]}g"
-    if value.constant is not None:
+    if value.is_constant:
         return constant(checked_decimal(Decimal(pattern % value.constant)), NUMERIC)
     body = "if(contains(t, 'e') OR contains(t, 'n') OR t = '-0', exact_numeric('+', t, '0'), t)"
     return _derived(NumericDerivation(bind(body, t=Sql("printf('{}', {})", pattern, value)), float_source=value))
@@ -104,17 +114,18 @@ def to_fixed(value: SqlValue, scale: int) -> SqlValue:
     kind = DecimalType(scale)
     if value.type == kind:
         return value
-    if value.constant is not None:
-        return constant(calculate("round", Decimal(value.constant), Decimal(scale)), kind)
+    if value.is_constant:
+        return constant(derive(calculate, "round", derive(Decimal, value.known), Decimal(scale)), kind)
     source = numeric_text(value) if value.type is NUMERIC else value.sql
     return SqlValue(Sql("(CAST({} AS {}))", source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
 
 
 def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -> SqlValue:
     """Apply an operation of `decimals.calculate` to integers or numerics."""
-    if left.constant is not None and right.constant is not None:
+    if left.is_constant and right.is_constant:
         with suppress(CallerError):  # it fails at run time instead, unless a CASE skips it
-            return numeric_constant(calculate(operation, Decimal(left.constant), Decimal(right.constant)))
+            operands = derive(Decimal, left.known), derive(Decimal, right.known)
+            return late_constant(numeric_constant, derive(calculate, operation, *operands))
     if (fixed := _fixed_operation(operation, left, right)) is not None:
         return fixed
     if operation == "floor" and left.derivation and left.derivation.quotient_of:

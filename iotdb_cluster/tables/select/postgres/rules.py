@@ -54,7 +54,9 @@ from iotdb_cluster.tables.select.expressions.values import (
     comparison_key,
     computed_value,
     constant,
+    late_constant,
 )
+from iotdb_cluster.tables.select.expressions.variables import Late, derive
 from iotdb_cluster.tables.select.postgres.arithmetic import float_arithmetic, integer_arithmetic
 from iotdb_cluster.tables.select.postgres.casts import DATE_TIMES, convert, is_number
 from iotdb_cluster.tables.select.postgres.long_literals import LongLiterals, check_use
@@ -160,7 +162,7 @@ class PostgresRules(TypeRules):
 
     def cast(self, value: SqlValue, target: Type) -> SqlValue:
         check_use(value, target)
-        if value.type in STRING_TYPES and target in DATE_TIMES:
+        if value.type in STRING_TYPES and target in DATE_TIMES and self.relative_times:
             value = self.relative_times.get(value.constant, value)
         if (number := value.placeholder) and value.type in STRING_TYPES:
             if value.is_untyped:
@@ -180,7 +182,7 @@ class PostgresRules(TypeRules):
         if (scale := fixed_scale(value.type)) is not None:
             return to_fixed(value, scale)
         value = self.cast(value, NUMERIC)
-        return value if value.constant is None else numeric_constant(value.constant)
+        return value if not value.is_constant else late_constant(numeric_constant, value.known)
 
     def unify(self, values: Sequence[SqlValue], context: str) -> list[SqlValue]:
         ranked = [values[-1], *values[:-1]] if context == "CASE" else values  # ELSE decides between text and varchar
@@ -208,7 +210,7 @@ class PostgresRules(TypeRules):
         scales = [scale for value in (left, right) if (scale := fixed_scale(value.type)) is not None]
         if kind is NUMERIC and len(scales) == 2:
             kind = DecimalType(max(scales))
-        if kind is MICRO_TIMESTAMP and left.type is TIMESTAMP and right.constant is not None:
+        if kind is MICRO_TIMESTAMP and left.type is TIMESTAMP and right.is_constant:
             first, last = self._stored_range(right)
             kind = TIMESTAMP if first == last else kind
         elif kind is TIMESTAMP and left.type != right.type:
@@ -219,25 +221,30 @@ class PostgresRules(TypeRules):
         return left, right
 
     def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
-        if left.type in DATE_TIMES and right.is_untyped and right.constant in INFINITE_TIMES:
+        if left.type in DATE_TIMES and right.is_untyped and right.known in INFINITE_TIMES:
             is_true = ("<" if right.constant == "infinity" else ">") in symbol  # every time here is finite
             return computed_value(Sql("CASE WHEN {} IS NOT NULL THEN {} END", left, is_true), BOOLEAN)
         left, right = self.typed_operands(left, right)
-        if left.constant is not None and right.constant is None:
+        if left.is_constant and not right.is_constant:
             symbol, left, right = MIRRORED[symbol], right, left
-        if left.type is TIMESTAMP and right.type in DATE_TIMES and right.constant is not None:
+        if left.type is TIMESTAMP and right.type in DATE_TIMES and right.is_constant:
             return self._compare_time(symbol, left, right)
         first, second = self.comparable(left, right, symbol)
         facts = comparison_facts(symbol, (left, right), (first, second))
-        if is_number(right.type) and right.constant is not None:
-            facts = replace(facts, bounds=value_bounds(symbol, left, constant(float(right.constant), DOUBLE)))
+        if is_number(right.type) and right.is_constant:
+            facts = replace(facts, bounds=value_bounds(symbol, left, constant(derive(float, right.known), DOUBLE)))
         return computed_value(Sql("{} {} {}", first, symbol, second), BOOLEAN, facts)
 
-    def _stored_range(self, time: SqlValue) -> tuple[int, int]:
+    def _stored_range(self, time: SqlValue) -> tuple[Late[int], Late[int]]:
         """Return the first and last stored times that read as a constant. If there are none, the last is the lesser."""
-        micros, per_second = self.cast(time, MICRO_TIMESTAMP).constant, self.calendar.per_second
-        first, following = (-(-bound * per_second // 10**6) for bound in (micros, micros + 1))
-        return max(INT64_MIN + 1, min(first, INT64_MAX - 1)), max(INT64_MIN + 1, min(following - 1, INT64_MAX - 1))
+        micros = self.cast(time, MICRO_TIMESTAMP).known
+        per_second = self.calendar.per_second
+
+        def edge(bound: int, following: int) -> int:
+            stored = -(-(bound + following) * per_second // 10**6) - following
+            return max(INT64_MIN + 1, min(stored, INT64_MAX - 1))
+
+        return derive(edge, micros, 0), derive(edge, micros, 1)
 
     def _compare_time(self, symbol: str, time: SqlValue, bound: SqlValue) -> SqlValue:
         """Compare a stored time with a constant in the cluster's unit, so that the scan can apply the condition."""

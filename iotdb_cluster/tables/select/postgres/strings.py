@@ -41,7 +41,7 @@ def _printed(rules: TypeRules, value: SqlValue) -> SqlValue:
 
 def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
     """Concatenate the strings that are not null."""
-    if all(text.constant is not None for text in strings):
+    if all(text.is_constant for text in strings):
         joined = constant("".join(text.constant for text in strings), STRING)
         return replace(joined, placeholder=max((text.placeholder for text in strings), default=0))
     return call_function(compiler, FUNCTIONS["concat"], [*strings, constant("", STRING)])
@@ -54,7 +54,7 @@ def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlVa
     if not (converts_implicitly(left, STRING) or converts_implicitly(right, STRING)):
         raise no_operator("||", left, right)
     strings = [compiler.rules.cast(value, STRING) for value in (left, right)]
-    known = [len(text.constant) for text in strings if text.constant is not None]
+    known = [len(text.constant) for text in strings if text.is_constant]
     if len(known) == 2:
         return _join(compiler, strings)
     if known and 4 * known[0] <= STRING_GROWTH_BYTES_MAX:

@@ -27,7 +27,8 @@ from iotdb_cluster.tables.select.expressions.types import (
     Type,
     fits,
 )
-from iotdb_cluster.tables.select.expressions.values import SqlValue, constant
+from iotdb_cluster.tables.select.expressions.values import SqlValue, constant, late_constant
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive
 from iotdb_cluster.tables.select.postgres.numerics import ALL_INTEGERS, NUMERIC_TEXT, numeric_constant
 from iotdb_cluster.tables.select.postgres.type_names import postgres_type
 
@@ -53,17 +54,25 @@ _OTHER_TIME_FORMATS = re.compile(r"\d|now|today|tomorrow|yesterday|infinity|allb
 _BYTE_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
 
 
-def parse_input(text: str, kind: Type, zone: tzinfo, date_order: str = "MDY") -> SqlValue:
+def parse_input(text: Late[str], kind: Type, zone: tzinfo, date_order: str = "MDY") -> SqlValue:
     """Return the constant that a text denotes in a type other than an interval or array. Raises CallerError."""
+    if kind in (DATE, MICRO_TIMESTAMP, LOCAL_TIMESTAMP, TIME_OF_DAY):
+        return constant(derive(_time_input, text, kind, zone, date_order), kind)
+    return late_constant(_other_input, text, kind)
+
+
+def _time_input(text: str, kind: Type, zone: tzinfo, date_order: str) -> int | date:
+    bare = text.strip(BLANKS)
+    try:
+        return _time("1970-01-01 00:00Z" if bare.lower() == "epoch" else _with_iso_date(bare, date_order), kind, zone)
+    except (ValueError, OverflowError):
+        raise semantic_error(f'date/time field value out of range: "{shorten(text)}"', "22008") from None
+
+
+def _other_input(text: str, kind: Type) -> SqlValue:
     if kind is BLOB:
         return constant(_bytes(text), BLOB)
     word = text.strip(BLANKS).lower()
-    if kind in (DATE, MICRO_TIMESTAMP, LOCAL_TIMESTAMP, TIME_OF_DAY):
-        try:
-            iso_text = "1970-01-01 00:00Z" if word == "epoch" else _with_iso_date(text.strip(BLANKS), date_order)
-            return constant(_time(iso_text, kind, zone), kind)
-        except (ValueError, OverflowError):
-            raise semantic_error(f'date/time field value out of range: "{shorten(text)}"', "22008") from None
     if kind is BOOLEAN and word in (*TRUE_WORDS, *FALSE_WORDS):
         return constant(word in TRUE_WORDS, BOOLEAN)
     if kind in (*ALL_INTEGERS, OID) and re.fullmatch("[-+]?[0-9]{1,1000}", word):
@@ -77,8 +86,8 @@ def out_of_range(kind: Type) -> CallerError:
     return semantic_error(f"{postgres_type(kind).sql_name} out of range", "22003")
 
 
-def integer_constant(number: int, kind: Type) -> SqlValue:
-    if not fits(number, kind):
+def integer_constant(number: Late[int], kind: Type) -> SqlValue:
+    if not assume(fits, number, kind):
         raise out_of_range(kind)
     return constant(number, kind)
 

@@ -77,7 +77,7 @@ def _clock(
     digits = compiler.arguments(node)
     if not digits:
         return now
-    if digits[0].type is not INT32 or digits[0].constant is None:
+    if digits[0].type is not INT32 or not digits[0].is_constant:
         raise syntax_error(f"the precision of {node.name} must be an integer")
     now = compiler.rules.cast(now, MICRO_TIMESTAMP) if now.type is TIMESTAMP else now
     return apply_modifiers(now, [digits[0].constant])

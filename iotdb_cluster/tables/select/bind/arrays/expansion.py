@@ -46,7 +46,7 @@ def expand_rows(
         return column
 
     operands = [
-        [value if value.constant is not None else add_column(resolve(value.sql), value.type) for value in each.operands]
+        [value if value.is_constant else add_column(resolve(value.sql), value.type) for value in each.operands]
         for each in sets
     ]
     counts = [add_column(each.size(*values)).sql for each, values in zip(sets, operands, strict=True)]

@@ -104,7 +104,7 @@ def _time_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: Sq
         return _integer_series(workspace, kind, [start, stop, step])
     if step.type in STRING_TYPES:
         step = rules.cast(step, INTERVAL)
-    if step.type is not INTERVAL or step.constant is None:
+    if step.type is not INTERVAL or not step.is_constant:
         raise semantic_error("the step of a series of times must be a constant interval")
     months, days, micros = step.constant
     length = (30 * months + days) * _DAY_MICROS + micros

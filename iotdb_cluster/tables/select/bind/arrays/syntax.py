@@ -136,7 +136,7 @@ def _operator_test(compiler: SqlCompiler, node: exp.Expr) -> Callable[[SqlValue,
 
 def _is_element(rules: TypeRules, value: SqlValue, array: SqlValue) -> SqlValue:
     """Translate = ANY. With a constant array this is IN, which scans can apply."""
-    if array.constant:
+    if array.known:
         return is_in(value, constant_elements(array), rules)
     subject, _ = rules.comparable(value, SqlValue(Sql("e"), element_type(array)), "=")
     elements = map_elements(array, lambda element: rules.comparable(value, element, "=")[1])

@@ -46,6 +46,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, constant, evaluate_once
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive
 from iotdb_cluster.tables.select.parse.parser import named_arguments
 
 WINDOW_YEARS_MAX = 10_000  # the widest calendar window
@@ -55,8 +56,10 @@ _WALL_CLOCK = Calendar(UTC, "us")  # wall-clock times have no clock changes
 def window_label(workspace: Workspace, time: SqlValue, bins: Bins) -> SqlValue:
     """Return the label of the window that contains a time."""
     simple = bins.simplified()
-    if time.constant is not None and (simple.width or abs(simple.calendar.micros_of(time.constant)) < INT64_MAX // 2):
-        return checked_time(simple.label_of(time.constant), time.type)
+    if time.is_constant and (
+        simple.width or assume(lambda units: abs(simple.calendar.micros_of(units)) < INT64_MAX // 2, time.known)
+    ):
+        return checked_time(derive(simple.label_of, time.known), time.type)
     label = computed_value(evaluate_once([time], lambda source: simple.label_sql(source.sql)), time.type)
     if time.type is TIMESTAMP:
         workspace.time_keys.bins[label.sql] = simple
@@ -98,7 +101,7 @@ def _width(compiler: SqlCompiler, node: exp.Expr, function: str, *, may_be_zero:
         width.type not in AS_DURATION or not calendar.conventions.has_durations
     ):
         raise semantic_error(f"the width of {function} cannot be {type_name(width.type)}: use an interval", "42883")
-    elif width.constant is not None:
+    elif width.is_constant:
         months, micros = width.months, Fraction(width.constant * SECOND_US, calendar.per_second)
     if months < 0 or micros < 0 or (months and micros):
         raise semantic_error(f"{function} needs a constant, positive width that does not mix months with shorter units")
@@ -113,7 +116,7 @@ def _origin(value: SqlValue, time: SqlValue, rules: TypeRules, function: str) ->
     if value.is_untyped and time.type is LOCAL_TIMESTAMP:
         value = rules.cast(value, LOCAL_TIMESTAMP)
     value = time_argument(value, rules, function)
-    if value.constant is None:
+    if not value.is_constant:
         raise semantic_error(f"the origin of {function} must be a constant time")
     return value
 
@@ -156,7 +159,7 @@ def date_bin(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = F
 
 
 def _is_zone(option: SqlValue) -> bool:
-    return option.type in STRING_TYPES and not re.match("[0-9]{4}-", option.constant or "")
+    return option.type in STRING_TYPES and assume(lambda text: not re.match("[0-9]{4}-", text or ""), option.known)
 
 
 def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -175,17 +178,17 @@ def time_bucket_gapfill(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     names = ("timezone", "start", "finish") if has_zone else ("start", "finish", "timezone")
     given = named_arguments(node, ("width", "time", *names))
     start, finish = (_gap_bound(compiler, given.get(name)) for name in ("start", "finish"))
-    compiler.select_state.gap_bounds = start, None if finish is None else finish - 1
+    compiler.select_state.gap_bounds = start, None if finish is None else derive(lambda end: end - 1, finish)
     return _bucket(compiler, node, [compiler.value(given["timezone"])] if "timezone" in given else [], fills_gaps=True)
 
 
-def _gap_bound(compiler: SqlCompiler, node: exp.Expr | None) -> int | None:
+def _gap_bound(compiler: SqlCompiler, node: exp.Expr | None) -> Late[int] | None:
     if node is None or (value := compiler.value(node)).type is None:
         return None
-    time = compiler.rules.cast(time_argument(value, compiler.rules, "time_bucket_gapfill"), TIMESTAMP).constant
+    time = compiler.rules.cast(time_argument(value, compiler.rules, "time_bucket_gapfill"), TIMESTAMP).known
     if time is None:
         raise semantic_error("start and finish of time_bucket_gapfill must be constant times")
-    return int(time)
+    return derive(int, time)
 
 
 def _bucket(compiler: SqlCompiler, node: exp.Anonymous, options: list[SqlValue], *, fills_gaps: bool) -> SqlValue:

@@ -57,6 +57,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 from iotdb_cluster.tables.select.parse.parser import named_arguments
 
 _INTERVAL_ARGUMENTS = ("years", "months", "weeks", "days", "hours", "mins", "secs")
@@ -71,8 +72,9 @@ def current_time(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate `now()`, which is the start of the transaction if there is one."""
     workspace = compiler.workspace
     now = statement_time(compiler, node)
-    start_ms = workspace.session.transaction_start_ms if workspace.session else None
-    return constant(workspace.calendar.units_of(start_ms * 1_000), TIMESTAMP) if start_ms else now
+    start_ms = workspace.transaction_start_ms
+    calendar = workspace.calendar
+    return constant(derive(lambda ms: calendar.units_of(ms * 1_000), start_ms), TIMESTAMP) if start_ms else now
 
 
 def local_timestamp(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -89,8 +91,10 @@ def current_date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 def _seconds_as_micros(seconds: SqlValue, base: int = 0) -> SqlValue:
     """Round a DOUBLE to microseconds, relative to `base` seconds."""
-    if seconds.constant is not None and math.isfinite(micros := (seconds.constant - base) * 1e6):
-        return checked_time(round(micros) + base * SECOND_US, INT64)
+    if seconds.is_constant:
+        micros = derive(lambda number: (number - base) * 1e6, seconds.known)
+        if assume(math.isfinite, micros):
+            return checked_time(derive(lambda number: round(number) + base * SECOND_US, micros), INT64)
     return computed_value(Sql("CAST(({} - {}) * 1e6 AS BIGINT) + {}", seconds, base, base * SECOND_US), INT64)
 
 
@@ -104,7 +108,7 @@ def from_epoch(compiler: SqlCompiler, seconds: SqlValue) -> SqlValue:
 def within(number: SqlValue, low: int, high: int, name: str, calendar: Calendar) -> SqlValue:
     """Return a field of a time, failing if it is outside a range."""
     message = f"the {name} of a date or time is out of range"
-    if number.constant is None:
+    if not number.is_constant:
         sql = Sql(
             "CASE WHEN n NOT BETWEEN {} AND {} THEN {} ELSE n END", low, high, time_failure(message, calendar, "22008")
         )
@@ -116,7 +120,7 @@ def within(number: SqlValue, low: int, high: int, name: str, calendar: Calendar)
 
 def date_from_fields(year: SqlValue, month: SqlValue, day: SqlValue, calendar: Calendar) -> SqlValue:
     year, message = within(year, 1, 9_999, "year", calendar), "the month or day of a date is out of range"
-    if None in (year.constant, month.constant, day.constant):
+    if not (year.is_constant and month.is_constant and day.is_constant):
         refusal = Sql("CASE WHEN y + m + d IS NOT NULL THEN {} END", time_failure(message, calendar, "22008"))
         sql = bind(Sql("coalesce(TRY(make_date(y, m, d)), {})", refusal), y=year.sql, m=month.sql, d=day.sql)
         return computed_value(sql, DATE)

@@ -47,6 +47,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant
+from iotdb_cluster.tables.select.expressions.variables import derive
 
 # DuckDB's function for each field of a date, and the unit within which the field is constant.
 _DATE_FIELDS = {
@@ -113,8 +114,8 @@ def _field(workspace: Workspace, name: str, value: SqlValue, *, as_double: bool)
 
 
 def _quotient(number: SqlValue, divisor: int) -> SqlValue:
-    if number.constant is not None:
-        return constant(float(number.constant) / divisor, DOUBLE)
+    if number.is_constant:
+        return constant(derive(lambda dividend: float(dividend) / divisor, number.known), DOUBLE)
     return computed_value(Sql("CAST({} AS DOUBLE) / {}", number, divisor), DOUBLE)
 
 

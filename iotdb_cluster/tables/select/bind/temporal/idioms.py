@@ -60,7 +60,7 @@ def _floored_field(compiler: SqlCompiler, node: exp.Expr) -> _FlooredField | Non
 
 
 def _is_exact(number: SqlValue) -> bool:
-    return number.constant is not None and (number.type in (*INTEGERS, INT16) or isinstance(number.type, DecimalType))
+    return number.is_constant and (number.type in (*INTEGERS, INT16) or isinstance(number.type, DecimalType))
 
 
 def epoch_window(compiler: SqlCompiler, node: exp.Mul) -> SqlValue | None:
@@ -76,7 +76,7 @@ def epoch_window(compiler: SqlCompiler, node: exp.Mul) -> SqlValue | None:
     ratio = Fraction(10**scale, calendar.per_second)
     number = combine(combine(label, "//", ratio.denominator), "*", ratio.numerator)
     seconds = scaled_decimal(number, scale) if calendar.conventions.has_decimal_fields else widen(number, DOUBLE)
-    if label.constant is None:
+    if not label.is_constant:
         workspace.time_keys.epochs[seconds.sql] = label
     return seconds
 

@@ -282,7 +282,7 @@ def _assemble(strings: Mapping[str, SqlValue], calendar: Calendar, *, as_date: b
     hours, text = within(numbers["TZH"], -15, 15, "offset", calendar), strings["TZH"]
     sign = (
         computed_value(Sql("if({}[1] = '-', -1, 1)", text), INT64)
-        if text.constant is None
+        if not text.is_constant
         else int(text.constant[0] + "1")
     )
     minutes = combine(
@@ -305,7 +305,7 @@ def parse_time(compiler: SqlCompiler, node: exp.Anonymous, *, as_date: bool = Fa
     message = f"this text does not match the pattern '{pattern}': "
     if is_sample:
         return constant(EPOCH_DAY, DATE) if as_date else instant_from(ZERO, calendar)
-    if text.constant is not None:
+    if text.is_constant:
         if (match := re.match(syntax, re.sub(" +", " ", text.constant.lower()))) is None:
             raise semantic_error(message + shorten(text.constant), "22007")
         strings = [constant(group, STRING) for group in match.groups("")]

@@ -44,7 +44,7 @@ def time_argument(value: SqlValue, rules: TypeRules, function: str, *other_types
     if not rules.conventions.has_durations:
         if value.is_untyped or value.type is None:
             return rules.cast(value, MICRO_TIMESTAMP)
-    elif value.type in (*AS_TIME, None) or isinstance(value.constant, str):
+    elif value.type in (*AS_TIME, None) or value.is_constant_string:
         return coerce_to_time(value, TIMESTAMP, rules.calendar)
     raise semantic_error(f"{function} needs a TIMESTAMP or DATE, not {type_name(value.type)}", "42883")
 

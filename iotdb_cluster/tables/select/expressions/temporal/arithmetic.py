@@ -51,6 +51,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, widen
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 
 POINTS = (*INSTANTS, LOCAL_TIMESTAMP, DATE)
 TEMPORAL_TYPES = (*POINTS, INTERVAL, TIME_OF_DAY)
@@ -98,8 +99,8 @@ def _apply(rules: TypeRules, symbol: str, left: SqlValue, right: SqlValue) -> Sq
 
 
 def as_double(rules: TypeRules, number: SqlValue) -> SqlValue:
-    if isinstance(number.constant, int | Decimal):
-        return constant(float(number.constant), DOUBLE)
+    if assume(isinstance, number.known, int | Decimal):
+        return constant(derive(float, number.known), DOUBLE)
     return rules.cast(number, DOUBLE)
 
 
@@ -117,7 +118,7 @@ def _difference(left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue
 
 
 def negate_interval(value: SqlValue) -> SqlValue:
-    if value.constant is None:
+    if not value.is_constant:
         return computed_value(Sql("- {}", value), INTERVAL)
     return constant(checked_interval(*(-part for part in value.constant)), INTERVAL)
 
@@ -125,7 +126,7 @@ def negate_interval(value: SqlValue) -> SqlValue:
 def add_interval(value: SqlValue, interval: SqlValue, calendar: Calendar) -> SqlValue:
     """Add an interval's months, then its days, both on the wall clock, and then its elapsed time."""
     if value.type is INTERVAL:
-        if None in (value.constant, interval.constant):
+        if not (value.is_constant and interval.is_constant):
             return computed_value(Sql("{} + {}", value, interval), INTERVAL)
         return constant(checked_interval(*map(operator.add, value.constant, interval.constant)), INTERVAL)
 
@@ -142,7 +143,7 @@ def add_interval(value: SqlValue, interval: SqlValue, calendar: Calendar) -> Sql
             return combine(micros_of(moved, calendar), "+", micros, MICRO_TIMESTAMP)
         return combine(moved, "+", duration_from(micros, calendar), TIMESTAMP)
 
-    return with_repeatable([value, interval], build) if interval.constant is None else build(value, interval)
+    return with_repeatable([value, interval], build) if not interval.is_constant else build(value, interval)
 
 
 def _add_days(local: SqlValue, days: SqlValue) -> SqlValue:
@@ -152,9 +153,14 @@ def _add_days(local: SqlValue, days: SqlValue) -> SqlValue:
 def _add_months(local: SqlValue, months: SqlValue) -> SqlValue:
     if months.constant == 0:
         return local
-    is_constant = None not in (local.constant, months.constant)
-    if is_constant and abs(months.constant) <= FOLDED_MONTHS_MAX and abs(local.constant) < INT64_MAX // 2:
-        return constant(int(shift_months(local.constant, np.array([months.constant]))[0]), LOCAL_TIMESTAMP)
+    is_constant = local.is_constant and months.is_constant
+    if (
+        is_constant
+        and abs(months.constant) <= FOLDED_MONTHS_MAX
+        and assume(lambda time: abs(time) < INT64_MAX // 2, local.known)
+    ):
+        counts = np.array([months.constant])
+        return constant(derive(lambda time: int(shift_months(time, counts)[0]), local.known), LOCAL_TIMESTAMP)
     sql = Sql("epoch_us(make_timestamp({}) + to_months(CAST({} AS INTEGER)))", local, months)
     return computed_value(sql, LOCAL_TIMESTAMP)
 
@@ -170,7 +176,7 @@ def _on_wall_clock(
             start = micros_of(start, calendar)
         elif calendar.precision == "ns":
             moved = combine(moved, "+", modulo(start, 1_000), TIMESTAMP)
-        if count.constant is not None:
+        if count.is_constant:
             return moved
         return computed_value(Sql("CASE WHEN {} = 0 THEN {} ELSE {} END", count, start, moved), moved.type)
 
@@ -179,7 +185,7 @@ def _on_wall_clock(
 
 def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: Calendar) -> SqlValue:
     """Multiply or divide an interval by a DOUBLE. Fractions of months become days, and those of days become time."""
-    if interval.constant is not None and factor.constant is not None and (factor.constant or symbol == "*"):
+    if interval.is_constant and factor.is_constant and (factor.constant or symbol == "*"):
         scaled = [part * factor.constant if symbol == "*" else part / factor.constant for part in interval.constant]
         if not all(map(math.isfinite, scaled)):
             raise semantic_error("the interval is out of range", "22008")
@@ -187,7 +193,7 @@ def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: 
 
     def build(length: SqlValue, number: SqlValue) -> SqlValue:
         months, days, micros = (Sql("{} {} {}", part, symbol, number) for part in interval_parts(length))
-        if length.constant is not None and not any(length.constant[:2]):
+        if length.is_constant and not any(length.constant[:2]):
             sql = Sql("to_microseconds(CAST({} AS BIGINT))", micros)
         else:
             extra = f"(CAST((m - trunc(m)) * {MONTH_DAYS} * 1e6 AS BIGINT) / 1e6)"

@@ -19,8 +19,9 @@ from iotdb_cluster.tables.select.expressions.temporal.units import (
 )
 from iotdb_cluster.tables.select.expressions.temporal.zones import clock_changes, fixed_offset, offset_at
 from iotdb_cluster.tables.select.expressions.times import Calendar, bigint, floor_div, floor_mod
-from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, SqlText
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Literal, Sql, SqlText
 from iotdb_cluster.tables.select.expressions.values import bind
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive, pinned
 
 LISTED_YEARS_MAX = 300  # calendar windows are listed only this close to 1970
 UNROLLED_YEARS_MAX = 5
@@ -186,17 +187,19 @@ class Bins:
             for first, label, regular in periods
         ]
 
-    def labels_query(self, low: int, high: int, column: ColumnRef) -> Sql:
+    def labels_query(self, low: Late[int], high: Late[int], column: ColumnRef) -> Sql:
         """Return a query for the labels of the windows that overlap a time range."""
         if self.width:
-            label = Sql("{} + n * {}", bigint(self.label_of(low)), self.width)
-            return Sql("SELECT {} AS {} FROM range({}) AS numbers(n)", label, column, self.count(low, high))
+            first = Literal(derive(self.label_of, low), "BIGINT")
+            count = Literal(derive(self.count, low, high), "BIGINT")
+            return Sql("SELECT {} + n * {} AS {} FROM range({}) AS numbers(n)", first, self.width, column, count)
         if self.keeps_offset:  # a clock change can shorten a window, so each is sampled several times
+            low, high = pinned(low), pinned(high)
             step = max(1, self.longest // 4)
             label = self.label_sql(Sql("least({} + n * {}, {})", bigint(low), step, bigint(high)))
             return Sql("SELECT DISTINCT {} AS {} FROM range({}) AS numbers(n)", label, column, (high - low) // step + 2)
         label = self.calendar.instant(self._local_start("n"))
-        return Sql("SELECT DISTINCT {} AS {} FROM {}", label, column, self._indexes_sql(low, high))
+        return Sql("SELECT DISTINCT {} AS {} FROM {}", label, column, assume(self._indexes_sql, low, high))
 
     def _indexes_sql(self, low: int, high: int) -> Sql:
         """Return a relation with the index `n` of each calendar window in a time range.

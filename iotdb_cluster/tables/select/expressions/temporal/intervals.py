@@ -86,7 +86,7 @@ def _amounts(text: str, default_unit: str) -> list[tuple[str, Fraction]]:
 
 def interval_parts(value: SqlValue) -> tuple[SqlValue, SqlValue, SqlValue]:
     """Return the months, days and microseconds of a repeatable interval."""
-    if value.constant is not None:
+    if value.is_constant:
         months, days, micros = (constant(part, INT64) for part in value.constant)
         return months, days, micros
     sql = value.sql
@@ -109,7 +109,7 @@ def interval_sql(months: SqlText, days: SqlText, micros: SqlText) -> Sql:
 
 
 def interval_of(months: SqlValue, days: SqlValue, micros: SqlValue) -> SqlValue:
-    if None in (months.constant, days.constant, micros.constant):
+    if not (months.is_constant and days.is_constant and micros.is_constant):
         return computed_value(interval_sql(months.sql, days.sql, micros.sql), INTERVAL)
     return constant(checked_interval(months.constant, days.constant, micros.constant), INTERVAL)
 

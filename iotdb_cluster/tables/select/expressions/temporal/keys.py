@@ -14,6 +14,7 @@ from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import NULL, ConditionFacts, SqlValue
+from iotdb_cluster.tables.select.expressions.variables import assume, derive
 
 
 @dataclass(slots=True)
@@ -74,9 +75,9 @@ class TimeKeys:
 
     def with_range(self, test: SqlValue, symbol: str, key: SqlValue, bound: SqlValue, rules: TypeRules) -> SqlValue:
         """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
-        if key.constant is not None:
+        if key.is_constant:
             symbol, key, bound = MIRRORED[symbol], bound, key
-        if bound.constant is None or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
+        if not bound.is_constant or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
             return test
         day = rules.calendar.units_of(DAY_US)
         if key.sql in self.bins and key.type is TIMESTAMP:
@@ -89,14 +90,16 @@ class TimeKeys:
             return test
         if bound.type not in (*INSTANTS, LOCAL_TIMESTAMP, DATE, *STRING_TYPES):
             return test
-        if (time := rules.cast(bound, TIMESTAMP).constant) is None or abs(time) + length > INT64_MAX // 2:
+        time = rules.cast(bound, TIMESTAMP).known
+        if time is None or assume(lambda start: abs(start) + length > INT64_MAX // 2, time):
             return test
         margin = 2 * day  # exceeds any difference between two offsets
-        span = (
-            INT64_MIN if symbol[0] == "<" else time - margin,
-            INT64_MAX if symbol[0] == ">" else time + length + margin,
-        )
+
+        def span(start: int) -> tuple[int, int]:
+            low = INT64_MIN if symbol[0] == "<" else start - margin
+            return low, INT64_MAX if symbol[0] == ">" else start + length + margin
+
         ranges = dict(test.facts.ranges)
         if source.name:
-            narrow_bounds(ranges, source.name, *span)
+            narrow_bounds(ranges, source.name, derive(span, time))
         return replace(test, facts=ConditionFacts(ranges))

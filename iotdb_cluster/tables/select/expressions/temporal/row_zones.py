@@ -47,7 +47,7 @@ def zone_offsets(mode: int, names: Sequence[str], indexes: Int64Array, micros: I
 
 def is_row_zone(zone: SqlValue) -> bool:
     """Return whether a zone argument is a string whose value is not known while planning, or null."""
-    return zone.type in (*STRING_TYPES, None) and zone.constant is None
+    return zone.type in (*STRING_TYPES, None) and not zone.is_constant
 
 
 def at_row_zone(time: SqlValue, zone: SqlValue, calendar: Calendar) -> SqlValue:

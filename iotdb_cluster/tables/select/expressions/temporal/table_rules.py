@@ -68,7 +68,7 @@ class TableRules(TypeRules):
 
     def _operand(self, value: SqlValue, symbol: str, other: Type) -> SqlValue:
         """Convert a string constant in arithmetic. Beside a time, it is an interval unless it starts with a date."""
-        if not isinstance(value.constant, str) or (other in (DURATION, INTERVAL) and symbol not in "+-"):
+        if not value.is_constant_string or (other in (DURATION, INTERVAL) and symbol not in "+-"):
             return value
         is_interval = other in (TIMESTAMP, LOCAL_TIMESTAMP) and not starts_with_date(value.constant)
         return typed_beside(value, INTERVAL if is_interval else other, self.calendar)
@@ -85,7 +85,7 @@ class TableRules(TypeRules):
         return super().cast(self._stored(value), target)
 
     def _as_interval(self, value: SqlValue) -> SqlValue:
-        if isinstance(value.constant, str):
+        if value.is_constant_string:
             return constant(parse_interval(value.constant), INTERVAL)
         if value.type is not DURATION:
             raise semantic_error(

@@ -41,7 +41,7 @@ class CatalogRules(PostgresRules):
         catalog = self.system.read_catalog()
         if any(value.placeholder for value in values):  # a sample value would not name an object
             return widen(NULL, returns)
-        if all(value.constant is not None for value in values):
+        if all(value.is_constant for value in values):
             result = compute(catalog, *(value.constant for value in values))
             return widen(NULL, returns) if result is None else constant(result, returns)
         kinds = tuple(value.type for value in values)
@@ -51,7 +51,7 @@ class CatalogRules(PostgresRules):
 
         name = self.system.register((compute, kinds), evaluate)
         arguments = build_array([computed_value(Sql("CAST({} AS VARCHAR)", value), STRING) for value in values], STRING)
-        has_strings = any(value.type in STRING_TYPES and value.constant is None for value in values)
+        has_strings = any(value.type in STRING_TYPES and not value.is_constant for value in values)
         sql = Sql("{}('{}', {})", CALL_PYTHON, name, reserve_copy(arguments) if has_strings else arguments)
         return computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[returns]), returns)
 
@@ -59,7 +59,7 @@ class CatalogRules(PostgresRules):
         source = value.type
         if source is None or source == target or (value.placeholder and source in STRING_TYPES):
             return super().cast(value, target)
-        if target is INTERVAL and source in STRING_TYPES and value.constant is None:
+        if target is INTERVAL and source in STRING_TYPES and not value.is_constant:
             return self.call(_interval_text, [value], INTERVAL)
         if target in OBJECT_TYPES and source in STRING_TYPES:
             return self.call(OBJECT_CLASSES[postgres_type(target).name].parse, [value], target)
