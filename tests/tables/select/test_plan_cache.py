@@ -102,7 +102,7 @@ def check(query, text, *parameters):
 
 def refreshed(panel, number):
     """Return the text, parameters and time of one refresh of a panel."""
-    high = NOW_MS + number * 700_001
+    high = NOW_MS + 1 + number * 700_001
     low = high - 3 * HOUR
     start, end = (datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="milliseconds") for ms in (low, high))
     k = "abc"[number % 3]

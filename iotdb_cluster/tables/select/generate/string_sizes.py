@@ -17,7 +17,7 @@ from iotdb_cluster.tables.select.expressions.result_sizes import (
     concatenated_size,
 )
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, NUMBERS
-from iotdb_cluster.tables.select.expressions.variables import Variable, assume
+from iotdb_cluster.tables.select.expressions.variables import Variable, assume, derive
 from iotdb_cluster.tables.select.functions.aggregates.strings import is_result_column
 from iotdb_cluster.tables.select.parse.literals import LiteralToken, QueryText, rounded_size
 from iotdb_cluster.tables.select.parse.parser import Conversion, parse
@@ -111,9 +111,8 @@ class StringSizes:
 def _literal_bytes(literal: LiteralToken, statement: QueryText) -> int:
     if literal.kind not in ("string", "blob"):
         return statement.parameter_bytes if literal.kind == "parameter" else 0
-    if isinstance(literal.source, Variable):
-        return assume(rounded_size, literal.source)
-    return len(literal.text.encode(errors="replace")) - 2
+    size = derive(lambda text: len(text.encode(errors="replace")) - 2, literal.source)
+    return assume(rounded_size, literal.source) if isinstance(size, Variable) else size
 
 
 def _is_sort_key(node: exp.Expr) -> bool:

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
-from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.variables import assume
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, Window
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
 
+ROUNDED_SECONDS_MAX = 100_000
 ROUNDED_WINDOWS_MAX = 1_000
 
 
 def _rounded(bins: Bins, low: int, high: int, now: int) -> tuple[int, int, int]:
-    """Widen a time range to whole days, or less for short windows, so that a range that moves keeps its plan."""
-    step = min(bins.calendar.units_of(DAY_US), ROUNDED_WINDOWS_MAX * bins.longest)
+    """Widen a time range by up to about a day, or less for short windows, so that a range that moves keeps its plan."""
+    step = min(ROUNDED_SECONDS_MAX * bins.calendar.per_second, ROUNDED_WINDOWS_MAX * bins.longest)
     return max(INT64_MIN, low - low % step), min(INT64_MAX, high - high % step + step - 1), now - now % step
 
 
