@@ -10,7 +10,7 @@ from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.tree import HOLE, LITERAL_SIZE, ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
 from iotdb_cluster.tables.select.expressions.values import SqlValue
-from iotdb_cluster.tables.select.expressions.variables import Late, derive, late_dict, late_tuple, pinned
+from iotdb_cluster.tables.select.expressions.variables import Late, derive, late_dict, late_record, late_tuple
 from iotdb_cluster.tables.select.optimize.states import unmerged_aggregates
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -162,8 +162,8 @@ class _Builder:
         for key in order:
             name = key.name or self._plan.names.new()
             if not key.name:
-                source: ColumnSource = pinned(self._typed_source(key.sql, key.type))
-                self.operators.append(ProjectRows({name: source}, keeps_input=True))
+                added = late_dict({name: self._typed_source(key.sql, key.type)})
+                self.operators.append(late_record(ProjectRows, columns=added, keeps_input=True))
             columns.append(SortColumn(name, key.descending, key.nulls_first))
         return tuple(columns)
 
