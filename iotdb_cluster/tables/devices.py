@@ -17,7 +17,7 @@ from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet
 from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
-from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.tables.arrays import array_of, integer_array, to_arrow
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
@@ -30,12 +30,14 @@ from iotdb_cluster.tables.layout import (
     tag_node,
 )
 from iotdb_cluster.tables.scans import DeviceFilter, DeviceList
+from iotdb_cluster.tables.schema_reads import DEVICES_INLINE_MAX
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
 PREFIXES_MAX = 1_000  # combinations of leading tag values that may narrow a table's device listing
 VIEW_PREFIXES_MAX = 32  # the same for a view
 SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query requests only those that have rows
 IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order to use the cached list
+INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
 NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
 UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
 _LABELS = (Category.TAG, Category.ATTRIBUTE)
@@ -60,9 +62,13 @@ def _prefixes(
 
 def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
     """List the devices of a table for a scan, and charge the list to the query until it ends."""
-    prefixes = tuple(_prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)[0])
+    paths, depth = _prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)
+    prefixes = tuple(paths)
+    is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
     pages = DevicePages(table, wanted.columns)
-    page: TableListing = yield ListTableDevices(table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN)
+    page: TableListing = yield ListTableDevices(
+        table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
+    )
     pages.add(page)
     request = page.next_request
     if count := page.unlisted_count:
@@ -107,6 +113,12 @@ class DevicePages:
     def add(self, page: TableListing) -> None:
         if not page.devices:
             return
+        is_decoded = all(column.id in page.decoded for column in self._labels)
+        if (
+            len(self._devices) + len(page.devices) > (INLINE_LISTED_MAX if is_decoded else DEVICES_INLINE_MAX)
+            and is_inline()
+        ):
+            raise Abandoned
         self._reservation.add(page.size)
         self._devices += page.devices
         if page.is_shared:

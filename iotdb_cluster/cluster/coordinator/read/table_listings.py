@@ -23,6 +23,11 @@ async def list_table_devices(routing: RoutingContext, cache: TableListings, requ
     database = routing.catalog.table_storage(request.storage_path)
     key = database.id, request.prefixes, request.after
     cached = None if request.named else cache.get(key)
+    if cached is not None and request.prefers_cached and len(cached.devices) >= request.counted_from:
+        check = TableDevices(request.prefixes, cached.version, request.after, chars_max=0)
+        if await routing.transport.read_schemas([database], check) == [None]:
+            return cached
+        cache.pop(key)
     version = "" if cached is None else cached.version
     read: SchemaRead[Any] = (
         NamedTableDevices(request.prefixes, LISTING_PAGE_CHARS)

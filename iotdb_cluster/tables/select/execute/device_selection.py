@@ -13,8 +13,10 @@ from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
 from iotdb_cluster.tables.arrays import from_arrow, integer_array, string_lengths, to_arrow, to_int64
 from iotdb_cluster.tables.scans import DeviceList
+from iotdb_cluster.tables.schema_reads import DEVICES_INLINE_MAX
 from iotdb_cluster.tables.select.execute.engine import VECTOR_ROWS, EngineConnection, EngineInput
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, STRING
 from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
@@ -42,10 +44,12 @@ def select_devices(
     """Return the devices that a scan must read. Raises CallerError."""
     tested = [label for test in plan.device_tests for label in test.labels.values()]
     arrays = [devices.labels[label] for label in (*plan.choices, *tested)]
-    for label, strings in plan.choices.items():
+    for label, strings in interruptible(plan.choices.items()):
         wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in strings]), STRING)
         matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
+    if len(devices) > DEVICES_INLINE_MAX and is_inline():
+        raise Abandoned
     if not plan.device_tests or not len(devices):
         return devices
     tests = [test.sql for test in plan.device_tests]
