@@ -226,7 +226,7 @@ class TableSqlFunction:
     table_aliases: tuple[str, ...] = ()  # further names that only table sessions have
     subject: str = "General"  # the heading of a scalar function in the PostgreSQL reference
     volatility: Volatility = Volatility.IMMUTABLE
-    result_size: SizeEstimate = copied_size  # unless `returns` is a number or BOOLEAN
+    result_size: SizeEstimate = copied_size
     binder: Callable[[Any, Any], SqlValue] | None = None  # takes a `SqlCompiler` and the syntax node of the call
     coercion: Coercion = Coercion.BY_PARAMETER
     has_longer_forms: bool = False  # PostgreSQL takes further arguments, which are refused as unsupported

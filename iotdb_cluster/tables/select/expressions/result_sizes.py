@@ -38,6 +38,11 @@ def _grown(length: int, added: int) -> ResultSize:
     return ResultSize(length + min(added, STRING_GROWTH_BYTES_MAX))
 
 
+def no_size(_arguments: ArgumentSizes) -> ResultSize:
+    """Return the size for a function that only inspects its strings."""
+    return ResultSize(0, is_built=False)
+
+
 def copied_size(arguments: ArgumentSizes) -> ResultSize:
     return ResultSize(arguments.longest)
 

@@ -16,7 +16,6 @@ from iotdb_cluster.tables.select.expressions.result_sizes import (
     chosen_size,
     concatenated_size,
 )
-from iotdb_cluster.tables.select.expressions.types import BOOLEAN, NUMBERS
 from iotdb_cluster.tables.select.expressions.variables import Variable, assume, derive
 from iotdb_cluster.tables.select.functions.aggregates.strings import is_result_column
 from iotdb_cluster.tables.select.parse.literals import LiteralToken, QueryText, rounded_size
@@ -94,7 +93,7 @@ class StringSizes:
             return ResultSize(operands[0])
         if (function := self._function(node)) is None:
             return (concatenated_size if isinstance(node, exp.DPipe) else chosen_size)(ArgumentSizes(operands))
-        if function.returns in (*NUMBERS, BOOLEAN) or not operands:
+        if not operands:
             return ResultSize(0, is_built=False)
         if function.joins_strings and not is_result_column(node):
             return ResultSize(STRING_GROWTH_BYTES_MAX, is_built=False)

@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.arrays import ELEMENT_BYTES, with_reservation
 from iotdb_cluster.tables.select.expressions.operators import all_of, any_of, like
-from iotdb_cluster.tables.select.expressions.result_sizes import replaced_size
+from iotdb_cluster.tables.select.expressions.result_sizes import no_size, replaced_size
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
@@ -204,7 +204,7 @@ PATTERN_FUNCTIONS = postgres_functions(
         "regexp_split_to_table(s, pattern [, flags])",
         lambda workspace, *values: array_rows(workspace, _regexp_split(workspace.rules, *values)),
     ),
-    bound_function("regexp_like(s, pattern [, flags])", _regexp_like, returns=BOOLEAN, fallible=False),
+    bound_function("regexp_like(s, pattern [, flags])", _regexp_like, result_size=no_size, fallible=False),
     bound_function("regexp_substr(s, pattern)", _regexp_substr, has_longer_forms=True),
     bound_function("regexp_count(s, pattern)", _regexp_count, has_longer_forms=True),
     bound_function("regexp_match(s, pattern [, flags])", _regexp_match),

@@ -106,6 +106,7 @@ def test_settings_and_queries_decode_strings_alike(servers, literal):
         "SELECT 1;  EXPLAIN (COSTS off) SELECT n FROM readings r WHERE r.missing > 1",
         "COPY (SELECT x.n FROM readings) TO STDOUT",
         "SELECT 'text', n FROM readings ORDER BY n WHERE n > 1",
+        "SELECT 1, missing FROM readings",
         "SELECT n,, id FROM readings",
         "SELECT 1; SELEC 2",
         "SELECT 'unclosed",
@@ -113,10 +114,11 @@ def test_settings_and_queries_decode_strings_alike(servers, literal):
     ],
 )
 def test_errors_have_the_same_position(servers, text):
-    expected, actual = (
-        server.pgconn.exec_(text.encode()).error_field(DiagnosticField.STATEMENT_POSITION) for server in servers
+    expected, first, repeated = (
+        server.pgconn.exec_(text.encode()).error_field(DiagnosticField.STATEMENT_POSITION)
+        for server in (*servers, servers[1])
     )
-    assert int(actual) == int(expected)
+    assert int(first) == int(repeated) == int(expected)
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     aggregate_function,
 )
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.result_sizes import no_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import FLOATS, INT64, NUMERIC
 from iotdb_cluster.tables.select.expressions.values import comparison_key
@@ -51,7 +52,7 @@ def _mode(call: SqlCall) -> Sql:
 COUNT = aggregate_function(
     "count", (X,), INT64, _count, "Number of values; `count(*)` counts rows.", "count(s) -> 2",
     split=partial(_split_count, _count), from_states=lambda call, states: states.count(call.values[0]),
-    accepts=("*", "ROW"))
+    accepts=("*", "ROW"), result_size=no_size)
 COUNTS = (
     COUNT,
     aggregate_function(
@@ -60,7 +61,7 @@ COUNTS = (
     aggregate_function(
         "approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
         "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2", ignores_repeats=True,
-        dialects=Dialects.TABLE),
+        dialects=Dialects.TABLE, result_size=no_size),
     aggregate_function(
         "mode", (X,), None, _mode, "The most frequent value.", "mode(n) -> 4",
         accepts=("WITHIN GROUP",), compares_values=True),
