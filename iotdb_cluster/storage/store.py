@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import posixpath
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby, islice
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import filterfalse, groupby, islice
 from typing import Self
 
 from iotdb_cluster.common.blocks import Block
@@ -13,11 +15,9 @@ from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.limits import (
     INT64_MIN,
     SHARED_COMPACTED_MAX,
-    SHARED_FLUSH_BYTES,
     SHARED_MEMTABLE_BYTES,
-    SHARED_SHARDS_MAX,
 )
-from iotdb_cluster.common.shard_keys import key_bucket
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
@@ -38,19 +38,21 @@ from iotdb_cluster.storage.maintenance.compaction_policy import (
     choose_files,
     expired_up_to,
     is_expiry_worthwhile,
-    stranded_parts,
+    is_small,
+    next_check_ms,
 )
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.maintenance.shared_jobs import (
     AnyCompactionJob,
     AnyFlushJob,
     SharedCompactionJob,
-    SharedFlushJob,
+    sparse_flush_jobs,
 )
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.latest_cache import LatestCache
 from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, active_tombstones
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
@@ -59,21 +61,12 @@ from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, Position, ShardId, StoreOptions
 
+VISITED_SHARDS_MAX = 256  # shards that one search for compaction work examines, on the event loop
+
 
 def _sharing_key(shard_id: ShardId) -> tuple[int, int]:
     """Return a shard's (database id, bucket). Only shards with equal pairs, so disjoint times, may share a file."""
     return shard_id.database_id, key_bucket(shard_id.shard_key)
-
-
-def _flush_batches(members: Sequence[tuple[Shard, SealedMemtable]]) -> Iterator[Sequence[tuple[Shard, SealedMemtable]]]:
-    """Split sealed memtables into batches that are each flushed to one shared file."""
-    begin = size = 0
-    for index, (_, sealed) in enumerate(members):
-        size += sealed.memtable.bytes
-        if index > begin and (index - begin == SHARED_SHARDS_MAX or size > SHARED_FLUSH_BYTES):
-            yield members[begin:index]
-            begin, size = index, sealed.memtable.bytes
-    yield members[begin:]
 
 
 class Store:
@@ -105,8 +98,11 @@ class Store:
         self._mark_lock = threading.Lock()
         self._marked: set[int] = set()  # instance ids of the shards that are durably marked as corrupt
         self._repairing: dict[ShardId, Shard] = {}  # corrupt shards for which a copy is being fetched
+        self.is_search_incomplete = False  # the last `pick_compaction` left databases for the next call
         self.repairs_finished = 0  # since the store was opened
-        self._last_compacted: dict[int, ShardId] = {}  # the last compacted shard of each database, least recent first
+        self._by_partition: dict[int, list[tuple[int, ShardId]]] = {}  # by database: sorted (time partition, shard)
+        self._backlog = CompactionBacklog()
+        self._backlog_shards_min = 0  # the `shared_shards_min` under which compactions were postponed
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
 
     @classmethod
@@ -122,16 +118,17 @@ class Store:
             files.sync_directory(directory)  # makes the unsynced renames of an earlier process durable
             names = files.list(directory)
         store.shared = SharedFiles.open(files, directory, store.cache)
-        for name in [*names, *store.shared.states.keys() - set(names)]:
+        listed = set(names)
+        for name in [*names, *sorted(store.shared.states.keys() - listed)]:
             parsed = parse_shard_name(name)
             if parsed is None:
                 continue
             shard_id, number = parsed[0], parsed[1] % (1 << GENERATION_SHIFT)
             store._next_directory[shard_id] = max(number + 1, store._next_directory.get(shard_id, 1))
             path = f"{directory}/{name}"
-            if name in names and not store._keep_directory(path) and name not in store.shared.states:
+            if name in listed and not store._keep_directory(path) and name not in store.shared.states:
                 continue
-            other = store._shards.pop(shard_id, None)
+            other = store._shards.get(shard_id)
             if other is not None:  # a repair was interrupted before it removed the old directory
                 older, path = sorted((other.directory, path), key=directory_number)
                 store._close_shard(other)
@@ -140,7 +137,7 @@ class Store:
                 with disk_faults(older):
                     if files.exists(older):
                         files.remove_tree(older)
-            store._shards[shard_id] = store._load_or_mark_corrupt(shard_id, path)
+            store._register(store._load_or_mark_corrupt(shard_id, path))
         store.shared.sweep(all_intact=not (store.corrupt or store.shared.corruption))
         return store
 
@@ -185,14 +182,14 @@ class Store:
         if state is not None:
             opened = Shard(shard_id, path, None, state)
             opened.is_new = False
-            opened.files.extend(self.shared.open_part(info) for info in state.files.values())
+            opened.files.extend(self.shared.open_part(shard_id, info) for info in state.files.values())
             opened.sort_files()
             return opened
         manifest = Manifest.open(self.files, path)
         opened = Shard(shard_id, path, manifest, manifest.state)
         for info in manifest.state.files.values():
             if info.part_of is not None:
-                opened.files.append(self.shared.open_part(info))
+                opened.files.append(self.shared.open_part(shard_id, info))
                 continue
             with open_file(self.files, info.path) as file:
                 info.check_size(file.size())
@@ -223,6 +220,30 @@ class Store:
     def shards(self) -> list[ShardId]:
         """Return the sorted ids of all open shards, including corrupt ones."""
         return sorted(self._shards)
+
+    def shards_up_to(self, database_id: int, partition: int) -> list[ShardId]:
+        """Return the ids of a database's open shards in this time partition and in earlier ones."""
+        shards = self._by_partition.get(database_id, [])
+        return [shard_id for _, shard_id in shards[: bisect_left(shards, (partition + 1,))]]
+
+    def _register(self, shard: Shard) -> None:
+        """Add an open shard, or replace the one with its id."""
+        if shard.id not in self._shards:
+            insort(
+                self._by_partition.setdefault(shard.id.database_id, []), (key_partition(shard.id.shard_key), shard.id)
+            )
+        self._shards[shard.id] = shard
+        shard.backlog = self._backlog
+        shard.mark_changed()
+
+    def _unregister(self, shard_id: ShardId) -> None:
+        del self._shards[shard_id]
+        shards = self._by_partition[shard_id.database_id]
+        del shards[bisect_left(shards, (key_partition(shard_id.shard_key), shard_id))]
+        if not shards:
+            del self._by_partition[shard_id.database_id]
+        self._backlog.remove(shard_id)
+        self._backlog.unsurveyed.pop(shard_id, None)
 
     def _shard(self, shard_id: ShardId) -> Shard:
         shard = self._shards.get(shard_id)
@@ -256,7 +277,7 @@ class Store:
         if self._reach_generation(shard_id, generation) is not None:
             return
         state = ManifestState(opened=position, flushed=position)
-        self._shards[shard_id] = Shard(shard_id, self._new_directory(shard_id, generation), None, state)
+        self._register(Shard(shard_id, self._new_directory(shard_id, generation), None, state))
 
     def _new_directory(self, shard_id: ShardId, generation: int) -> str:
         """Allocate a path for a shard's directory that has not been used before."""
@@ -296,7 +317,7 @@ class Store:
         if shard_id not in self.corrupt:
             adopted.files.extend(ChunkFile(self.files, info, self.cache) for info in state.files.values())
             adopted.sort_files()
-        self._shards[shard_id] = adopted
+        self._register(adopted)
 
     def drop_shard(self, shard_id: ShardId, position: Position | None = None) -> None:
         """Drop a shard. `persist_drops` makes that durable, and `collect_garbage` deletes its unpinned files.
@@ -311,7 +332,7 @@ class Store:
             return
         self._first_directory = max(self._first_directory, self._next_directory.pop(shard_id))
         shard.dropped = True
-        del self._shards[shard_id]
+        self._unregister(shard_id)
         self.corrupt.pop(shard_id, None)
         self._marked.discard(shard.instance_id)
         for memtable in shard.memtables():
@@ -484,7 +505,7 @@ class Store:
         old.sealed, old.active = [], Memtable()
         self.corrupt.pop(new.id, None)  # first, so that a worker does not mark the new shard as corrupt
         self._marked.discard(old.instance_id)
-        self._shards[new.id] = new
+        self._register(new)
         self.repairs_finished += 1
         with self._lock:
             self._garbage_shards.append(old)
@@ -556,7 +577,7 @@ class Store:
         if pattern is not None:
             tombstone.covers("")
         shard.tombstones.append(tombstone)
-        shard.is_compacted = False
+        shard.mark_changed()
         before = shard.active.bytes
         shard.active.add_tombstone(tombstone)
         self._bytes += shard.active.bytes - before
@@ -628,7 +649,9 @@ class Store:
         """
         jobs: list[AnyFlushJob] = []
         sparse: dict[tuple[int, int], list[tuple[Shard, SealedMemtable]]] = {}
-        for shard_id in self.shards() if shards is None else sorted(shards):
+        if shards is None:
+            shards = [shard.id for shard in self._shards.values() if shard.active.low or shard.sealed or shard.is_new]
+        for shard_id in sorted(shards):
             shard = self._shard(shard_id)
             if shard_id in self.corrupt:
                 continue
@@ -641,12 +664,7 @@ class Store:
                     sparse.setdefault(_sharing_key(shard_id), []).append((shard, sealed))
                 else:
                     jobs.append(FlushJob(self, shard, sealed))
-        for members in sparse.values():
-            if len(members) < self.shared_shards_min:
-                jobs.extend(FlushJob(self, *member) for member in members)
-            else:
-                jobs.extend(SharedFlushJob(self, batch) for batch in _flush_batches(members))
-        return jobs
+        return [*jobs, *sparse_flush_jobs(self, list(sparse.values()), self.shared_shards_min)]
 
     def _may_share(self, shard: Shard, sealed: SealedMemtable) -> bool:
         """Return whether a memtable may be flushed to a shared file: it is small and has no deletions to apply."""
@@ -785,40 +803,65 @@ class Store:
 
     def survey(self) -> CompactionSurvey | None:
         """Return a job that estimates deleted data and checks file versions for compaction, or None if none is due."""
-        changed = (
-            shard for shard in self._shards.values() if not shard.is_compacted or len(shard.outdated) < len(shard.files)
-        )
-        shards = (shard for shard in changed if not (shard.compacting or shard.id in self.corrupt))
-        due = ((shard, files) for shard in shards if (files := unsurveyed_files(shard)))
-        targets = [
-            SurveyTarget(shard, self._open_reader(shard, files, ())) for shard, files in islice(due, SURVEY_SHARDS_MAX)
-        ]
+        unsurveyed = self._backlog.unsurveyed
+        targets: list[SurveyTarget] = []
+        for shard_id in list(islice(unsurveyed, SURVEY_SHARDS_MAX)):
+            shard = self._shards[shard_id]
+            del unsurveyed[shard_id]
+            is_changed = not shard.is_compacted or len(shard.outdated) < len(shard.files)
+            if is_changed and (files := unsurveyed_files(shard)):
+                unsurveyed[shard_id] = None  # until a survey has succeeded
+                if not (shard.compacting or shard_id in self.corrupt):
+                    targets.append(SurveyTarget(shard, self._open_reader(shard, files, ())))
         return CompactionSurvey(targets) if targets else None
 
     def abandon(self, is_dropped: Callable[[int], bool]) -> None:
         """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""
         for shard in self._shards.values():
             if not shard.abandoned and is_dropped(shard.id.database_id):
-                shard.abandoned, shard.is_compacted = True, False
+                shard.abandoned = True
+                shard.mark_changed()
 
     def pick_compaction(self, now_ms: float = 0.0) -> AnyCompactionJob | None:
         """Return the next compaction job, or None. Run it on a worker, then call `finish` on the event loop.
 
         `now_ms` comes from any monotonic clock. Databases, and the shards of each, are served round-robin. Work on
-        shared files is combined across the shards of a database.
+        shared files is combined across the shards of a database. A search ends with the database in which it reaches
+        `VISITED_SHARDS_MAX`; see `is_search_incomplete`.
         """
-        if self.shared.take_shrunk():
-            for shard in self._shards.values():
-                shard.is_compacted = shard.is_compacted and not stranded_parts(shard)
-        for _, shards in groupby(self._compaction_order(), _sharing_key):
+        for shard in map(self._shards.get, self.shared.take_stranded()):
+            if shard is not None:
+                shard.mark_changed()
+        if self._backlog_shards_min != self.shared_shards_min:
+            self._backlog_shards_min = self.shared_shards_min
+            self._backlog.make_all_due()
+        visited = 0
+        self.is_search_incomplete = False
+        for database_id in self._backlog.due_databases(now_ms):
+            if visited >= VISITED_SHARDS_MAX:
+                self.is_search_incomplete = True
+                break
+            shard_ids = self._backlog.shards_of(database_id)
+            visited += len(shard_ids)
+            if (job := self._database_compaction(shard_ids, now_ms)) is not None:
+                return job
+        return None
+
+    def _database_compaction(self, shard_ids: Sequence[ShardId], now_ms: float) -> AnyCompactionJob | None:
+        """Return a job for some of a database's changed shards, or postpone the database until there can be one."""
+        due_ms = math.inf
+        for _, bucket in groupby(shard_ids, _sharing_key):
             shared_inputs: list[tuple[Shard, CompactionInput]] = []
             fallback: tuple[Shard, CompactionInput] | None = None  # the first shard that can be compacted by itself
-            for shard_id in shards:
-                shard = self._shards[shard_id]
-                if shard_id in self.corrupt or shard_id in self.compaction_paused or shard.compacting:
+            for shard in map(self._shards.__getitem__, bucket):
+                if shard.id in self.corrupt or shard.id in self.compaction_paused or shard.compacting:
+                    due_ms = -math.inf
                     continue
                 chosen = choose_files(shard, self.options, now_ms)
                 if chosen is None:
+                    due_ms = min(due_ms, next_check_ms(shard))
+                    if shard.is_compacted:
+                        self._backlog.remove(shard.id)
                     continue
                 if chosen.sparse or all(isinstance(file, FilePart) for file in chosen.files):
                     shared_inputs.append((shard, chosen))
@@ -828,50 +871,37 @@ class Store:
                     fallback = fallback or (shard, chosen)
                 if len(shared_inputs) == SHARED_COMPACTED_MAX:
                     break
-            if self.shared_shards_min and len(shared_inputs) >= self.shared_shards_min:
-                self._record_compacted(shared_inputs[-1][0].id)
+            if self._is_worth_sharing(shared_inputs):
+                self._backlog.record_served(shared_inputs[-1][0].id)
                 shared_inputs.sort(key=lambda item: item[0].id)
                 return SharedCompactionJob(self, [(*item, self._reader_for(*item)) for item in shared_inputs])
             if fallback is not None:
                 return self._single_shard_job(*fallback)
+        self._backlog.postpone(shard_ids[0].database_id, due_ms)
         return None
 
-    def _single_shard_job(self, shard: Shard, chosen: CompactionInput) -> CompactionJob:
-        self._record_compacted(shard.id)
-        return CompactionJob(self, shard, chosen.files, self._reader_for(shard, chosen))
+    def _is_worth_sharing(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> bool:
+        """Return whether compacting shards into a shared file saves files, or saves a small shard a directory."""
+        if not self.shared_shards_min:
+            return False
+        if len(inputs) == 1 and inputs[0][1].sparse and inputs[0][0].manifest is None:
+            return False  # the result would be sparse again
+        return len(inputs) >= self.shared_shards_min or any(
+            shard.manifest is None and not chosen.sparse and is_small(shard) for shard, chosen in inputs
+        )
 
-    def _record_compacted(self, shard_id: ShardId) -> None:
-        self._last_compacted.pop(shard_id.database_id, None)
-        self._last_compacted[shard_id.database_id] = shard_id
+    def _single_shard_job(self, shard: Shard, chosen: CompactionInput) -> CompactionJob:
+        self._backlog.record_served(shard.id)
+        return CompactionJob(self, shard, chosen.files, self._reader_for(shard, chosen))
 
     def _reader_for(self, shard: Shard, chosen: CompactionInput) -> ShardReader | None:
         return None if chosen.expired else self._open_reader(shard, chosen.files, ())
-
-    def _compaction_order(self) -> list[ShardId]:
-        """Return the shards that may need compaction, in round-robin order.
-
-        The least recently served database comes first, starting after its last compacted shard.
-        """
-        present = {shard.database_id for shard in self._shards}
-        self._last_compacted = {
-            database_id: shard for database_id, shard in self._last_compacted.items() if database_id in present
-        }
-        order = {database_id: index for index, database_id in enumerate(self._last_compacted, 1)}
-
-        def priority(shard: ShardId) -> tuple[int, int, bool, int, bool, int]:
-            last = self._last_compacted.get(shard.database_id)
-            served = last is not None and shard <= last
-            database, bucket = _sharing_key(shard)
-            bucket_served = last is not None and bucket <= key_bucket(last.shard_key)
-            return order.get(database, 0), database, bucket_served, bucket, served, shard.shard_key
-
-        return sorted([shard_id for shard_id, shard in self._shards.items() if not shard.is_compacted], key=priority)
 
     def request_merge(self, request: MergeRequest) -> None:
         """Request a MERGE or FULL MERGE of all shards. `pick_compaction` then returns the necessary jobs."""
         for shard in self._shards.values():
             shard.merge = max(shard.merge, request)
-            shard.is_compacted = False
+            shard.mark_changed()
 
     def pending_merges(self) -> list[ShardId]:
         """Return the sorted ids of the shards with an unfinished MERGE request."""
@@ -934,7 +964,7 @@ class Store:
             paths, self._garbage_paths = self._garbage_paths, []
             files, self._garbage_files = self._garbage_files, []
             ready = [shard for shard in self._garbage_shards if not shard.job_count and not shard.readers]
-            self._garbage_shards = [shard for shard in self._garbage_shards if shard not in ready]
+            self._garbage_shards = list(filterfalse(set(ready).__contains__, self._garbage_shards))
         for file in [*files, *(file for shard in ready for file in shard.files)]:
             if isinstance(file, FilePart):
                 paths += self.shared.release_part(file)

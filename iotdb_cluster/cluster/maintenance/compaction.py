@@ -69,6 +69,7 @@ class Compaction:
                 if self._lacks_space(self._node.id):  # the node may be unable to accept the log up to the drop entry
                     store.abandon(self._is_dropped)
                 job = store.pick_compaction(self._node.world.clock.monotonic_ms())
+                busy |= store.is_search_incomplete
                 if job is not None:
                     busy = True
                     await self._run_job(store, job)

@@ -91,11 +91,12 @@ class Expiry:
             if (policy := self._node.erasure_policy(database)).shortest is not None
         }
 
-    def _shards_by_database(self, group: RaftGroup) -> dict[int, list[ShardId]]:
-        shards: dict[int, list[ShardId]] = {}
-        for database_id, shard_key in self._node.machines[group.id].data.shards():
-            shards.setdefault(database_id, []).append(ShardId(database_id, shard_key))
-        return shards
+    def _expiring_shards(self, group: RaftGroup, database_id: int, clock_ms: int, ttl_ms: int | None) -> list[ShardId]:
+        """Return the shards of a database that are old enough to have expired points under a TTL."""
+        node = self._node
+        data = node.machines[group.id].data
+        partition = node.valid_from(clock_ms, ttl_ms) // node.partition_interval
+        return [shard for shard in data.store.shards_up_to(database_id, partition) if shard in data.shards()]
 
     async def _flush_expired(self, group: RaftGroup) -> None:
         """Flush rows that have outlived their TTL in memory: only files are searched for expired points."""
@@ -106,18 +107,15 @@ class Expiry:
         if clock_ms is None or not ttls:
             return
         data, now_ms = node.machines[group.id].data, node.world.clock.monotonic_ms()
-        oldest = {
-            database_id: node.valid_from(clock_ms, ttl) // node.partition_interval for database_id, ttl in ttls.items()
-        }
-        for database_id, key in data.shards():
-            if database_id not in ttls or key_partition(key) > oldest[database_id]:
-                continue
-            if (index := data.store.oldest_unflushed(shard := ShardId(database_id, key))) is not None:
-                since_ms = waiting[shard, index] = earlier.get((shard, index), now_ms)
-                if now_ms - since_ms >= max(
-                    UNFLUSHED_MS_MIN, 0 if key_partition(key) < oldest[database_id] else ttls[database_id]
-                ):
-                    due.add(shard)
+        for database_id, ttl in ttls.items():
+            oldest = node.valid_from(clock_ms, ttl) // node.partition_interval
+            for shard in self._expiring_shards(group, database_id, clock_ms, ttl):
+                if (index := data.store.oldest_unflushed(shard)) is not None:
+                    since_ms = waiting[shard, index] = earlier.get((shard, index), now_ms)
+                    if now_ms - since_ms >= max(
+                        UNFLUSHED_MS_MIN, 0 if key_partition(shard.shard_key) < oldest else ttl
+                    ):
+                        due.add(shard)
         if due:
             await self._checkpointer.flush_matching(group.id, due.__contains__)
 
@@ -129,8 +127,8 @@ class Expiry:
             self._by_path[group.id] = {}
             return
         previous, current = self._by_path[group.id], {}
-        for database_id, shards in self._shards_by_database(group).items():
-            if (policy := policies.get(database_id)) is None or not group.leads:
+        for database_id, policy in policies.items():
+            if not group.leads or not (shards := self._expiring_shards(group, database_id, clock_ms, policy.shortest)):
                 continue
             path_expiry = previous.get(database_id)
             if path_expiry is None or path_expiry.policy != policy:
@@ -148,11 +146,12 @@ class Expiry:
         state, policies = self._node.meta.state, self._policies()
         if state.restoring or not policies:
             return []
-        store, all_shards = self._node.machines[group.id].data.store, self._shards_by_database(group)
+        store = self._node.machines[group.id].data.store
         valid_from = partial(self._node.valid_from, clock_ms)
         due: list[tuple[DatabaseRecord, Expire | ExpirePaths]] = []
         for database in filter(None, map(state.database, policies)):
-            shards, longest = all_shards.get(database.id, []), policies[database.id].longest
+            shards = self._expiring_shards(group, database.id, clock_ms, policies[database.id].shortest)
+            longest = policies[database.id].longest
             if longest is not None:
                 before = valid_from(longest)
                 if any(store.is_expiry_worthwhile(shard, before) for shard in shards):

@@ -7,13 +7,13 @@ one that changes occasionally costs a bounded rate. Files with many deleted poin
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import KIB, MIB
-from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.shards.shard import Shard, applied_position
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
 
@@ -168,13 +168,20 @@ def _choose_when_idle(
     return CompactionInput(files, sparse=sparse) if now_ms - shard.idle_since_ms >= wait_ms else None
 
 
-def _is_sparse(shard: Shard) -> bool:
-    """Return whether a shard is small enough for a shared file, but still has files of its own.
+def next_check_ms(shard: Shard) -> float:
+    """Return the earliest time at which a shard without work can get some, unless it changes."""
+    return math.inf if shard.is_compacted or shard.idle_since_ms is None else shard.idle_since_ms + IDLE_MS
 
-    This happens after a slot move, and with data that the first release wrote.
-    """
-    has_own = any(isinstance(file, ChunkFile) for file in shard.files)
-    return has_own and shard.adopted_index is None and sum(file.info.bytes for file in shard.files) <= TIER_BYTES
+
+def is_small(shard: Shard) -> bool:
+    """Return whether a shard's files together are in the lowest size tier."""
+    return sum(file.info.bytes for file in shard.files) <= TIER_BYTES
+
+
+def _is_sparse(shard: Shard) -> bool:
+    """Return whether a shard is small enough to share a file, but has files with only its own rows."""
+    has_own = any(file.info.bytes == whole_file(file).info.bytes for file in shard.files)
+    return has_own and shard.adopted_index is None and is_small(shard)
 
 
 def _tier(size: int) -> int:

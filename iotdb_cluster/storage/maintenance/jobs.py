@@ -52,11 +52,18 @@ class WrittenFile(NamedTuple):
 
 
 def write_file(
-    store: JobStore, path: str, level: int, page_rows: int, fill: Callable[[ChunkWriter], Iterator[None]]
+    store: JobStore,
+    path: str,
+    level: int,
+    page_rows: int,
+    fill: Callable[[ChunkWriter], Iterator[None]],
+    *,
+    sync_name: bool = True,
 ) -> Generator[int, None, WrittenFile | None]:
     """Write a chunk file through `fill` and make it durable. Return it, or None if `fill` wrote nothing.
 
-    This generator yields the size so far whenever `fill` yields. Closing it early discards the file.
+    This generator yields the size so far whenever `fill` yields. Closing it early discards the file. Without
+    `sync_name`, the caller must sync the directory before a manifest lists the file.
     """
     writer = ChunkWriter(store.files, path, level, page_rows)
     try:
@@ -67,8 +74,9 @@ def write_file(
             store.discard(path)
             return None
         size, crc = writer.finish()
-        with disk_faults(path):
-            store.files.sync_directory(posixpath.dirname(path))
+        if sync_name:
+            with disk_faults(path):
+                store.files.sync_directory(posixpath.dirname(path))
     except (SystemFault, GeneratorExit):
         writer.abandon()
         store.discard(path)

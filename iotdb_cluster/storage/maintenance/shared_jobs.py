@@ -10,13 +10,23 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, INT64_MAX, INT64_MIN, PAGE_ROWS
+from iotdb_cluster.common.errors import SystemFault
+from iotdb_cluster.common.limits import (
+    COMPACTED_PAGE_ROWS,
+    INT64_MAX,
+    INT64_MIN,
+    PAGE_ROWS,
+    SHARED_FLUSH_BYTES,
+    SHARED_SHARDS_MAX,
+)
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.filenames import chunk_name
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput
@@ -36,6 +46,10 @@ from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, folded_after_merge
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.types import FileInfo, Position, ShardId
+
+SHARED_DATABASES_MIN = 16  # databases with small shards from which a flush shares its syncs among them
+JOB_FILES_MAX = 64  # files of one flush job
+_FileMembers: TypeAlias = Sequence[tuple[Shard, SealedMemtable]]  # sorted shards of one database and bucket
 
 
 @dataclass(slots=True)
@@ -121,7 +135,9 @@ def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> list[dict[i
                 else:
                     change.shard.manifest.edit(state, change.removed, list(change.added))
             change.shard.state = state
-            new_parts.append({number: store.shared.open_part(info) for number, info in change.added.items()})
+            new_parts.append(
+                {number: store.shared.open_part(change.shard.id, info) for number, info in change.added.items()}
+            )
         return new_parts
 
 
@@ -132,15 +148,45 @@ def _needs_no_directory(shard: Shard, state: ManifestState) -> bool:
     return shard.adopted_index is None and bool(state.files) and all(info.part_of for info in state.files.values())
 
 
-class SharedFlushJob:
-    """Writes the sealed memtables of several shards to one shared file. Has the interface of `FlushJob`."""
+def sparse_flush_jobs(store: JobStore, groups: Sequence[_FileMembers], shards_min: int) -> Iterator[AnyFlushJob]:
+    """Yield the jobs that flush groups of small memtables. A group with at least `shards_min` shares its files.
 
-    def __init__(self, store: JobStore, members: Sequence[tuple[Shard, SealedMemtable]]) -> None:
-        """Prepare the flush. `members` are sorted shards of one database, without earlier unflushed memtables."""
+    If there are many smaller groups, those without directories get a file each, and share all other syncs.
+    """
+    shares_syncs = len(groups) >= max(SHARED_DATABASES_MIN, shards_min)
+    files: list[_FileMembers] = []
+    shard_count = size = 0
+    for group in groups:
+        if len(group) < shards_min and not (shares_syncs and all(shard.manifest is None for shard, _ in group)):
+            yield from (FlushJob(store, *member) for member in group)
+            continue
+        members: list[tuple[Shard, SealedMemtable]] = []
+        for shard, sealed in group:
+            is_full = shard_count == SHARED_SHARDS_MAX or size + sealed.memtable.bytes > SHARED_FLUSH_BYTES
+            if files and (is_full or (not members and len(files) == JOB_FILES_MAX)):
+                yield SharedFlushJob(store, files)
+                files = []
+                members = []
+                shard_count = size = 0
+            if not members:
+                files.append(members)
+            members.append((shard, sealed))
+            shard_count += 1
+            size += sealed.memtable.bytes
+    if files:
+        yield SharedFlushJob(store, files)
+
+
+class SharedFlushJob:
+    """Writes sealed memtables to shared files, and publishes them at once. Has the interface of `FlushJob`."""
+
+    def __init__(self, store: JobStore, files: Sequence[_FileMembers]) -> None:
+        """Prepare the flush of each file's shards, which must have no earlier unflushed memtables."""
         self._store = store
-        self._members = members
+        self._files = files
+        self._members = [member for members in files for member in members]
         self._ended = False
-        for shard, sealed in members:
+        for shard, sealed in self._members:
             sealed.has_job = True
             shard.job_count += 1
 
@@ -153,11 +199,33 @@ class SharedFlushJob:
         """Sort, encode and durably write the memtables, on a worker. Raises SystemFault if the disk fails."""
         with _holding_all([shard.flushing for shard, _ in self._members]):
             # The job of a later memtable may have run first, and flushed this one too.
-            members = [(shard, sealed) for shard, sealed in self._members if not sealed.done and not shard.dropped]
-            if members:
-                self._flush(members)
+            files = [
+                [(shard, sealed) for shard, sealed in members if not sealed.done and not shard.dropped]
+                for members in self._files
+            ]
+            changes = self._write_files(list(filter(None, files)))
+            for (_, sealed), parts in zip(chain(*files), _publish(self._store, changes), strict=True):
+                if parts is not None:
+                    sealed.file = next(iter(parts.values()), None)
+                    sealed.done = True
 
-    def _flush(self, members: Sequence[tuple[Shard, SealedMemtable]]) -> None:
+    def _write_files(self, files: Sequence[_FileMembers]) -> list[_ManifestChange]:
+        """Durably write all files or none, and return the change of each shard."""
+        store = self._store
+        changes: list[_ManifestChange] = []
+        try:
+            for members in files:
+                changes += self._write_file(members)
+            if any(change.added for change in changes):
+                with disk_faults(store.shared.directory):
+                    store.files.sync_directory(store.shared.directory)
+        except SystemFault:
+            for path in sorted({info.path for change in changes for info in change.added.values()}):
+                store.discard(path)
+            raise
+        return changes
+
+    def _write_file(self, members: _FileMembers) -> list[_ManifestChange]:
         store, memtables = self._store, [sealed.memtable for _, sealed in members]
         number, written = 0, None
         combined, times = Memtable.combine(memtables)
@@ -165,17 +233,13 @@ class SharedFlushJob:
             number, path = store.shared.new_file()
             options = store.options.flush_level, PAGE_ROWS
             fill = partial(write_memtable, shard=members[0][0].id, memtable=combined)
-            written = run_to_completion(write_file(store, path, *options, fill))
+            written = run_to_completion(write_file(store, path, *options, fill, sync_name=False))
         shards = list(zip((shard for shard, _ in members), _memtable_extents(memtables, times), strict=True))
         added = _part_infos(number, written, shards)
-        changes = [
+        return [
             _ManifestChange(shard, parts, flushed=memtable)
             for (shard, _), parts, memtable in zip(shards, added, memtables, strict=True)
         ]
-        for (_, sealed), parts in zip(members, _publish(store, changes), strict=True):
-            if parts is not None:
-                sealed.file = next(iter(parts.values()), None)
-                sealed.done = True
 
     def finish(self) -> None:
         """Replace the flushed memtables with their parts of the new file.

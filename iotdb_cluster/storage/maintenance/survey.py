@@ -17,7 +17,7 @@ from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, ShardId
 
-SURVEY_SHARDS_MAX = 1_024  # shards that one survey pins
+SURVEY_SHARDS_MAX = 512  # shards that one survey examines
 
 
 def _applicable_tombstones(info: FileInfo, tombstones: Sequence[Tombstone]) -> list[Tombstone]:
@@ -130,11 +130,12 @@ class CompactionSurvey:
         for shard, file, is_outdated in self._outdated:
             if file in shard.files:
                 shard.outdated[file] = is_outdated
-                shard.is_compacted = shard.is_compacted and not is_outdated
+                if is_outdated:
+                    shard.mark_changed()
         for shard, file, share in self._shares:
             if file in shard.files:
                 shard.hidden[file] = share
-                shard.is_compacted = False
+                shard.mark_changed()
         for target in self._targets:
             target.reader.close()
         return {shard.id: reason for shard, reason in self._corrupt if not shard.dropped}

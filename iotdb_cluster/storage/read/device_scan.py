@@ -28,6 +28,7 @@ from iotdb_cluster.storage.read.sources import (
     reporting_corruption,
     scan_sources,
 )
+from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_shards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -200,10 +201,12 @@ def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
     complete = _complete_columns(scan)
     read = [key for key in scan.wanted if key not in complete]
     located = sorted(scan.located, key=lambda item: item.source.device_set.first_time)
+    shards: list[SnapshotReader | SparseShards] = []
     for begin, end, is_streamed in _slices(scan):
         interruption_point()
         if is_streamed:
-            yield from device_pieces(scan, begin)
+            shards = shards or join_sparse_shards(scan.readers)
+            yield from device_pieces(scan, shards, begin)
             continue
         pieces, distinct = [], True
         for source, positions, indexes in located:
@@ -254,12 +257,16 @@ def _slices(scan: MultiDeviceScan) -> Iterator[tuple[int, int, bool]]:
         begin = stop + 1
 
 
-def device_pieces(scan: MultiDeviceScan, position: int) -> Iterator[ScanPiece]:
+def device_pieces(
+    scan: MultiDeviceScan, shards: Sequence[SnapshotReader | SparseShards], position: int
+) -> Iterator[ScanPiece]:
     """Yield the rows of one device from all of its sources, merged page by page."""
     device, skipper = scan.device_name(position), scan.skipper
-    for reader in scan.readers:
-        with reporting_corruption((reader,)):
-            ranges = [(scan.low, scan.high)] if skipper is None else skipper.time_ranges(reader.snapshot, device)
+    for reader in shards:
+        with reporting_corruption(reader.readers if isinstance(reader, SparseShards) else (reader,)):
+            ranges = [(scan.low, scan.high)]
+            if skipper is not None and not isinstance(reader, SparseShards):
+                ranges = skipper.time_ranges(reader.snapshot, device)
             for rows in (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span)):
                 if skipper is not None:
                     skipper.counters.pages_read += sum(column is not None for column in rows.columns)

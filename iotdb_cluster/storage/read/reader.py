@@ -18,7 +18,7 @@ from iotdb_cluster.storage.read.digest import digest_of, series_of
 from iotdb_cluster.storage.read.latest_cache import LatestCache
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, in_batches, merge_sources
-from iotdb_cluster.storage.rows.row_set import RowSet, live_rows, output_column
+from iotdb_cluster.storage.rows.row_set import RowSet, output_column, without_empty_rows
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal
@@ -117,12 +117,7 @@ class ShardReader:
         self, device: str, wanted: Sequence[SeriesKey], low: int, high: int, ascending: bool = True
     ) -> Iterator[RowSet]:
         """Yield a device's merged rows that have at least one value. A descending scan inverts the times (~t)."""
-        for batch in merge_sources(self._sources(device, wanted, low, high), low, high, ascending):
-            live = live_rows(batch)
-            if live is None:
-                yield batch
-            elif live.any():
-                yield batch[live]
+        yield from without_empty_rows(merge_sources(self._sources(device, wanted, low, high), low, high, ascending))
 
     # --- the read interface -------------------------------------------------------------------------------------------
 

@@ -35,6 +35,7 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     shard_batches,
 )
+from iotdb_cluster.storage.read.sparse_shards import join_sparse_shards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -136,7 +137,8 @@ class _ShardScan:
             cells, located = scan.device_cells(), scan.located
             is_streamed = scan.has_row_groups | (cells > self._slice_cells)
             if streamed := is_streamed.nonzero()[0].tolist():
-                for piece in (piece for position in streamed for piece in device_pieces(scan, position)):
+                shards = join_sparse_shards(batch)
+                for piece in (piece for position in streamed for piece in device_pieces(scan, shards, position)):
                     yield from self._emit(piece)
                 located = [part for item in located for part in item.where(~is_streamed[item.positions])]
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))

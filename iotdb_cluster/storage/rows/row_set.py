@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -42,6 +42,16 @@ def live_rows(row_set: RowSet) -> BoolArray | None:
     if live is None:
         return np.zeros(len(row_set), np.bool_)
     return None if live.all() else live
+
+
+def without_empty_rows(row_sets: Iterable[RowSet]) -> Iterator[RowSet]:
+    """Yield the rows that have a value in any column."""
+    for rows in row_sets:
+        live = live_rows(rows)
+        if live is None:
+            yield rows
+        elif live.any():
+            yield rows[live]
 
 
 def collapse_duplicates(times: Int64Array, columns: list[Column | None], changes: BoolArray | None = None) -> RowSet:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, ShardId
@@ -95,6 +96,7 @@ class Shard:
         self.compacting = False
         self.merge = MergeRequest.NONE  # the pending MERGE request
         self.is_compacted = False  # compaction has nothing to do here until files, deletions or `merge` change
+        self.backlog: CompactionBacklog | None = None  # that of its store, while the shard is open
         # (position, file count) when compaction last saw a change
         self.idle_version: tuple[Position, int] | None = None
         self.idle_since_ms: float | None = None  # when compaction saw that change
@@ -140,9 +142,15 @@ class Shard:
         self.active = Memtable()
         self.is_new = False
 
+    def mark_changed(self) -> None:
+        """Make compaction look at the shard again."""
+        self.is_compacted = False
+        if self.backlog is not None and not self.dropped:
+            self.backlog.add(self.id)
+
     def sort_files(self) -> None:
         """Sort the shard's files into write order, and drop the compaction estimates of removed files."""
-        self.is_compacted = False
+        self.mark_changed()
         self.files.sort(key=lambda file: file.info.high)
         self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
         self.outdated = {file: self.outdated[file] for file in self.files if file in self.outdated}

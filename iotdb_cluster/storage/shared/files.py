@@ -30,7 +30,7 @@ from iotdb_cluster.storage.disk.filenames import (
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.disk.mirrored_records import MirroredRecordFile
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
-from iotdb_cluster.storage.types import NO_POSITION, FileInfo
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo, ShardId
 
 logger = logging.getLogger(__name__)
 
@@ -52,12 +52,13 @@ class SharedFiles:
         self._recorded: set[str] = set()  # shards that have a state, possibly outdated, in the manifest on disk
         self._files = files
         self._cache = cache
+        self._has_directory = False  # whether this process has made the directory durable
         paths = f"{self.directory}/{MANIFEST}", f"{self.directory}/{MANIFEST_COPY}"
         self._records = MirroredRecordFile(files, paths, HEADER)
         self._lock = threading.Lock()  # guards the following attributes
         self._shared: dict[int, SharedFile] = {}
         self._next_number = 1
-        self._shrunk = False
+        self._shrunk: dict[SharedFile, None] = {}  # files in use that have become mostly unused
 
     @classmethod
     def open(cls, files: FileSystem, store: str, cache: FileCache) -> SharedFiles:
@@ -118,8 +119,8 @@ class SharedFiles:
 
     def publish(self, changes: Mapping[str, ManifestState | None]) -> None:
         """Durably record new shard states; None removes a shard. After a SystemFault the old states still apply."""
-        states = {**self.states, **changes}
         if self._records.needs_rewrite:
+            states = {**self.states, **changes}
             make_directory(self._files, self.directory)
             kept = {name: state for name, state in states.items() if state is not None}
             self._records.rewrite(_encode_record("state", kept))
@@ -156,12 +157,14 @@ class SharedFiles:
 
     def new_file(self) -> tuple[int, str]:
         """Allocate the number and path of a new shared file, and make sure that its directory exists."""
-        make_directory(self._files, self.directory)
+        if not self._has_directory:
+            make_directory(self._files, self.directory)
+            self._has_directory = True
         with self._lock:
             number, self._next_number = self._next_number, self._next_number + 1
         return number, f"{self.directory}/{chunk_name(number)}"
 
-    def open_part(self, info: FileInfo) -> FilePart:
+    def open_part(self, shard_id: ShardId, info: FileInfo) -> FilePart:
         """Open a shard's part of a shared file. Raises SystemFault if the file is missing or has the wrong size."""
         number, size = info.part_of or (0, 0)
         with self._lock:
@@ -176,6 +179,7 @@ class SharedFiles:
             elif shared.file.info.bytes != size:
                 raise CorruptData(f"{info.path}: two manifests disagree on its size")
             shared.users += 1
+            shared.shards.append(shard_id)
             shared.live_bytes += info.bytes
             shared.add(info)
         return FilePart(shared, info)
@@ -184,20 +188,22 @@ class SharedFiles:
         """Release a part of a shared file. Return the paths to delete: the file's if this was its last part."""
         with self._lock:
             part.shared.live_bytes -= part.info.bytes
-            self._shrunk |= part.shared.is_mostly_dead
+            if part.shared.is_mostly_dead:
+                self._shrunk[part.shared] = None
             part.shared.users -= 1
             if part.shared.users:
                 return []
             number, _ = part.info.part_of or (0, 0)
             del self._shared[number]
+            self._shrunk.pop(part.shared, None)
         part.shared.file.close()
         return [part.shared.file.info.path]
 
-    def take_shrunk(self) -> bool:
-        """Return whether any shared file has become mostly unused since the last call."""
+    def take_stranded(self) -> list[ShardId]:
+        """Return the shards that may have a part in a file that has become mostly unused since the last call."""
         with self._lock:
-            shrunk, self._shrunk = self._shrunk, False
-        return shrunk
+            shrunk, self._shrunk = self._shrunk, {}
+            return [shard_id for file in shrunk for shard_id in file.shards]
 
     def sweep(self, all_intact: bool) -> None:
         """Delete the shared files that no shard uses. Call this at startup, once all shards are open.

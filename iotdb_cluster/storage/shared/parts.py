@@ -23,7 +23,7 @@ from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, merge_so
 from iotdb_cluster.storage.rows.row_set import concat_row_sets
 from iotdb_cluster.storage.statistics.blocks import BLOCK, SeriesTotal, block_statistics
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, TimeRangeSet
-from iotdb_cluster.storage.types import FileInfo
+from iotdb_cluster.storage.types import FileInfo, ShardId
 
 BLOCKS_BYTES = 300  # memory overhead of a cached array of statistics
 
@@ -37,6 +37,7 @@ class SharedFile:
     def __init__(self, file: ChunkFile) -> None:
         self.file = file
         self.users = 0
+        self.shards: list[ShardId] = []  # those that have had a part
         self.live_bytes = 0
         self._spans: dict[int, int] = {}  # first time -> last time of every part that was ever registered
         self._bounds: tuple[Int64Array, Int64Array] | None = None

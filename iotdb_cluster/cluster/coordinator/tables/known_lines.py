@@ -30,6 +30,7 @@ from iotdb_cluster.common.columns import offsets_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.rpc.ingest.caches import ComputedCache
+from iotdb_cluster.runtime.turns import next_turn, paced_batches
 from iotdb_cluster.tables.catalog import Database, Table
 from iotdb_cluster.tables.line_protocol.fast_path import ConvertedLines, LineConverter
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules
@@ -45,7 +46,8 @@ from iotdb_cluster.tables.line_protocol.series_keys import (
 SERIES_KEYS_BYTES_MAX = 64 * MIB  # about 200,000 keys of 50 bytes; the cache is emptied when it is full, ...
 SERIES_KEYS_MS_MAX = 600_000  # ... and after this time, to release the keys of removed devices and tables
 TABLES_BYTES_MAX = 16 * MIB
-MEASUREMENTS_MAX = 256  # per segment; they are looked up on the event loop
+MEASUREMENTS_MAX = 16_384  # per segment
+TABLES_PER_STEP = 256  # tables that are looked up, converted or written without yielding to the event loop
 SHARED_TEXT_BYTES_MAX = 16 * KIB  # largest request that is converted with others, on the event loop
 SHARED_LOAD_MAX = WriteSize(160 * KIB, 1_000)  # limit for a combined write; each table of a request is one block
 _TABLE_BYTES, _COLUMN_BYTES = 1_000, 200
@@ -94,12 +96,14 @@ class KnownLines:
         except ValueError:
             return None
         split, deadline, is_written = _Segment(request, first_line, {}, []), request.deadline(), False
-        for measurement, lines in groups.items():
+        for count, (measurement, lines) in enumerate(groups.items(), 1):
+            if count % TABLES_PER_STEP == 0:
+                await next_turn()
             if (cached_table := self._table(request, measurement)) is None:
                 split.others.append(lines)
             else:
                 split.tables[cached_table] = lines
-        if split.tables and not split.others and len(segment) <= SHARED_TEXT_BYTES_MAX:
+        if 0 < len(split.tables) <= TABLES_PER_STEP and not split.others and len(segment) <= SHARED_TEXT_BYTES_MAX:
             lane, load = (request.unit_ns, frozenset(split.tables)), WriteSize(len(segment), len(split.tables))
             (is_written,) = await self._lanes.submit([(lane, split, load)], deadline)
         if not (is_written or await self._write_separately(split)):
@@ -146,17 +150,21 @@ class KnownLines:
         """Write one request's lines to each table that they all fit. Return False if nothing was written."""
         clock, converted = self.clock(segment.request), dict[LineConverter, ConvertedLines]()
 
-        def convert() -> None:
-            for cached_table, lines in segment.tables.items():
+        def convert(tables: list[LineConverter]) -> None:
+            for cached_table in tables:
                 try:
-                    converted[cached_table] = self._convert(cached_table, [lines], clock)
+                    converted[cached_table] = self._convert(cached_table, [segment.tables[cached_table]], clock)
                 except ValueError:
-                    segment.others.append(lines)
-            if converted and not all(map(are_complete, segment.others)):
-                converted.clear()
+                    segment.others.append(segment.tables[cached_table])
 
-        await segment.request.parse(convert)
-        await self._store([segment], converted, segment.request.deadline())
+        request = segment.request
+        async for tables in paced_batches(segment.tables, TABLES_PER_STEP):
+            await request.parse(convert, tables)
+        if converted and segment.others and not await request.parse(all, map(are_complete, segment.others)):
+            return False
+        async for batch in paced_batches(converted.items(), TABLES_PER_STEP):
+            if request.unconfirmed is None:
+                await self._store([segment], dict(batch), request.deadline())
         return bool(converted)
 
     def _convert(
