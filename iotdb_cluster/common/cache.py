@@ -115,6 +115,19 @@ class Cache(Generic[K, V]):
             self._counters.hits += len(entries) - misses
         return [None if entry is None else entry[0] for entry in entries]
 
+    def get_all(self, keys: Sequence[K]) -> list[V] | None:
+        """Return the values of all keys. If any is missing, return None without counting a lookup."""
+        with self._lock:
+            entries = self._entries
+            try:
+                values = [entries[key][0] for key in keys]
+            except KeyError:
+                return None
+            for key in keys:
+                entries.move_to_end(key)
+            self._counters.hits += len(keys)
+        return values
+
     def peek(self, key: K) -> V | None:
         """Return the value without counting a lookup or changing the eviction order."""
         with self._lock:

@@ -101,6 +101,7 @@ class Store:
         self.is_search_incomplete = False  # the last `pick_compaction` left databases for the next call
         self.repairs_finished = 0  # since the store was opened
         self._by_partition: dict[int, list[tuple[int, ShardId]]] = {}  # by database: sorted (time partition, shard)
+        self._read_and_written: dict[ShardId, None] = {}  # an ordered set
         self._backlog = CompactionBacklog()
         self._backlog_shards_min = 0  # the `shared_shards_min` under which compactions were postponed
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
@@ -548,6 +549,13 @@ class Store:
         if shard is not None:
             self._bytes += shard.active.write((epoch, index), blocks, shard.sequence + 1)
             shard.sequence += len(blocks)
+            if shard.active.read_buffers:
+                self._read_and_written[shard_id] = None
+
+    def untidy_memtables(self) -> list[Memtable]:
+        """Return the memtables that were written since the last call, and whose readers would gain from `tidy`."""
+        shard_ids, self._read_and_written = self._read_and_written, {}
+        return [shard.active for shard in map(self._shards.get, shard_ids) if shard and shard.active.is_untidy]
 
     def delete(self, shard_id: ShardId, epoch: int, index: int, pattern: str, low: int, high: int) -> None:
         """Delete the existing points with low <= time <= high of the series that match `pattern`.

@@ -57,6 +57,11 @@ TINY_LIMITS = {
     "memory.memtable.OWN_BUFFERS_MAX": 3,
     "memory.buffers.MERGED_ROWS_MAX": 50,
     "memory.buffers.EXTRACTION_COST_ROWS": 2,
+    "memory.buffers.SMALL_RUN_ROWS": 2,
+    "rows.time_index.SAMPLE_ROWS": 3,
+    "read.sources.INDEXED_ROWS_MIN": 0,
+    "read.rare_values.GROUP_ROWS_MIN": 12,
+    "read.rare_values.RARE_ROWS_ALLOWED": 8,
 }
 Series = tuple[str, str, DataType]
 

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.maintenance.expiry import Expiry
 from iotdb_cluster.cluster.maintenance.freezing import stores_view
 from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
 from iotdb_cluster.cluster.maintenance.memory_pressure import MemoryPressure
+from iotdb_cluster.cluster.maintenance.memtable_sorting import sort_memtables
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
     Bandwidth,
@@ -89,4 +90,4 @@ class Maintenance:
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]
         self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume]
-        self.loops += [ClockKeeper(node, gossip).run, GraceTimer(node).run]
+        self.loops += [ClockKeeper(node, gossip).run, GraceTimer(node).run, partial(sort_memtables, node)]

@@ -55,6 +55,10 @@ class FileCache:
             self.put([(key, value)], size, evict_first=evict_first)
         return value
 
+    def find(self, key: Hashable) -> Any:
+        """Return a cached value, or None."""
+        return self._sections.get(key)
+
     def evict(self, key: Hashable) -> None:
         self._sections.pop(key)
 

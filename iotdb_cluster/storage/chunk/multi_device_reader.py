@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
@@ -21,11 +23,13 @@ from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader
 from iotdb_cluster.storage.rows.device_set import RowIndex, row_count
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional
+from iotdb_cluster.storage.rows.time_index import TimeIndex
 from iotdb_cluster.storage.statistics.blocks import unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 
 ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
 ROWS_PER_STEP = 1 << 20  # rows whose times or bitmaps are held at once while a whole group is examined
+INDEXED_PAGES_SHARE_MIN = 1 / 4  # a read of this share of the pages builds the time index, which needs all
 _TIMES = -1  # the column number of the timestamps
 
 _PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted
@@ -158,6 +162,8 @@ class MultiDeviceGroup:
 
     def _read_numbers(self, kind: DataType, number: int, plan: list[_PagePart]) -> Column:
         """Read parts of several pages into one array."""
+        if self._cached and (column := self._read_cached(kind, number, plan)) is not None:
+            return column
         counts = [row_count(part) for _, _, part in plan]
         values, valid, end = np.empty(sum(counts), kind.dtype), None, 0
         for (page, size, part), count in zip(plan, counts, strict=True):
@@ -177,6 +183,26 @@ class MultiDeviceGroup:
                 valid = np.ones(len(values), np.bool_) if valid is None else valid
                 valid[begin:end] = cells.valid[part]
         return Column(kind, values, valid)
+
+    def _read_cached(self, kind: DataType, number: int, plan: list[_PagePart]) -> Column | None:
+        """Gather parts of several numeric pages from the page cache, or return None unless all are cached."""
+        offsets = (self.head.times if number == _TIMES else self.head.values[number])["offset"].tolist()
+        path = self.pages.path
+        pages = self.pages.cache.pages.get_all([(path, offsets[page]) for page, _, _ in plan])
+        if pages is None:
+            return None
+        interruption_point()
+        recent = self._last_pages
+        if self.counters is not None and number != _TIMES:
+            is_continued = recent is not None and number in recent and recent[number][0] == plan[0][0]
+            self.counters.pages_read += len(plan) - is_continued
+        if recent is not None:
+            recent[number] = plan[-1][0], pages[-1]
+        values = concat_values([cells.values[part] for cells, (_, _, part) in zip(pages, plan, strict=True)])
+        if number == _TIMES or self.head.cell_counts[number] == self.head.page_starts[-1]:
+            return Column(kind, values)
+        masks = [cells.mask()[part] for cells, (_, _, part) in zip(pages, plan, strict=True)]
+        return Column(kind, values, np.concatenate(masks))
 
     def _records(self, number: int, page: int) -> tuple[PageRecord, PageRecord]:
         if number == _TIMES:
@@ -213,6 +239,20 @@ class MultiDeviceGroup:
 
     def sequences(self, rows: RowIndex) -> None:
         del rows
+
+    def cached_index(self, key: Hashable) -> Any:
+        return self.pages.cache.find((self.pages.path, "index", self.number, key))
+
+    def cache_index(self, key: Hashable, index: object, size: int) -> None:
+        self.pages.cache.put([((self.pages.path, "index", self.number, key), index)], size)
+
+    def time_index(self, indexes: Int64Array) -> TimeIndex | None:
+        index: TimeIndex | None = self.cached_index("times")
+        if index is None and self.pages_with(indexes).mean() >= INDEXED_PAGES_SHARE_MIN:
+            pages = (self.times(slice(*rows)) for rows in pairwise(self.head.page_starts))
+            index = TimeIndex(self.starts, self.first_time, self.last_time, pages)
+            self.cache_index("times", index, index.nbytes + self.starts.nbytes + ENTRY_BYTES)
+        return index
 
     @property
     def has_totals(self) -> bool:
@@ -281,31 +321,32 @@ class MultiDeviceGroup:
         `rows`, or None if they are sorted.
         """
         if isinstance(rows, slice) or bool((rows[1:] >= rows[:-1]).all()):
-            return list(self._pages_of(rows)), None
+            return self._pages_of(rows), None
         order = np.argsort(rows, kind="stable")
         restore = np.empty_like(order)
         restore[order] = np.arange(len(order))
-        return list(self._pages_of(rows[order])), restore
+        return self._pages_of(rows[order]), restore
 
-    def _pages_of(self, rows: RowIndex) -> Iterator[_PagePart]:
-        starts, done = self.head.page_starts, 0
-        row: int = rows.start if isinstance(rows, slice) else rows.item(0)
-        while True:
-            page = bisect_right(starts, row) - 1
-            begin, end = starts[page], starts[page + 1]
-            if isinstance(rows, slice):
-                yield page, end - begin, slice(row - begin, min(rows.stop, end) - begin)
-                if rows.stop <= end:
-                    return
-                row = end
-            else:
-                stop = int(rows.searchsorted(end))
-                last = rows.item(stop - 1)
-                is_range = last - row == stop - 1 - done
-                yield page, end - begin, slice(row - begin, last + 1 - begin) if is_range else rows[done:stop] - begin
-                if stop == len(rows):
-                    return
-                done, row = stop, rows.item(stop)
+    def _pages_of(self, rows: RowIndex) -> list[_PagePart]:
+        starts = self.head.page_starts
+        if isinstance(rows, slice):
+            first, last = bisect_right(starts, rows.start) - 1, bisect_right(starts, rows.stop - 1)
+            return [
+                (page, end - begin, slice(max(rows.start - begin, 0), min(rows.stop, end) - begin))
+                for page, (begin, end) in enumerate(pairwise(starts[first : last + 1]), first)
+            ]
+        cuts = rows.searchsorted(self.head.page_offsets)
+        (pages,) = (cuts[1:] > cuts[:-1]).nonzero()
+        begins, ends, offsets = cuts[pages], cuts[1:][pages], self.head.page_offsets[pages]
+        bounds = pages, begins, ends, rows[begins] - offsets, rows[ends - 1] - offsets + 1
+        return [
+            (
+                page,
+                starts[page + 1] - starts[page],
+                slice(low, high) if high - low == end - begin else rows[begin:end] - starts[page],
+            )
+            for page, begin, end, low, high in zip(*(numbers.tolist() for numbers in bounds), strict=True)
+        ]
 
 
 class DeviceSource:

@@ -41,6 +41,10 @@ class PointCandidates:
         """Return a mask of the devices whose best point so far could be replaced by one with this score."""
         return (self._scores[positions] <= scores) & self._searched[positions]
 
+    def is_final(self, score: int) -> bool:
+        """Return True only if no point with at most this score can replace any device's best point."""
+        return self._cell_count >= len(self._scores) and bool(self._scores.min() > score)
+
     def offer(self, positions: Int64Array, times: Int64Array, ranks: int | Int64Array, column: Column) -> None:
         """Replace each device's best point if the offered one is not null and wins by time, then by write order."""
         scores, current = self.bounds.score(times), self._scores[positions]
@@ -173,6 +177,8 @@ def _steps(device_set: DeviceSetRows, key: SeriesKey | None, indexes: Int64Array
     """Split devices into batches whose rows, including the strings of column `key`, take about `SLICE_CELLS`."""
     if not len(indexes):
         return []
+    if 2 * device_set.starts.item(-1) <= SLICE_CELLS and (key is None or key[1] is not DataType.TEXT):
+        return [slice(None)]
     begins, ends = device_set.starts[indexes], device_set.starts[indexes + 1]
     cells = 2 * (ends - begins)
     before, after = (device_set.text_bytes([key] if key else [], rows) for rows in (begins, ends))

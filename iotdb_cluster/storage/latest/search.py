@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
@@ -23,7 +24,7 @@ from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_sou
 from iotdb_cluster.storage.latest.series import has_device, series_point
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.read.sources import ScanSelection, file_uses, scan_sources
+from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSelection, ScanSource, file_uses, scan_sources
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 SCALAR_DEVICES_MAX = 8  # up to this many devices are looked up series by series
@@ -158,11 +159,17 @@ class _Search:
         sources = scan_sources([reader], uses, names, list(keys.values()), bounds.low, bounds.high)
         sources.sort(key=lambda source: ~bounds.best_score(source.device_set.first_time, source.device_set.last_time))
         selection = ScanSelection(names)
-        located, with_row_groups = selection.locate(sources), np.flatnonzero(selection.with_row_groups(uses))
-        for number, key in keys.items() if located or len(with_row_groups) else ():
+        located = Memo[ScanSource, list[LocatedDevices]](lambda source: selection.locate([source]))
+        (with_row_groups,) = selection.with_row_groups(uses).nonzero()
+        for number, key in keys.items() if sources or len(with_row_groups) else ():
             candidates = PointCandidates(key, ~done[number], bounds)
-            for item in interruptible(located):
-                offer_source(candidates, item, reader.latest_cache)
+            for source in interruptible(sources):
+                if key not in source.device_set.keys:
+                    continue
+                if candidates.is_final(bounds.best_score(source.device_set.first_time, source.device_set.last_time)):
+                    break
+                for item in located[source]:
+                    offer_source(candidates, item, reader.latest_cache)
             if len(with_row_groups):
                 improvable = candidates.improvable(with_row_groups, self._best_file_score(reader))
                 self._offer_row_groups(candidates, reader, with_row_groups[improvable])

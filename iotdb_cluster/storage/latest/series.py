@@ -38,6 +38,8 @@ def has_device(snapshot: ShardSnapshot, device: str) -> bool:
 def series_point(reader: ShardReader, device: str, key: SeriesKey, bounds: SearchBounds) -> Point | None:
     """Return the latest or earliest live point within the bounds. Raises CorruptData."""
     low, high, earliest = bounds
+    if not earliest and high < INT64_MAX and (point := _latest_unflushed(reader.snapshot, device, key, high)):
+        return point if point[0] >= low else None
     point = _earliest(reader, device, key) if earliest else _cached_latest(reader, device, key)
     if point is None or low <= point[0] <= high:
         return point
@@ -79,14 +81,22 @@ def _cached_latest(reader: ShardReader, device: str, key: SeriesKey) -> Point | 
 
 
 def _latest_in_memory(
-    snapshot: ShardSnapshot, device: str, key: SeriesKey, after: int, point: Point | None
+    snapshot: ShardSnapshot, device: str, key: SeriesKey, after: int, point: Point | None, high: int = INT64_MAX
 ) -> Point | None:
     """Return the latest of `point` and the series' memtable writes after a sequence number, ignoring deletions."""
     for memtable in snapshot.memtables:
-        written = memtable.latest(device, key, after, snapshot.sequence)
+        written = memtable.latest(device, key, after, snapshot.sequence, high)
         if written is not None and (point is None or written[0] >= point[0]):
             point = written
     return point
+
+
+def _latest_unflushed(snapshot: ShardSnapshot, device: str, key: SeriesKey, high: int) -> Point | None:
+    """Return the latest point up to `high` if it is in a memtable and newer than all files, otherwise None."""
+    if not snapshot.memtables or any(tombstone.sequence for tombstone in snapshot.tombstones):
+        return None
+    point = _latest_in_memory(snapshot, device, key, 0, None, high)
+    return point if point is not None and all(file.info.last_time < point[0] for file in snapshot.files) else None
 
 
 def _latest(reader: ShardReader, device: str, key: SeriesKey) -> Point | None:

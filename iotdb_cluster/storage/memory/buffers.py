@@ -16,6 +16,9 @@ from iotdb_cluster.storage.rows.device_names import GrowingNames
 
 MERGE_FACTOR = 2  # a run is merged into its predecessor if that has at most this many times its rows
 MERGED_ROWS_MAX = 1 << 18  # larger merged runs would take a reader too long to build
+SMALL_RUN_ROWS = 2_048  # merging with a smaller run costs less than reading one more run a few times
+TIDY_MERGE_FACTOR = 8  # the merge factor in the background, once reads have paid for it
+READ_COST_ROWS = 2_000  # merging this many rows costs as much as one more run adds to a read
 WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
 PACKED_BYTES_MAX = 4 * MIB  # a larger array is not extended, because moving it would block the event loop
 EXTRACTION_COST_ROWS = 1_500  # sorting this many rows costs as much as extracting those of one device
@@ -75,7 +78,7 @@ class WriteBuffer:
 
     __slots__ = (
         *("_growing", "device", "keys", "narrowest", "newest", "oldest"),
-        *("packed", "picks", "runs", "sorting", "tablets", "unsorted"),
+        *("packed", "picks", "read_cost", "runs", "sorting", "tablets", "unsorted"),
     )
 
     def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
@@ -89,6 +92,7 @@ class WriteBuffer:
         self.unsorted = 0  # rows in `tablets` and `packed`
         self.sorting: tuple[list[WrittenRows], list[PackedRows]] = ([], [])  # rows that are being sorted into a run
         self.picks = 0  # calls of `runs_of` that extracted rows since the last sort
+        self.read_cost = 0  # rows that reads have paid to merge; see `READ_COST_ROWS`
         self.runs: list[SortedRun] = []  # replaced, never modified
 
     def accepts(self, shape: Shape) -> bool:
@@ -131,18 +135,15 @@ class WriteBuffer:
             return None
         return [*runs, SortedRun.of(names, extracted)]
 
-    def sort(self, names: GrowingNames, append_lock: threading.Lock) -> list[SortedRun]:
+    def sort(self, names: GrowingNames, append_lock: threading.Lock, *, briefly: bool = False) -> list[SortedRun]:
         """Sort the new rows into a run, merge runs of similar size, and return all runs.
 
-        The caller holds the sorting lock.
+        The caller holds the sorting lock. On the event loop, or with `briefly`, large merges are left to `merge_due`.
         """
         if not self.unsorted:
             return self.runs
-        rows_max = MERGED_ROWS_MAX
-        if is_inline():
-            rows_max = INLINE_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
-            if self.unsorted > rows_max:
-                raise Abandoned
+        if is_inline() and self.unsorted > self._inline_rows_max:
+            raise Abandoned
         with append_lock:
             tablets, packed, count = self.tablets, self.packed, self.unsorted
             self.tablets, self.packed, self._growing, self.unsorted, self.picks = [], [], {}, 0, 0
@@ -158,13 +159,45 @@ class WriteBuffer:
             raise
         with append_lock:
             self.runs, self.sorting = runs, ([], [])
-        begin, rows = len(runs) - 1, len(runs[-1])
-        while begin > 0 and len(runs[begin - 1]) <= min(MERGE_FACTOR * rows, rows_max - rows):
-            begin -= 1
-            rows += len(runs[begin])
-        if begin < len(runs) - 1:
-            self.runs = [*runs[:begin], SortedRun.merge(runs[begin:])]
+        rows_max = self._inline_rows_max // 2 if briefly or is_inline() else MERGED_ROWS_MAX
+        if inputs := _last_similar_runs(runs, MERGE_FACTOR, min(rows_max, MERGED_ROWS_MAX)):
+            self.replace_runs(inputs, SortedRun.merge(inputs))
         return self.runs
+
+    @property
+    def _inline_rows_max(self) -> int:
+        return INLINE_SORTED_MAX // (len(self.keys) + (0 if self.device is not None else 8))
+
+    @property
+    def is_sort_due(self) -> bool:
+        """Whether the unsorted rows will soon be too many for a reader on the event loop."""
+        return self.unsorted > self._inline_rows_max // 4
+
+    def merge_due(self) -> list[SortedRun]:
+        """Return adjacent runs that are worth merging in the background. The last run is left to readers."""
+        runs = self.runs[:-1]
+        while len(runs) > 1:
+            inputs = _last_similar_runs(runs, TIDY_MERGE_FACTOR, min(self.read_cost, MERGED_ROWS_MAX))
+            if inputs := inputs or _last_similar_runs(runs, MERGE_FACTOR, MERGED_ROWS_MAX):
+                return inputs
+            runs.pop()
+        return []
+
+    def replace_runs(self, inputs: list[SortedRun], merged: SortedRun) -> None:
+        """Replace adjacent runs, unless a reader has merged any of them. The caller holds the sorting lock."""
+        runs = self.runs
+        if all(run in runs for run in inputs):
+            begin = runs.index(inputs[0])
+            self.runs = [*runs[:begin], merged, *runs[begin + len(inputs) :]]
+
+
+def _last_similar_runs(runs: list[SortedRun], factor: int, rows_max: int) -> list[SortedRun]:
+    """Return the last runs, as far as each has at most `factor` times the rows of those after it; [] if only one."""
+    begin, rows = len(runs) - 1, len(runs[-1])
+    while begin > 0 and len(runs[begin - 1]) <= min(max(factor * rows, SMALL_RUN_ROWS), rows_max - rows):
+        begin -= 1
+        rows += len(runs[begin])
+    return runs[begin:] if begin < len(runs) - 1 else []
 
 
 def _rows_of(written: WrittenRows, device: int) -> WrittenRows | None:

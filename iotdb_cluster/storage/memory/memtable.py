@@ -20,7 +20,7 @@ from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
-from iotdb_cluster.storage.memory.buffers import WriteBuffer
+from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
 from iotdb_cluster.storage.rows.device_names import GrowingNames
@@ -55,6 +55,7 @@ class Memtable:
         self.pins = 0  # number of readers; only `Store` changes it
         self.tombstones: list[Tombstone] = []
         self.names = GrowingNames()
+        self.read_buffers: dict[WriteBuffer, None] = {}  # an ordered set of those that were read; see `tidy`
         # For writes:
         self._by_shape: dict[Shape, WriteBuffer] = {}
         self._by_key: dict[SeriesKey, list[WriteBuffer]] = {}
@@ -219,6 +220,30 @@ class Memtable:
             numbers = map(self.names.find, devices)
         return [run for buffer in self._buffers(wanted, numbers, -1, limit) for run in self._sort_buffer(buffer)]
 
+    @property
+    def is_untidy(self) -> bool:
+        return any(buffer.is_sort_due or buffer.merge_due() for buffer in list(self.read_buffers))
+
+    def tidy(self) -> None:
+        """Sort and merge the buffers that queries read, on a worker. Readers do not wait for the merges."""
+        for buffer in list(self.read_buffers):
+            if buffer.is_sort_due:
+                with self._sorting:
+                    buffer.sort(self.names, self._append_lock, briefly=True)
+            for _ in buffer.runs:
+                if not (inputs := buffer.merge_due()):
+                    break
+                merged = SortedRun.merge(inputs, move_cells=True)
+                buffer.read_cost = max(0, buffer.read_cost - len(merged))
+                with self._sorting:
+                    buffer.replace_runs(inputs, merged)
+
+    def device_rows_max(self) -> int:
+        """Estimate the most rows that one device can have, without sorting."""
+        with self._append_lock:
+            buffers = {*self._by_shape.values(), *self._device_buffers.values()}
+            return sum([buffer.unsorted + sum([run.device_rows_max for run in buffer.runs]) for buffer in buffers])
+
     def _sort_buffer(self, buffer: WriteBuffer) -> list[SortedRun]:
         with self._sorting:
             return buffer.sort(self.names, self._append_lock)
@@ -238,6 +263,8 @@ class Memtable:
                         buffers[buffer] = None
         for buffer in buffers:
             if buffer.oldest <= limit and buffer.newest > after:
+                self.read_buffers[buffer] = None
+                buffer.read_cost += READ_COST_ROWS
                 if buffer.unsorted:
                     interruption_point()
                 yield buffer
@@ -258,11 +285,13 @@ class Memtable:
             runs += self._sort_buffer(buffer) if extracted is None else extracted
         return [(run, rows) for run in runs if run.newest > after and (rows := run.rows_of(number)) is not None]
 
-    def latest(self, device: str, key: SeriesKey, after: int, limit: int) -> Point | None:
-        """Return the latest point of a series among the writes after < sequence <= limit, ignoring tombstones."""
+    def latest(self, device: str, key: SeriesKey, after: int, limit: int, high: int = INT64_MAX) -> Point | None:
+        """Return a series' latest point up to `high` in the writes after < sequence <= limit, ignoring tombstones."""
         best: tuple[int, int, SortedRun, int] | None = None
-        for run, rows in self.device_runs(device, (key,), limit, after):
-            row = _latest_row(run, rows, key, after, limit)
+        for run, rows in reversed(self.device_runs(device, (key,), limit, after)):
+            if best is not None and run.last_time < best[0]:
+                continue
+            row = _latest_row(run, run.within(rows, INT64_MIN, high), key, after, limit)
             if row >= 0:
                 time, sequence = run.all_times.item(row), run.all_sequences.item(row)
                 if best is None or (time, sequence) > best[:2]:
@@ -309,7 +338,7 @@ class Memtable:
 
 def _latest_row(run: SortedRun, rows: slice, key: SeriesKey, after: int, limit: int) -> int:
     """Return the index of a device's last non-null row with after < sequence <= limit, or -1."""
-    if key not in run.keys:
+    if key not in run.keys or rows.start >= rows.stop:
         return -1
     last = slice(rows.stop - 1, rows.stop)
     if after < run.all_sequences.item(last.start) <= limit and ((valid := run.presence(key, last)) is None or valid[0]):
@@ -321,12 +350,9 @@ def _latest_row(run: SortedRun, rows: slice, key: SeriesKey, after: int, limit: 
 
 def _visible(run: SortedRun, rows: slice, limit: int, low: int, high: int) -> RowIndex | None:
     """Return those of a device's rows that are in the time range and the snapshot; None if there are none."""
-    if low > run.first_time or high < run.last_time:
-        times = run.all_times[rows]
-        begin, end = int(times.searchsorted(low, "left")), int(times.searchsorted(high, "right"))
-        if begin >= end:
-            return None
-        rows = slice(rows.start + begin, rows.start + end)
+    rows = run.within(rows, low, high)
+    if rows.start >= rows.stop:
+        return None
     if run.newest <= limit:
         return rows
     index = np.flatnonzero(run.sequences(rows) <= limit) + rows.start

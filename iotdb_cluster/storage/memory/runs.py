@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -14,9 +14,11 @@ from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.device_set import RowIndex, group_starts, sort_rows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import concat_optional
+from iotdb_cluster.storage.rows.time_index import TimeIndex
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_points
 
 TOTALS_CACHED_MAX = 4_096  # series of a run whose statistics are cached
+INDEXES_MAX = 32  # of a run
 
 
 class WrittenRows(NamedTuple):
@@ -48,7 +50,7 @@ class SortedRun:
 
     __slots__ = (
         *("_columns", "_order", "_totals", "all_sequences", "all_times", "devices", "distinct"),
-        *("first_time", "last_time", "names", "newest", "starts"),
+        *("first_time", "last_time", "names", "newest", "starts", "_indexes", "device_rows_max"),
     )
 
     def __init__(self, names: DeviceNames, rows: _RunInput) -> None:
@@ -62,12 +64,15 @@ class SortedRun:
         self._columns = rows.columns
         self._order = order if rows.order is None else rows.order if order is None else rows.order[order]
         self._totals: dict[tuple[int, SeriesKey], SeriesTotal | None] = {}
+        self._indexes: dict[Hashable, Any] = {}
         if owners is None:
+            self.device_rows_max = len(times)
             self.devices, self.starts = np.array([rows.owners]), np.array([0, len(times)])
             self.first_time, self.last_time = int(times[0]), int(times[-1])
         else:
             self.starts = group_starts(owners)
             self.devices = owners[self.starts[:-1]]
+            self.device_rows_max = int((self.starts[1:] - self.starts[:-1]).max())
             self.first_time, self.last_time = int(times.min()), int(times.max())
 
     @classmethod
@@ -79,10 +84,14 @@ class SortedRun:
         return cls(names, _concat([_concat_tablets(shape, items) for shape, items in by_shape.items()]))
 
     @classmethod
-    def merge(cls, runs: Sequence[SortedRun]) -> SortedRun:
-        """Merge runs of one memtable."""
+    def merge(cls, runs: Sequence[SortedRun], *, move_cells: bool = False) -> SortedRun:
+        """Merge runs of one memtable. `move_cells` also sorts the cells if there are no strings, for faster reads."""
         parts = [_RunInput(run.owners(), run.all_times, run.all_sequences, run._columns, run._order) for run in runs]
-        return cls(runs[0].names, _concat(parts))
+        merged = cls(runs[0].names, _concat(parts))
+        if move_cells and merged._order is not None and all(kind is not DataType.TEXT for _, kind in merged.keys):
+            merged._columns = {key: column[merged._order] for key, column in merged._columns.items()}
+            merged._order = None
+        return merged
 
     def __len__(self) -> int:
         return len(self.all_times)
@@ -99,10 +108,20 @@ class SortedRun:
 
     def rows_of(self, device: int) -> slice | None:
         """Return the rows of a device; None if it has none."""
-        index = 0 if len(self.devices) == 1 else int(self.devices.searchsorted(device))
+        is_dense = device < len(self.devices) and self.devices.item(device) == device
+        index = device if is_dense else 0 if len(self.devices) == 1 else int(self.devices.searchsorted(device))
         if index == len(self.devices) or self.devices.item(index) != device:
             return None
         return slice(self.starts.item(index), self.starts.item(index + 1))
+
+    def within(self, rows: slice, low: int, high: int) -> slice:
+        """Return those of a device's rows that have low <= time <= high."""
+        begin, end = rows.start, rows.stop
+        if low > self.first_time:
+            begin += int(self.all_times[rows].searchsorted(low))
+        if high < self.last_time:
+            end = rows.start + int(self.all_times[rows].searchsorted(high, "right"))
+        return slice(begin, end)
 
     def total(self, key: SeriesKey, rows: slice) -> SeriesTotal | None:
         """Return the statistics of a device's `rows` in a `distinct` run; None if the column has no value there."""
@@ -151,6 +170,23 @@ class SortedRun:
 
     def sequences(self, rows: RowIndex) -> Int64Array:
         return self.all_sequences[rows]
+
+    def cached_index(self, key: Hashable) -> Any:
+        return self._indexes.get(key)
+
+    def cache_index(self, key: Hashable, index: object, size: int) -> None:
+        del size
+        if len(self._indexes) >= INDEXES_MAX:
+            self._indexes = {}
+        self._indexes[key] = index
+
+    def time_index(self, indexes: Int64Array) -> TimeIndex:
+        del indexes
+        index: TimeIndex | None = self.cached_index("times")
+        if index is None:
+            index = TimeIndex(self.starts, self.first_time, self.last_time, [self.all_times])
+            self.cache_index("times", index, index.nbytes)
+        return index
 
 
 def _per_row(numbers: Sequence[int | Int64Array], lengths: Sequence[int]) -> Int64Array:

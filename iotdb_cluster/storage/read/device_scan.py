@@ -32,10 +32,13 @@ from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_s
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional, merge_rows, output_column
+from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional, concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
+DIRECT_SHARDS_MAX = 2  # one device is read from this many shards without planning a scan
+COMBINED_CELLS_MAX = 1 << 16  # of its pages that are combined into a slice
+_ONE_STREAMED = np.ones(1, np.bool_)
 LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
 SCANNED_WINDOW_ROWS_MAX = 8_192  # with fewer rows per window, the window edges touch every page anyway
 
@@ -147,6 +150,9 @@ def ordered_rows(
     readers: Sequence[SnapshotReader], devices: Sequence[str], skipper: PageSkipper, slice_cells: int
 ) -> Iterator[DeviceRows]:
     """Yield the live rows of devices, ordered by device and time, for the columns and range in `skipper`."""
+    if len(devices) == 1 and len(readers) <= DIRECT_SHARDS_MAX and not (skipper.filters or skipper.presence_only):
+        yield from _rows_of_device(readers, devices[0], skipper, slice_cells)
+        return
     scan = MultiDeviceScan.of(readers, ScanSelection(devices), skipper, slice_cells)
     if skipper.filters:
         located = [
@@ -158,6 +164,34 @@ def ordered_rows(
         yield DeviceRows.of(piece, scan.wanted)
 
 
+def _rows_of_device(
+    readers: Sequence[SnapshotReader], device: str, skipper: PageSkipper, slice_cells: int
+) -> Iterator[DeviceRows]:
+    """Yield the rows of one device page by page, which needs no plan. Small pages are combined."""
+    wanted = skipper.wanted
+    scan = MultiDeviceScan(
+        readers, lambda _: device, (), _ONE_STREAMED, wanted, skipper.low, skipper.high, (), slice_cells, skipper
+    )
+    for rows in _combine_small(_device_pages(scan, readers, device), min(slice_cells, COMBINED_CELLS_MAX)):
+        count = len(rows)
+        columns = [output_column(kind, column, count) for (_, kind), column in zip(wanted, rows.columns, strict=True)]
+        yield DeviceRows(np.zeros(1, np.int32), np.array((0, count)), np.ascontiguousarray(rows.times), columns)
+
+
+def _combine_small(pages: Iterator[tuple[RowSet, int]], cells_max: int) -> Iterator[RowSet]:
+    pending: list[RowSet] = []
+    total = 0
+    for rows, cells in pages:
+        if pending and total + cells > cells_max:
+            yield concat_row_sets(pending)
+            pending = []
+            total = 0
+        pending.append(rows)
+        total += cells
+    if pending:
+        yield concat_row_sets(pending)
+
+
 def has_long_history(
     readers: Sequence[SnapshotReader], devices: Sequence[str], windows: tuple[Int64Array, Int64Array] | None = None
 ) -> BoolArray:
@@ -165,9 +199,10 @@ def has_long_history(
 
     With the starts and ends of `windows`, a row group counts only if it has many rows per window.
     """
+    unflushed_max = sum([memtable.device_rows_max() for reader in readers for memtable in reader.snapshot.memtables])
     runs = [
         source
-        for source in scan_sources(readers, (), devices, None)
+        for source in scan_sources(readers if unflushed_max >= LONG_HISTORY_ROWS else (), (), devices, None)
         if source.device_set.starts.item(-1) * 8 >= LONG_HISTORY_ROWS * len(source.device_set.devices)
     ]
     selection, rows = ScanSelection(devices), np.zeros(len(devices), np.int64)
@@ -261,7 +296,15 @@ def device_pieces(
     scan: MultiDeviceScan, shards: Sequence[SnapshotReader | SparseShards], position: int
 ) -> Iterator[ScanPiece]:
     """Yield the rows of one device from all of its sources, merged page by page."""
-    device, skipper = scan.device_name(position), scan.skipper
+    for rows, _ in _device_pages(scan, shards, scan.device_name(position)):
+        yield ScanPiece(np.array([position]), np.array([len(rows)]), rows.times, rows.columns, 0)
+
+
+def _device_pages(
+    scan: MultiDeviceScan, shards: Sequence[SnapshotReader | SparseShards], device: str
+) -> Iterator[tuple[RowSet, int]]:
+    """Yield the merged rows of one device in parts that fit a slice, each with its size in cells."""
+    skipper = scan.skipper
     for reader in shards:
         with reporting_corruption(reader.readers if isinstance(reader, SparseShards) else (reader,)):
             ranges = [(scan.low, scan.high)]
@@ -274,8 +317,10 @@ def device_pieces(
                 cells = max(len(row_set) * (len(scan.wanted) + 1), row_set.nbytes // 8)
                 step = max(1, len(row_set) * scan.slice_cells // cells)
                 for begin in range(0, len(row_set), step):
-                    part = row_set[begin : begin + step]
-                    yield ScanPiece(np.array([position]), np.array([len(part)]), part.times, part.columns, 0)
+                    yield (
+                        row_set if step >= len(row_set) else row_set[begin : begin + step],
+                        min(cells, scan.slice_cells),
+                    )
 
 
 def _without_values(rows: RowSet, scan: MultiDeviceScan) -> RowSet:

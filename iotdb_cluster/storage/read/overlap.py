@@ -63,7 +63,10 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
     for item in interruptible(members):
         with reporting_corruption(item.source.readers):
             spans.append(_Spans(item, *item.source.device_set.spans(item.indexes)))
-    masks = list(map(np.logical_or, _overlaps_earlier(spans), _overlaps_earlier(spans[::-1])[::-1]))
+    masks = _overlaps_earlier(spans)
+    if not any(map(np.count_nonzero, masks)) and all(item.source.distinct for item in members):
+        return OverlapGroup(members, [])
+    masks = list(map(np.logical_or, masks, _overlaps_earlier(spans[::-1])[::-1]))
     suspects = [number for number, mask in enumerate(masks) if mask.any()]
     if len(suspects) <= COMPARED_SOURCES_MAX and any(_is_worth_comparing(members[number]) for number in suspects):
         masks = [np.zeros_like(mask) for mask in masks]

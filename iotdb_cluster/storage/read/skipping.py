@@ -13,7 +13,8 @@ from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup
 from iotdb_cluster.storage.read.overlap import OverlapGroup
-from iotdb_cluster.storage.read.sources import LocatedDevices
+from iotdb_cluster.storage.read.rare_values import rare_rows
+from iotdb_cluster.storage.read.sources import LocatedDevices, reporting_corruption
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter, ValueBounds, column_filters
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -69,7 +70,7 @@ class PageSkipper:
     def narrow(self, overlap_group: OverlapGroup) -> OverlapGroup:
         """Restrict overlapping sources to the devices and pages that may have matching rows."""
         overlapping = overlap_group.overlapping
-        for condition in self.filters:
+        for condition in self.filters if overlapping else ():
             overlapping = self._drop_unmatched(overlapping, condition)
         return OverlapGroup(
             self.restrict_to_pages(overlap_group.independent, self.filters), self.restrict_to_pages(overlapping, ())
@@ -84,6 +85,9 @@ class PageSkipper:
         """
         result = []
         for item in located:
+            if filters and (indexed := self._restrict_to_rare_rows(item, filters)) is not None:
+                result += indexed
+                continue
             source, device_set = (
                 replace(item.source, filters=filters) if filters else item.source,
                 item.source.device_set,
@@ -100,6 +104,34 @@ class PageSkipper:
                 kept_rows = _page_rows(device_set, pages)
                 result += item._replace(source=replace(source, kept_rows=kept_rows)).where(_has_rows(item, *kept_rows))
         return result
+
+    def _restrict_to_rare_rows(
+        self, item: LocatedDevices, filters: Sequence[ColumnFilter]
+    ) -> list[LocatedDevices] | None:
+        """Restrict a source to the indexed rows that pass one of the filters. Return None if there is no index."""
+        source, device_set = item.source, item.source.device_set
+        reads_most = 2 * source.share * len(item.indexes) > len(device_set.devices)
+        pages_read = self.counters.pages_read
+        for condition in filters:
+            with reporting_corruption(source.readers):
+                rare = rare_rows(device_set, condition, may_build=reads_most)
+            if rare is None:
+                continue
+            if len(rare.rows) and (self.low > device_set.first_time or self.high < device_set.last_time):
+                rare = rare.where((rare.times >= self.low) & (rare.times <= self.high))
+            if isinstance(device_set, MultiDeviceGroup):
+                matched = len(set(device_set.head.page_offsets.searchsorted(rare.rows, "right").tolist()))
+                pages = int(np.count_nonzero(device_set.pages_with(item.indexes)))
+                other_columns = len(device_set.head.columns.keys() & self.wanted) - 1
+                unread = pages - (self.counters.pages_read - pages_read) + (pages - matched) * other_columns
+                self.counters.pages_skipped += max(0, unread)
+            if not len(rare.rows):
+                return []
+            has_match = np.zeros(len(device_set.devices), np.bool_)
+            has_match[device_set.starts[1:].searchsorted(rare.rows, "right")] = True
+            source = replace(source, rare=rare, filters=[other for other in filters if other is not condition])
+            return LocatedDevices(source, item.positions, item.indexes).where(has_match[item.indexes])
+        return None
 
     def _candidate_pages(self, group: MultiDeviceGroup, filters: Sequence[ColumnFilter]) -> BoolArray | None:
         """Return which pages may have a matching row; None if all may."""

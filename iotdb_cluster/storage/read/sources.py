@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import reduce
+from functools import cached_property, reduce
 from typing import NamedTuple
 
 import numpy as np
@@ -14,8 +14,8 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.read.rare_values import RareRows
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter
 from iotdb_cluster.storage.rows.device_names import NO_DEVICES, DeviceNames
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, RowIndex, row_count, row_ranges
@@ -30,6 +30,7 @@ FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of
 SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
 DENSE_SHARE = 0.7  # if this share of the rows remains, decoding all and masking them is faster than listing them
 
+INDEXED_ROWS_MIN = 48  # rows per device outside a time range from which the time index saves work
 _ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupies no physical memory
 
 
@@ -145,6 +146,7 @@ class ScanSource:
     distinct: bool = True  # no device has a time twice
     kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
     filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
+    rare: RareRows | None = None  # replaces `kept_rows`, under the same condition as `filters`
     live: LiveRowMask | None = None  # replaces `deletions`, for the wanted columns of rows that need no merge
 
     def read(
@@ -164,16 +166,14 @@ class ScanSource:
         Rows without a value in any wanted column are left out, unless `empty_rows` is set.
         Unless `with_times` is set, the times may be zeros.
         """
-        device_set, rows = self.device_set, self._select_rows(positions, indexes)
+        device_set = self.device_set
         masks = []  # applied after decoding
         with reporting_corruption(self.readers):
-            if (
-                low > device_set.first_time
-                or high < device_set.last_time
-                or self.spans is not None
-                or self.limit is not None
-            ):
-                rows.times = device_set.times(rows.index)
+            if (rows := self._select_rows(positions, indexes, low, high)) is None:
+                return None
+            is_cut = self.rare is None and (low > device_set.first_time or high < device_set.last_time)
+            if is_cut or self.spans is not None or self.limit is not None:
+                rows.times = device_set.times(rows.index) if rows.times is None else rows.times
                 visible = self.visible(rows.times, device_set.sequences(rows.index), low, high)
                 if visible is not None and not self.filters and np.count_nonzero(visible) >= DENSE_SHARE * len(visible):
                     masks.append(visible)
@@ -206,21 +206,46 @@ class ScanSource:
             piece.columns[0] = Column(column.type, column.values)
         return piece if live is None else piece.where(live)
 
-    def _select_rows(self, positions: Int64Array, indexes: Int64Array) -> _SelectedRows:
-        """Select the rows of these devices that are not in skipped pages. Each device must have such a row."""
-        begins, ends = self.device_set.starts[indexes], self.device_set.starts[indexes + 1]
-        if self.kept_rows is None:
-            counts = ends - begins
-            return _SelectedRows(positions, indexes, counts, row_ranges(begins, counts))
-        lows, highs = self.kept_rows
-        first = highs.searchsorted(begins, "right")
-        parts = lows.searchsorted(ends) - first
+    def _select_rows(self, positions: Int64Array, indexes: Int64Array, low: int, high: int) -> _SelectedRows | None:
+        """Select the rows of these devices that no index or page bound rules out, or return None if there are none."""
+        begins, ends = self._rows_around(indexes, low, high)
+        first, parts = begins, ends - begins  # each device's first row, rare row or kept range, and their number
+        if self.rare is not None:
+            first = self.rare.rows.searchsorted(begins)
+            parts = self.rare.rows.searchsorted(ends) - first
+        elif self.kept_rows is not None:
+            first = self.kept_rows[1].searchsorted(begins, "right")
+            parts = np.where(parts > 0, self.kept_rows[0].searchsorted(ends) - first, 0)
+        (present,) = (parts > 0).nonzero()
+        if not len(present):
+            return None
+        if len(present) < len(parts):
+            positions, indexes, begins, ends, first, parts = (
+                numbers[present] for numbers in (positions, indexes, begins, ends, first, parts)
+            )
         ranges = row_ranges(first, parts)
+        if (rare := self.rare) is not None:
+            columns: dict[SeriesKey, Column | None] = {rare.condition.key: rare.column[ranges]}
+            return _SelectedRows(positions, indexes, parts, rare.rows[ranges], rare.times[ranges], columns)
+        if self.kept_rows is None:
+            return _SelectedRows(positions, indexes, parts, ranges)
+        lows, highs = self.kept_rows
         begins = np.maximum(begins.repeat(parts), lows[ranges])
         counts = np.minimum(ends.repeat(parts), highs[ranges]) - begins
         return _SelectedRows(
             positions, indexes, np.add.reduceat(counts, parts.cumsum() - parts), row_ranges(begins, counts)
         )
+
+    def _rows_around(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        """Return for each device a range of rows that includes all with low <= time <= high."""
+        device_set = self.device_set
+        first, last = device_set.first_time, device_set.last_time
+        outside = (max(low - first, 0) + max(last - high, 0)) / (last - first + 1)
+        outside_rows = outside * device_set.starts.item(-1) / len(device_set.devices)
+        is_narrow = outside > 1 - DENSE_SHARE and outside_rows >= INDEXED_ROWS_MIN
+        if is_narrow and self.rare is None and (index := device_set.time_index(indexes)) is not None:
+            return index.rows_around(indexes, low, high)
+        return device_set.starts[indexes], device_set.starts[1:][indexes]
 
     def _filter(self, rows: _SelectedRows) -> bool:
         """Apply the value filters, dropping rows only if most of them fail. Return whether any rows remain."""
@@ -428,14 +453,17 @@ class LocatedDevices(NamedTuple):
         return [LocatedDevices(self.source, self.positions[mask], self.indexes[mask])]
 
 
-class _DeviceNumbers(NamedTuple):
-    """The numbers that a scan's devices have in one file or memtable, with -1 for absent devices.
+class _DeviceNumbers:
+    """The numbers that a scan's devices have in one file or memtable, with -1 for absent devices."""
 
-    All other numbers satisfy `bounds[0] <= number < bounds[1]`.
-    """
+    def __init__(self, numbers: Int64Array) -> None:
+        self.numbers = numbers
 
-    numbers: Int64Array
-    bounds: Int64Array
+    @cached_property
+    def bounds(self) -> Int64Array:
+        """The lowest number of a present device, and one more than the highest."""
+        listed = self.numbers[self.numbers >= 0]
+        return np.array((int(listed.min()), int(listed.max()) + 1) if len(listed) else (0, 0))
 
 
 class ScanSelection:
@@ -448,8 +476,8 @@ class ScanSelection:
         self.devices = devices if isinstance(devices, list) else list(devices)
         self._numbers: dict[DeviceNames, _DeviceNumbers] = {}
         self._positions: dict[DeviceNames, Int64Array] = {}
-        # The result for groups with all devices of their file, which is the same throughout a stable fleet.
-        self._in_complete: dict[DeviceNames, tuple[Int64Array, Int64Array]] = {}
+        # The result for sources with the first n devices of a list, which is the same throughout a stable fleet.
+        self._in_complete: dict[tuple[DeviceNames, int], tuple[Int64Array, Int64Array]] = {}
 
     def __len__(self) -> int:
         return len(self.devices)
@@ -462,22 +490,24 @@ class ScanSelection:
     def _numbers_in(self, names: DeviceNames) -> _DeviceNumbers:
         cached = self._numbers.get(names)
         if cached is None:
-            numbers = names.find_all(self.devices)
-            listed = numbers[numbers >= 0]
-            bounds = (int(listed.min()), int(listed.max()) + 1) if len(listed) else (0, 0)
-            cached = self._numbers[names] = _DeviceNumbers(numbers, np.array(bounds))
+            cached = self._numbers[names] = _DeviceNumbers(names.find_all(self.devices))
         return cached
 
     def _find(self, device_set: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
-        if not isinstance(device_set, MultiDeviceGroup) or len(device_set.devices) < len(device_set.names):
+        count = len(device_set.devices)
+        if device_set.devices.item(-1) >= count:
             return self._search(device_set)
-        if device_set.names not in self._in_complete:
-            self._in_complete[device_set.names] = self._search(device_set)
-        return self._in_complete[device_set.names]
+        key = device_set.names, count
+        if key not in self._in_complete:
+            numbers = self._numbers_in(device_set.names).numbers
+            (positions,) = (numbers.view(np.uint64) < count).nonzero()
+            self._in_complete[key] = positions, numbers[positions]
+        return self._in_complete[key]
 
     def _search(self, device_set: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
-        numbers, bounds = self._numbers_in(device_set.names)
-        begin, end = device_set.devices.searchsorted(bounds).tolist()
+        listed = self._numbers_in(device_set.names)
+        numbers = listed.numbers
+        begin, end = device_set.devices.searchsorted(listed.bounds).tolist()
         if begin == end:
             return NO_DEVICES, NO_DEVICES
         if 8 * len(numbers) < len(device_set.names) and len(numbers) <= len(device_set.devices):

@@ -36,6 +36,10 @@ class ColumnFilter(NamedTuple):
         admitted: BoolArray = ~((highest < self.low) | (lowest > self.high)) | np.isnan(highest)
         return admitted
 
+    def includes(self, other: ColumnFilter) -> bool:
+        """Return whether this filter passes all values that another one of the same column does."""
+        return bool(self.low <= other.low and other.high <= self.high)
+
     def matches(self, column: Column) -> BoolArray:
         """Return a mask of the non-null cells that are within the bounds or NaN."""
         values = np.asarray(column.values)

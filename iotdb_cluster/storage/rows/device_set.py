@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import NamedTuple, Protocol, TypeAlias
+from collections.abc import Callable, Collection, Hashable, Sequence
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.time_index import TimeIndex
 
 RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
 SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sorting afresh
@@ -62,6 +63,18 @@ class DeviceSetRows(Protocol):
         """Return the sequence numbers of unflushed rows, which order rows of equal time; None for a file."""
         ...
 
+    def cached_index(self, key: Hashable) -> Any:
+        """Return an index that a reader has derived from these rows, or None."""
+        ...
+
+    def cache_index(self, key: Hashable, index: object, size: int) -> None:
+        """Keep an index of `size` bytes for later readers, as memory allows."""
+        ...
+
+    def time_index(self, indexes: Int64Array) -> TimeIndex | None:
+        """Return an index of the times, or None if it is not worth building for the devices `devices[indexes]`."""
+        ...
+
 
 def device_shape(device_set: DeviceSetRows, rows: slice) -> tuple[list[SeriesKey], int, int]:
     """Return the columns in which these rows have a value, the number of rows, and the number of values."""
@@ -77,18 +90,23 @@ def row_count(rows: RowIndex) -> int:
 
 def row_ranges(begins: Int64Array, counts: Int64Array) -> RowIndex:
     """Return an index that selects `counts[i]` rows from each `begins[i]`. No range may be empty."""
-    if len(begins) == 1 or np.array_equal(begins[1:], begins[:-1] + counts[:-1]):
-        return slice(int(begins[0]), int(begins[-1] + counts[-1]))
-    ends = np.cumsum(counts)
-    rows: Int64Array = np.repeat(begins - ends + counts, counts) + np.arange(ends[-1])
+    if len(begins) == 1:
+        return slice(begins.item(0), begins.item(0) + counts.item(0))
+    ends = counts.cumsum()
+    shifts = begins - ends + counts
+    if shifts.item(0) == shifts.item(-1) and not np.count_nonzero(shifts != shifts.item(0)):
+        return slice(begins.item(0), begins.item(0) + ends.item(-1))
+    rows: Int64Array = shifts.repeat(counts)
+    rows += np.arange(len(rows))
     return rows
 
 
 def group_starts(owners: Int64Array) -> Int64Array:
     """Return the start of each run of equal numbers in a non-empty array, followed by the array's length."""
-    edges = np.ones(len(owners) + 1, np.bool_)
+    edges = np.empty(len(owners) + 1, np.bool_)
+    edges[0] = edges[-1] = True
     np.not_equal(owners[1:], owners[:-1], out=edges[1:-1])
-    return np.flatnonzero(edges)
+    return edges.nonzero()[0]
 
 
 def intersection(left: Int64Array, right: Int64Array) -> tuple[Int64Array, Int64Array]:

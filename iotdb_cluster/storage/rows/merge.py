@@ -36,10 +36,12 @@ class MemorySource:
     def __init__(self, rows: RowSet) -> None:
         self.rows = rows
         self.firsts = rows.times[::PAGE_ROWS]
-        self.lasts = rows.times[np.minimum(np.arange(1, len(self.firsts) + 1) * PAGE_ROWS, len(rows)) - 1]
+        self.lasts = rows.times[-1:]
+        if len(rows) > PAGE_ROWS:
+            self.lasts = np.append(rows.times[PAGE_ROWS - 1 : -1 : PAGE_ROWS], self.lasts)
 
     def load(self, page: int) -> RowSet:
-        return self.rows[page * PAGE_ROWS : (page + 1) * PAGE_ROWS]
+        return self.rows if len(self.firsts) == 1 else self.rows[page * PAGE_ROWS : (page + 1) * PAGE_ROWS]
 
 
 class _Cursor:
@@ -71,7 +73,7 @@ class _Cursor:
         return True
 
     def take(self, bound: int) -> RowSet:
-        """Consume and return the current page's rows with times up to `bound`."""
+        """Consume and return the current page's rows up to `bound`. After its last row, call `advance`."""
         rows = self._rows
         if rows is None:
             rows = self._source.load(self._page)
@@ -82,7 +84,6 @@ class _Cursor:
             if not self._ascending:
                 rows = reverse(rows)
         if bound >= self.last:
-            self._rows = rows[len(rows) :]
             return rows
         cut = int(rows.times.searchsorted(bound, "right"))
         self._rows = rows[cut:]

@@ -15,7 +15,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, Values, concat_values, native
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, merge_sources
+from iotdb_cluster.storage.rows.merge import PagedSource, merge_sources
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, inexact_blocks
 from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan, WindowStateCollector
@@ -85,8 +85,14 @@ class _PointBuffer:
 
     def flush(self) -> None:
         if self._count:
-            bounds = np.array(self._ranges, np.int64)
-            ranges = _window_ranges(self._plan, bounds[:, 0], bounds[:, 1])
+            plan = self._plan
+            if self._ranges:
+                bounds = np.array(self._ranges, np.int64)
+                ranges = _window_ranges(plan, bounds[:, 0], bounds[:, 1])
+            else:  # all points are added
+                first = plan.ends.searchsorted(self._times[0].item(0))
+                stop = plan.starts.searchsorted(self._times[-1].item(-1), "right")
+                ranges = plan.starts[first:stop], plan.ends[first:stop], np.arange(first, stop)
             interruption_point()
             self._collector.add_points(self._plan, np.concatenate(self._times), concat_values(self._values), ranges)
         self._ranges = self._ranges[-1:]
@@ -154,11 +160,10 @@ def _order_blocks(sources: Sequence[BlockSource], low: int, high: int) -> _Order
 def add_series(plan: SeriesWindowPlan, collector: WindowStateCollector, sources: Sequence[BlockSource]) -> None:
     """Aggregate one series by window into `collector`. The sources of each shard must be in write order."""
     buffer = _PointBuffer(plan, collector)
-    first_source = sources[0].source
     low, high = int(plan.starts[0]), int(plan.ends[-1])
-    if len(sources) == 1 and isinstance(first_source, MemorySource):  # already sorted, and without statistics
-        buffer.begin_range(low, high)
-        buffer.add_rows(first_source.rows)
+    if all(source.stored is None for source in sources):
+        for rows in merge_sources([source.source for source in sources], low, high):
+            buffer.add_rows(rows)
         buffer.flush()
         return
     ordered = _order_blocks(sources, low, high)
