@@ -121,6 +121,20 @@ def test_rare_values_are_indexed_and_follow_overwrites_and_deletes(meters: Meter
     meters.check_above(3.0)
 
 
+@pytest.mark.parametrize(("overlap", "is_slight"), [(1, True), (100, False)])
+def test_overlapping_files_are_merged_at_once_and_late_if_only_their_ends_overlap(
+    meters: Meters, overlap: int, is_slight: bool
+) -> None:
+    for first in (0, 300, 600):
+        meters.write(first, first + 300 + overlap)
+        flush(meters.store)
+    meters.check_above(2.0)
+    assert meters.store.pick_compaction(0) is None
+    job = meters.store.pick_compaction(120_000)
+    assert (job is None) == is_slight
+    assert (job or meters.store.pick_compaction(7_200_000)).file_count == 3
+
+
 @pytest.mark.parametrize(("first", "last"), [(-300, 300), (0, 1 << 50), (INT64_MIN, INT64_MAX)])
 def test_time_index_encloses_a_range_closely(first: int, last: int) -> None:
     random = np.random.default_rng(1)

@@ -28,13 +28,17 @@ def open_store(disk: SimulatedDisk) -> Store:
     return store
 
 
-def write(store: Store, index: int, week: int, offsets: range = range(2), tables: range = TABLES) -> None:
+def write(
+    store: Store, index: int, week: int, offsets: range = range(2), tables: range = TABLES, device: str = "d"
+) -> None:
     """Write the value 1,000 * table + index at the times 100 * week + offset."""
     times = np.array(offsets) + 100 * week
     for table in tables:
         column = Column(DataType.INT64, np.full(len(times), 1_000 * table + index))
         store.open_shard(ShardId(table, week), (1, 1))
-        store.write(ShardId(table, week), 1, index, [Tablet("d", shape_of(("v",), (DataType.INT64,)), times, [column])])
+        store.write(
+            ShardId(table, week), 1, index, [Tablet(device, shape_of(("v",), (DataType.INT64,)), times, [column])]
+        )
 
 
 def read(store: Store, table: int, counters: ScanCounters | None = None) -> list[tuple[int, int]]:
@@ -110,9 +114,9 @@ def test_weekly_files_are_merged_and_unchanged_shards_are_not_visited() -> None:
 
 def test_device_is_read_once_from_the_files_of_many_sparse_shards() -> None:
     store = open_store(SimulatedDisk())
-    for index, offsets in ((2, range(10)), (3, range(5, 15))):
+    for index, offsets, device in ((2, range(10), "d"), (3, range(5, 15), "d"), (4, range(1), "other")):
         for week in range(40):
-            write(store, index, week, offsets, range(1, 2))
+            write(store, index, week, offsets, range(1, 2), device)
         flush(store)
     for week in (0, 17, 39):
         store.drop_shard(ShardId(1, week))

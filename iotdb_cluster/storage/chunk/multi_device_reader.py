@@ -29,7 +29,7 @@ from iotdb_cluster.storage.tombstones import TimeRangeSet
 
 ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
 ROWS_PER_STEP = 1 << 20  # rows whose times or bitmaps are held at once while a whole group is examined
-INDEXED_PAGES_SHARE_MIN = 1 / 4  # a read of this share of the pages builds the time index, which needs all
+INDEXED_PAGES_SHARE_MIN = 1 / 4  # a read of this share of the pages may decode all times, to index them
 _TIMES = -1  # the column number of the timestamps
 
 _PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted
@@ -246,9 +246,13 @@ class MultiDeviceGroup:
     def cache_index(self, key: Hashable, index: object, size: int) -> None:
         self.pages.cache.put([((self.pages.path, "index", self.number, key), index)], size)
 
+    def _is_worth_indexing(self, indexes: Int64Array) -> bool:
+        pages = self.pages_with(indexes)
+        return bool(np.count_nonzero(pages) >= INDEXED_PAGES_SHARE_MIN * len(pages))
+
     def time_index(self, indexes: Int64Array) -> TimeIndex | None:
         index: TimeIndex | None = self.cached_index("times")
-        if index is None and self.pages_with(indexes).mean() >= INDEXED_PAGES_SHARE_MIN:
+        if index is None and self._is_worth_indexing(indexes):
             pages = (self.times(slice(*rows)) for rows in pairwise(self.head.page_starts))
             index = TimeIndex(self.starts, self.first_time, self.last_time, pages)
             self.cache_index("times", index, index.nbytes + self.starts.nbytes + ENTRY_BYTES)
@@ -265,14 +269,19 @@ class MultiDeviceGroup:
         return self.pages.read(offset, length, crc, "a section of device totals")
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
-        if not self.has_totals:
+        key = self.pages.path, "spans", self.number
+        if not (self.has_totals or self.pages.cache.find(key) or self._is_worth_indexing(indexes)):
             return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
 
         def load() -> tuple[list[Int64Array], int]:
-            fields, count = FieldReader(self._totals_section(0), self.pages.path), len(self.devices)
+            count = len(self.devices)
+            if not self.has_totals:
+                ends = self.starts[:-1], self.starts[1:] - 1
+                return [self.times(rows).copy() for rows in ends], 16 * count + ENTRY_BYTES
+            fields = FieldReader(self._totals_section(0), self.pages.path)
             return [fields.integers(count), fields.integers(count)], 16 * count + ENTRY_BYTES
 
-        firsts, lasts = self.pages.cache.get((self.pages.path, "spans", self.number), load)
+        firsts, lasts = self.pages.cache.get(key, load)
         return firsts[indexes], lasts[indexes]
 
     def totals(self, key: SeriesKey) -> Array:

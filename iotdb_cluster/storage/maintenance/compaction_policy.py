@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from itertools import combinations
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import KIB, MIB
@@ -21,6 +22,9 @@ TIER_BYTES = 64 * KIB  # upper bound of the lowest size tier
 TIER_FACTOR = 4  # ratio between the bounds of successive tiers
 IDLE_MS = 60_000.0
 IDLE_MS_PER_MIB = 1_000.0
+# Successive flushes usually overlap at their ends. That costs readers little, whereas a merge rewrites the shard.
+SLIGHT_OVERLAP_SHARE = 0.1  # of a file's time range
+SLIGHT_OVERLAP_IDLE_MS = 3_600_000.0
 HIDDEN_SHARE_MIN = 0.25  # a file is rewritten at once if deletions hide this share of its points
 
 
@@ -132,17 +136,25 @@ def _same_tier_files(files: Sequence[ShardFile], options: StoreOptions) -> list[
 
 
 def _overlapping_files(files: Sequence[ShardFile], bytes_max: int | None) -> list[ShardFile]:
-    """Return the first run of adjacent files, within `bytes_max`, whose first and last overlap in time, or []."""
+    """Return the first run of adjacent files, within `bytes_max`, that overlapping times link together, or []."""
     for begin, first in enumerate(files):
+        linked = [first]
         total = first.info.bytes
         for end in range(begin + 1, len(files)):
-            info = files[end].info
-            total += info.bytes
+            total += files[end].info.bytes
             if bytes_max is not None and total > bytes_max:
                 break
-            if info.first_time <= first.info.last_time and info.last_time >= first.info.first_time:
-                return list(files[begin : end + 1])
+            if any(_overlap_share(file.info, files[end].info) > 0 for file in linked):
+                linked = list(files[begin : end + 1])
+        if len(linked) > 1:
+            return linked
     return []
+
+
+def _overlap_share(left: FileInfo, right: FileInfo) -> float:
+    """Return the share of the shorter file's time range that the other covers; at most 0 if they are disjoint."""
+    common = min(left.last_time, right.last_time) - max(left.first_time, right.first_time) + 1
+    return common / (min(left.last_time - left.first_time, right.last_time - right.first_time) + 1)
 
 
 def _choose_when_idle(
@@ -153,6 +165,11 @@ def _choose_when_idle(
         tombstone.pattern is not None and tombstone.position > applied_position(oldest.info) for tombstone in tombstones
     )
     files = [oldest] if hidden else _overlapping_files(shard.files, options.compaction_bytes_max)
+    is_slight = (
+        len(files) > 1
+        and not (is_small(shard) or any(shard.outdated.values()))
+        and all(_overlap_share(a.info, b.info) <= SLIGHT_OVERLAP_SHARE for a, b in combinations(shard.files, 2))
+    )
     files = files or [file for file in shard.files if shard.outdated.get(file)][:1]
     sparse = not files and _is_sparse(shard)
     if sparse:
@@ -164,7 +181,8 @@ def _choose_when_idle(
     version = (shard.position, len(shard.files))
     if shard.idle_since_ms is None or shard.idle_version != version:
         shard.idle_since_ms, shard.idle_version = now_ms, version
-    wait_ms = IDLE_MS + IDLE_MS_PER_MIB * sum(file.info.bytes for file in files) / MIB
+    wait_ms = SLIGHT_OVERLAP_IDLE_MS if is_slight else IDLE_MS
+    wait_ms += IDLE_MS_PER_MIB * sum(file.info.bytes for file in files) / MIB
     return CompactionInput(files, sparse=sparse) if now_ms - shard.idle_since_ms >= wait_ms else None
 
 

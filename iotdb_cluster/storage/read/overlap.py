@@ -16,6 +16,7 @@ from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
+from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worthwhile
 from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import group_starts, intersection, row_ranges
 
@@ -95,7 +96,11 @@ def _overlaps_earlier(spans: Sequence[_Spans]) -> list[BoolArray]:
 def _is_worth_comparing(located: LocatedDevices) -> bool:
     device_set = located.source.device_set
     is_wide = len(located.indexes) >= COMPARED_SHARE_MIN * len(device_set.devices)
-    return is_wide and isinstance(device_set, MultiDeviceGroup) and device_set.has_totals
+    return (
+        is_wide
+        and isinstance(device_set, MultiDeviceGroup)
+        and (device_set.has_totals or are_totals_worthwhile(np.diff(device_set.starts)))
+    )
 
 
 def _conflicts(left: _Spans, right: _Spans) -> tuple[Int64Array, Int64Array]:

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 
 import numpy as np
 
+from iotdb_cluster.common.cache import grown
 from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
@@ -144,7 +145,7 @@ class _ShardScan:
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
             # A scan that exceeds the page cache would only evict the pages of other queries.
             total = int(cells.sum())
-            cached = 8 * (total + _edge_cells(scan)) * len(batches) <= PAGE_CACHE_BYTES
+            cached = 8 * (total + _edge_cells(scan)) * len(batches) <= grown(PAGE_CACHE_BYTES)
             for overlap_group in (
                 [OverlapGroup([], list(located))] if self._merges_all(located, total) else overlap_groups(located)
             ):

@@ -34,7 +34,8 @@ class SparseShards:
         low, high = max(low, self._low), min(high, self._high)
         sources: list[PagedSource] = []
         for file, hidden in self._files if low <= high else ():
-            sources += file.row_sources(device, wanted, [hidden] * len(wanted), low, high)
+            if file.has_device(device):
+                sources += file.row_sources(device, wanted, [hidden] * len(wanted), low, high)
         return without_empty_rows(merge_sources(sources, low, high))
 
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.cancellation import interruption_point
@@ -19,6 +20,11 @@ NAMES_PER_STEP = 2_048  # names handled by one call that holds the interpreter l
 SAMPLES_PER_STEP = 32
 MATCHES_BYTES_MAX = 8 * MIB  # size of the cache of tombstone matches, which is cleared when full
 MATCHES_OVERHEAD_BYTES = 300
+HASHED_NAMES_MAX = 8_192  # a sorted list up to this length gets a cached hash table ...
+NAMES_PER_LOOKUP_MAX = 32  # ... when at least one in this many names is looked up
+HASHED_NAME_BYTES = 150
+HASHED_BYTES_MAX = 8 * MIB
+_hashed_names: Cache[DeviceNames, dict[str, int]] = Cache("device_numbers", bytes_max=HASHED_BYTES_MAX, grows=True)
 NO_DEVICES: Int64Array = np.empty(0, np.int64)
 _UNTESTED, _NOT_COVERED, _COVERED = 0, 1, 2
 
@@ -58,6 +64,11 @@ class DeviceNames:
         first = self.find(devices[0])
         if first >= 0 and names[first : first + len(devices)] == devices:
             return np.arange(first, first + len(devices))
+        if max(len(names), len(devices)) <= min(HASHED_NAMES_MAX, NAMES_PER_LOOKUP_MAX * len(devices)):
+            if (by_name := _hashed_names.get(self)) is None:
+                by_name = dict(zip(names, count()))
+                _hashed_names.put(self, by_name, HASHED_NAME_BYTES * len(names) + MATCHES_OVERHEAD_BYTES)
+            return np.fromiter(map(by_name.get, devices, repeat(-1)), np.int64, len(devices))
         numbers = np.full(len(devices), -1)
         for begin in range(0, len(devices), NAMES_PER_STEP):
             interruption_point()
