@@ -141,6 +141,9 @@ bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 
 	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
 
+bench-live: env ## dashboards while meters write, compared with QuestDB: QUESTDB_JAR=file; PARTS="rest questdb postgres nodes history unflushed"; ARGS=--help
+	$(PY) -m bench.live --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
+
 bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
 	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
 

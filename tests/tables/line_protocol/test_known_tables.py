@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.cluster.coordinator.tables import known_lines
 from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
 from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
 from iotdb_cluster.common.errors import CallerError
@@ -127,3 +128,19 @@ def test_line_numbers_continue_across_segments_and_chunks(trial: Trial, monkeypa
     lines = [f"m,a={number} v={number} 2" if number % 20 else "other v=x" for number in range(1, 70)]
     assert send(trial, 1, "\n".join(lines), "segments") == [9, 20, 40, 50, 60]
     assert SqlSession(trial)("SELECT count(*) FROM segments.m WHERE CAST(a AS DOUBLE) = v") == [(64,)]
+
+
+def test_request_for_many_tables_is_written_in_steps_on_the_fast_path(
+    trial: Trial, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(known_lines, "TABLES_PER_STEP", 2)
+
+    def body(time_ms: int) -> bytes:
+        return b"".join(b"t%d v=%d %d000000\n" % (table, table, time_ms) for table in range(5))
+
+    assert outcome(trial, "many", body(1)) is None
+    with patch.object(LineRequest, "write", side_effect=AssertionError):
+        assert outcome(trial, "many", body(2)) is None
+    assert "line 6" in str(outcome(trial, "many", body(3) + b"t2 v=? 4000000"))
+    for table in range(5):
+        assert SqlSession(trial)(f"SELECT time, v FROM many.t{table} ORDER BY 1") == [(n, table) for n in (1, 2, 3)]
