@@ -173,7 +173,7 @@ class QueryExecutor:
         deadline = Deadline(self._world, timeout_ms)
         indexes = ReadIndexes(self._services.node) if only_reads_points(statement) else None
         try:
-            if indexes is not None and self._may_run_locally(call):
+            if indexes is not None and self.may_run_locally(call):
                 context = self._context(call, clock.wall_ms())
                 result = await self.local.try_execute(call.text, statement, context, call.fetch_rows, indexes)
                 if result is not None:
@@ -185,7 +185,7 @@ class QueryExecutor:
         finally:
             self.latencies.add(clock.monotonic_ms() - began_ms)
 
-    def _may_run_locally(self, call: StatementCall) -> bool:
+    def may_run_locally(self, call: StatementCall) -> bool:
         return not self.tracing and fits_inline(len(call.text) / INLINE_STATEMENT_CHARS_MAX)
 
     async def execute_with(
@@ -196,7 +196,7 @@ class QueryExecutor:
         deadline = Deadline(self._world, timeout_ms)
         indexes = ReadIndexes(self._services.node)
         try:
-            if try_locally is not None and self._may_run_locally(call):
+            if try_locally is not None and self.may_run_locally(call):
                 result = await try_locally(indexes)
                 if result is not None:
                     self.slow_log.record(call.session, call.text, deadline.elapsed_ms, result.rows)

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.read.active_query import Requeue
+from iotdb_cluster.cluster.coordinator.read.local_queries import LocalStatement
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, RowSource, StatementCall
 from iotdb_cluster.cluster.coordinator.read.query_queue import RESERVE_GRANT_BYTES
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.engine_pool import EngineLease, EnginePool
@@ -26,7 +28,9 @@ from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
 from iotdb_cluster.runtime.native_calls import NativeCalls
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
 
 if TYPE_CHECKING:
@@ -133,12 +137,23 @@ class TableQueries:
         await self._load_postgres()
         from iotdb_cluster.tables.select.execute.postgres import describe
 
+        now_ms = self._node.world.clock.wall_ms()
+        parameters = [BoundParameter(oid, None) for oid in oids]
+
+        def from_cached_plan() -> Steps[QueryDescription]:
+            yield from ()
+            return describe(call.text, *self._postgres_context(call, session, parameters, now_ms))
+
+        if self._queries.may_run_locally(call) and len(oids) <= INLINE_ITEMS_MAX:
+            user, dialect = call.session.user, call.session.dialect
+            local = LocalStatement(f"DESCRIBE {call.text}", Statement(), user, dialect, now_ms, from_cached_plan)
+            if (outcome := await self._queries.local.try_run(local, ReadIndexes(self._node))) is not None:
+                return outcome[0]
+
         async def compute(runner: QueryStepRunner) -> QueryDescription:
             needed = min(self._engines.memory_bytes_max, STATEMENT_BYTES_PER_CHAR * len(call.text))
             await self._queries.queue.acquire(runner.query, needed, max(needed, RESERVE_GRANT_BYTES))
-            context = self._postgres_context(
-                call, session, [BoundParameter(oid, None) for oid in oids], runner.start_ms
-            )
+            context = self._postgres_context(call, session, parameters, runner.start_ms)
             return await self._submit(partial(runner.account.run, describe, call.text, *context))
 
         return await self._queries.compute(call, compute)

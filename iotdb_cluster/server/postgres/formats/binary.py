@@ -43,14 +43,19 @@ _NUMERIC_SIGNS = (("-", 0x4000), ("NaN", 0xC000), ("Inf", 0xD000), ("-Inf", 0xF0
 
 
 def piece_sizes(piece: Piece) -> int | NDArray[np.int64]:
-    return piece.itemsize if isinstance(piece, np.ndarray) else np.diff(buffers.offsets_of(piece))
+    if isinstance(piece, np.ndarray):
+        return piece.itemsize
+    offsets = buffers.offsets_of(piece)
+    return offsets[1:] - offsets[:-1]
 
 
 def _interleave(columns: Sequence[NDArray[Any]]) -> NDArray[Any]:
-    records = np.empty(len(columns[0]), [(str(index), column.dtype) for index, column in enumerate(columns)])
-    for index, column in enumerate(columns):
-        records[str(index)] = column
-    return records.view(f"V{records.itemsize}")
+    records = np.empty(len(columns[0]), f"V{sum([column.itemsize for column in columns])}")
+    offset = 0
+    for column in columns if len(records) else ():
+        np.ndarray(len(records), column.dtype, records, offset, records.itemsize)[:] = column
+        offset += column.itemsize
+    return records
 
 
 def join_pieces(pieces: Sequence[Piece]) -> pa.Array:

@@ -10,6 +10,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import DTypeLike, NDArray
 
+from iotdb_cluster.common.cache import cached
+
+SCALARS_CACHED_MAX = 256
+SCALAR_CACHED_CHARS_MAX = 16
 STRING = pa.large_string()  # also holds binary values: joining does not validate UTF-8
 
 
@@ -51,7 +55,7 @@ def arrow_array(values: NDArray[Any]) -> pa.Array:
 def split_bytes(data: bytes | NDArray[Any], sizes: NDArray[Any]) -> pa.Array:
     """Cut contiguous bytes into strings of the given sizes."""
     offsets = np.zeros(len(sizes) + 1, np.int64)
-    np.cumsum(sizes, out=offsets[1:])
+    sizes.cumsum(out=offsets[1:])
     return pa.Array.from_buffers(STRING, len(sizes), [None, pa.py_buffer(offsets), pa.py_buffer(data)])
 
 
@@ -60,8 +64,15 @@ def string_array(values: Sequence[str]) -> pa.Array:
     return split_bytes(b"".join(encoded), np.array([len(value) for value in encoded], np.int64))
 
 
+@cached("postgres_separators", SCALARS_CACHED_MAX)
+def _short_scalar(text: str) -> pa.Scalar:
+    return string_array([text])[0]
+
+
 def operand(value: str | pa.Array) -> pa.Scalar | pa.Array:
-    return string_array([value])[0] if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    return _short_scalar(value) if len(value) <= SCALAR_CACHED_CHARS_MAX else string_array([value])[0]
 
 
 def concatenate(*parts: str | pa.Array, separator: str = "") -> pa.Array:

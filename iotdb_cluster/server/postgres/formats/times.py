@@ -39,6 +39,9 @@ def clock_times(micros: Int64Array) -> pa.Array:
     """Format non-negative durations as hours, minutes and seconds, without trailing zeros in the fraction."""
     if micros.max() >= DAY_US:
         return concatenate(_padded(micros // HOUR_US, 2), pc.utf8_slice_codeunits(clock_times(micros % HOUR_US), 2))
+    seconds, fractions = np.divmod(micros, SECOND_US)
+    if not fractions.any():
+        return arrow_array(seconds.astype(np.int32)).view(pa.time32("s")).cast(STRING)
     return pc.ascii_rtrim(pc.ascii_rtrim(arrow_array(micros).view(pa.time64("us")).cast(STRING), "0"), ".")
 
 
@@ -50,7 +53,8 @@ def timestamps(micros: Int64Array, zone: tzinfo | None) -> pa.Array:
         offsets_s, indices = _offsets(micros // SECOND_US, zone)
         carry, rest = np.divmod(rest + np.array(offsets_s)[indices] * SECOND_US, DAY_US)
         days += carry
-        suffix = string_array([offset_text(offset) for offset in offsets_s]).take(arrow_array(indices))
+        texts = list(map(offset_text, offsets_s))
+        suffix = texts[0] if len(texts) == 1 else string_array(texts).take(arrow_array(indices))
     return dates(days, " ", clock_times(rest), suffix)
 
 

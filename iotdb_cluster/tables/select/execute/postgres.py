@@ -65,7 +65,7 @@ class PostgresExecution(Execution):
     def _row_batch(self, table: pa.Table) -> ArrowRows:
         precision = self._options.times.precision
         arrays = [
-            _result_array(column.combine_chunks(), kind, precision)
+            _result_array(column.chunk(0) if column.num_chunks == 1 else column.combine_chunks(), kind, precision)
             for column, kind in zip(table.columns, self.types, strict=True)
         ]
         batch = pa.RecordBatch.from_arrays(arrays, names=[decode_names(name) for name, _ in self.columns])
@@ -108,7 +108,9 @@ def _result_array(array: pa.Array, kind: Type, precision: str) -> pa.Array:
     if kind is not TIMESTAMP:
         target = _arrow_type(kind)
         return array if array.type == target or pa.types.is_dictionary(array.type) else array.cast(target)
-    times = array.cast(pa.timestamp(precision))
+    times = (
+        array.view(pa.timestamp(precision)) if isinstance(array, pa.Int64Array) else array.cast(pa.timestamp(precision))
+    )
     try:
         return (pc.floor_temporal(times, unit="microsecond") if precision == "ns" else times).cast(_ARROW_TYPES[kind])
     except pa.ArrowInvalid:
