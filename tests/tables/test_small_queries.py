@@ -5,10 +5,11 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read import statement_reads
+from iotdb_cluster.cluster.coordinator.read import read_indexes, statement_reads
 from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.cluster.coordinator.tables.engine_pool import EnginePool
 from iotdb_cluster.runtime.turns import TurnGate, next_turn
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.tables import devices
 from tests.support.fast_path import set_fast_path
@@ -70,6 +71,23 @@ def test_a_node_that_lags_sees_new_rows_columns_and_privileges(trial, monkeypatc
     assert anna(newest) == [(12, "n", "c", 5.0, None)]
     change_without_that_node("REVOKE SELECT ON plant.m FROM USER anna")
     assert anna.code(newest) == 803
+
+
+def test_a_replica_that_lags_behind_its_read_index_is_not_read(trial, monkeypatch):
+    set_fast_path(monkeypatch, works=False)
+    monkeypatch.setattr(read_indexes, "CATCH_UP_MS_MAX", 0)
+    for time in range(20, 26):
+        unit, reader = f"u{time}", time % 3 + 1
+        workers = trial.nodes[reader].context.world.workers
+        run = workers.run
+
+        async def with_slow_log(*arguments, run=run, **options):
+            await asyncio.sleep(0.15 if options.get("pool") is Pool.LOG else 0)
+            return await run(*arguments, **options)
+
+        with patch.object(workers, "run", with_slow_log):
+            SqlSession(trial, reader % 3 + 1)(f"INSERT INTO m VALUES ({time}, 'n', '{unit}', 0.5)")
+            assert SqlSession(trial, reader)(f"SELECT time FROM m WHERE unit = '{unit}'") == [(time,)]
 
 
 def test_one_device_of_a_large_table_is_found_in_its_cached_list(trial, monkeypatch):
