@@ -186,3 +186,22 @@ groups:
           description: >-
             Run iotdb doctor to see the tables and the time that is left. If this is a mistake, raise the TTL or correct
             the clock. Otherwise wait, or run iotdb nodetool erase-expired.
+
+      - alert: IotdbMqttMessagesRejected
+        expr: increase(iotdb_mqtt_rejections_total[15m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects MQTT messages ({{ $labels.reason }})"
+          description: >-
+            Their senders do not repeat them. `iotdb doctor` names the topics, and the console's MQTT page has samples
+            and creates rules.
+
+      - alert: IotdbLinesRejected
+        expr: increase(iotdb_influx_rejected_lines_total[15m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects line protocol ({{ $labels.reason }})"
+          description: >-
+            Most collectors drop such lines. `iotdb doctor` shows the latest error and its remedy.

@@ -33,10 +33,13 @@ from bench.senders.clients import (
     WORKLOADS,
     MqttJsonSender,
     MqttLineSender,
+    MqttRuleSender,
     RestSender,
     Sender,
+    create_rule,
     influx_totals,
     influxql,
+    rule_totals,
     table_totals,
     tree_totals,
 )
@@ -64,6 +67,7 @@ RUNS = {
     LINES: Scenario(1, Sender, INFLUX),
     "mqtt_lines": Scenario(1, MqttLineSender, LINES, 1),
     "mqtt_json": Scenario(1, MqttJsonSender, LINES, 1),
+    "mqtt_rule": Scenario(1, MqttRuleSender, "mqtt_json", 1.5),
     "rest": Scenario(1, RestSender, LINES, 1),
     "three_nodes": Scenario(3, Sender, LINES, 2.5),
     LONE: Scenario(1, Sender, PREVIOUS, 0.5),
@@ -118,6 +122,8 @@ async def measure(server: Endpoints, name: str, workload: str, options: argparse
 
     if not kind.writes_tree:
         influxql(server.http_ports[0], "", f"CREATE DATABASE {database}")
+    if kind is MqttRuleSender:
+        create_rule(server.http_ports[0], database, WORKLOADS[workload])
     async with asyncio.timeout(TIMEOUT_S + 2 * options.seconds):
         for sender, port in zip(senders, itertools.cycle([server.mqtt_port] if kind.uses_mqtt else server.http_ports)):
             await sender.connect(port)
@@ -133,6 +139,8 @@ async def measure(server: Endpoints, name: str, workload: str, options: argparse
     for sender in senders:
         sender.writer.close()
     totals = influx_totals if name == INFLUX else tree_totals if kind.writes_tree else table_totals
+    if kind is MqttRuleSender:
+        totals = rule_totals
     for table, count in counts.items():
         stored, sent = totals(server.http_ports[-1], database, table), (count, sums[table] / 100)
         if stored[0] != count or not math.isclose(stored[1], sent[1], rel_tol=1e-11):
@@ -155,7 +163,10 @@ def report(costs: Costs) -> list[str]:
     print_heading("CPU ms per request", "cost", "reference", "its cost", "ratio", "target")
     for name, run in RUNS.items():
         for workload, cost in costs.get(name, {}).items() if run.reference in costs else ():
-            reference, target = costs[run.reference][workload], run.target or WORKLOADS[workload].target
+            # The tree has one kind of device; see `measure_run`.
+            if (reference := costs[run.reference].get(workload, costs[run.reference].get("device"))) is None:
+                continue
+            target = run.target or WORKLOADS[workload].target
             if is_missed := cost > target * reference:
                 missed.append(f"{name}, {workload}")
             print_row(f"{name}, {workload}", cost, run.reference, reference, cost / reference, target, missed=is_missed)

@@ -191,3 +191,24 @@ class MqttJsonSender(MqttLineSender):
             for row in rows
         ]
         return json.dumps(objects if len(objects) > 1 else objects[0])
+
+
+class MqttRuleSender(MqttLineSender):
+    """Publishes a device's own JSON under a rule. A rule has one table, so a row's table becomes the tag `kind`."""
+
+    def payload(self, rows: list[Row]) -> str:
+        objects = [
+            {"kind": row.table, **row.tags, **row.fields} | ({"ts": row.time_ms} if row.time_ns else {}) for row in rows
+        ]
+        return json.dumps(objects if len(objects) > 1 else objects[0])
+
+
+def create_rule(port: int, database: str, workload: Workload) -> None:
+    options = "tags='kind, id, host, part'" + ("" if workload.times == "none" else ", time='ts'")
+    sql = f"CREATE MQTT RULE {database} TOPIC '{database}' INTO {database}.readings WITH ({options})"
+    if (response := _post(port, "/rest/table/v1/nonQuery", {"sql": sql}))["code"] != 200:
+        raise RequestFailed(str(response))
+
+
+def rule_totals(port: int, database: str, table: str) -> Totals:
+    return table_totals(port, database, f"readings WHERE kind = '{table}'")

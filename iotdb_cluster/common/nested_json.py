@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -20,34 +21,39 @@ def add_field(fields: dict[str, Any], name: str, value: Any) -> None:
 
 
 def flatten(
-    record: dict[str, Any] | list[Any], is_row: Callable[[Any], bool] | None = None, depth_max: float = float("inf")
+    record: dict[str, Any],
+    is_row: Callable[[Any], bool] | None = None,
+    depth_max: int = sys.maxsize,
+    name_chars_max: int = sys.maxsize,
 ) -> tuple[dict[str, Any], list[Any]]:
     """Return the fields of a record, and the items of its lists whose items all satisfy `is_row`.
 
-    Nested fields are named `parent.child`, and the items of other lists `parent.0`. A name has at most `depth_max`
-    parts; anything deeper becomes a JSON string.
+    Nested fields are named `parent.child`, and the items of other lists `parent.0`. An object or list becomes a JSON
+    string if its name has `depth_max` parts or `name_chars_max` characters.
     """
-    fields: dict[str, Any] = {}
-    rows: list[Any] = []
-    _add_children(record, "", depth_max, is_row, fields, rows)
-    return fields, rows
+    flattener = _Flattener(is_row, name_chars_max)
+    flattener.add_children(record, "", depth_max)
+    return flattener.fields, flattener.rows
 
 
-def _add_children(
-    parent: dict[str, Any] | list[Any],
-    prefix: str,
-    depth_max: float,
-    is_row: Callable[[Any], bool] | None,
-    fields: dict[str, Any],
-    rows: list[Any],
-) -> None:
-    for key, child in parent.items() if isinstance(parent, dict) else enumerate(parent):
-        name = f"{prefix}{key}"
-        if not isinstance(child, (dict, list)):
-            add_field(fields, name, child)
-        elif is_row is not None and isinstance(child, list) and child and all(map(is_row, child)):
-            rows += child
-        elif depth_max <= 1 or (isinstance(child, list) and len(child) > LIST_COLUMNS_MAX):
-            add_field(fields, name, json.dumps(child, ensure_ascii=False))
-        else:
-            _add_children(child, f"{name}.", depth_max - 1, is_row, fields, rows)
+class _Flattener:
+    """Collects the fields and rows of one record."""
+
+    def __init__(self, is_row: Callable[[Any], bool] | None, name_chars_max: int) -> None:
+        self._is_row = is_row
+        self._name_chars_max = name_chars_max
+        self.fields: dict[str, Any] = {}
+        self.rows: list[Any] = []
+
+    def add_children(self, parent: dict[str, Any] | list[Any], prefix: str, depth_max: int) -> None:
+        for key, child in parent.items() if isinstance(parent, dict) else enumerate(parent):
+            name = f"{prefix}{key}"
+            is_list = isinstance(child, list)
+            if not (is_list or isinstance(child, dict)):
+                add_field(self.fields, name, child)
+            elif is_list and child and self._is_row is not None and all(map(self._is_row, child)):
+                self.rows += child
+            elif depth_max <= 1 or len(name) >= self._name_chars_max or (is_list and len(child) > LIST_COLUMNS_MAX):
+                add_field(self.fields, name, json.dumps(child, ensure_ascii=False))
+            else:
+                self.add_children(child, f"{name}.", depth_max - 1)

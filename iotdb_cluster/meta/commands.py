@@ -14,6 +14,7 @@ import msgspec
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common import packing
+from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
@@ -410,6 +411,17 @@ def change_tables(request: RequestId, change: CatalogChange) -> bytes:
     Result: {}, or {"refused": [2.0 status code, message]}.
     """
     return _command("change_tables", request, change=msgspec.to_builtins(change))
+
+
+def create_mqtt_rule(request: RequestId, rule: MqttRule, replace: bool, if_not_exists: bool) -> bytes:
+    """Build the command that creates an MQTT rule. Since level 7."""
+    fields = msgspec.to_builtins(rule)
+    return _command("create_mqtt_rule", request, rule=fields, replace=int(replace), if_not_exists=int(if_not_exists))
+
+
+def drop_mqtt_rule(request: RequestId, name: str, if_exists: bool) -> bytes:
+    """Build the command that drops an MQTT rule. Since level 7."""
+    return _command("drop_mqtt_rule", request, name=name, if_exists=int(if_exists))
 
 
 def restore_table_storage(request: RequestId, attempt: int, path: str) -> bytes:

@@ -34,6 +34,7 @@ class Features(NamedTuple):
     move_loads: bool  # a group's leader reports which shards are flushed, so that more of them move at a time
     view_counters: bool  # the query of a materialized view can have `counter_diff`
     short_reads: bool  # reads carry a read index, and a scan returns its first rows as it opens
+    mqtt_rules: bool  # the meta group stores MQTT rules, and nodes report their counts and rejected topics
     view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
     meta_digests: bool  # a digest can be requested for the meta group
 
@@ -48,6 +49,7 @@ FEATURE_LEVELS: Final = {
     "move_loads": 7,
     "view_counters": 7,
     "short_reads": 7,
+    "mqtt_rules": 7,
     "view_repairs": 7,
     "meta_digests": 7,
 }

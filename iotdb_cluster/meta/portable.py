@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
+from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
@@ -23,7 +24,7 @@ Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON va
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user")
 TABLES = ("table privileges", "table database", "table")  # since cluster level 5; before the rows of tables
-DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query")
+DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query", "MQTT rule")
 
 CLUSTER_SPECIFIC = {
     "MetaState._applied": "a position in this cluster's log",
@@ -43,6 +44,7 @@ CLUSTER_SPECIFIC = {
     "DatabaseRecord.changed": "a position in this cluster's log",
     "DatabaseRecord.dropping": "databases that are being dropped are not restored",
     "TableCatalog._last_id": "at least the highest id of a restored table; no data of dropped tables is restored",
+    "MqttRules.topics": "an index by topic",
     "ContinuousQuery.id": "a position in this cluster's log",
 }
 
@@ -57,6 +59,7 @@ class PortableMetadata:
     ttl_rules: TtlRules
     continuous: ContinuousQueries
     tables: TableCatalog
+    mqtt_rules: MqttRules
 
 
 def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
@@ -71,6 +74,7 @@ def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
         "database": {path: {"ttl_ms": ttl_ms} for path, ttl_ms in parts.database_ttls.items()},
         "TTL rule": dict(parts.ttl_rules),
         "continuous query": {query.name: _export_query(query, administrator) for query in parts.continuous.all()},
+        "MQTT rule": {rule["name"]: rule for rule in parts.mqtt_rules.dump()},
     }
 
 
@@ -122,6 +126,7 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
             TtlRules.load(merged["TTL rule"].items()),
             _load_queries(merged["continuous query"], parts, index),
             TableCatalog.load(merged["table database"].values(), merged["table"].values(), _last_table_id(parts)),
+            MqttRules(merged["MQTT rule"].values()),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None

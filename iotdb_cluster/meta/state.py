@@ -22,6 +22,7 @@ from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
+from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.partial_restores import PartialRestores, TreeDefinitions
 from iotdb_cluster.meta.records import (
     META_GROUP,
@@ -69,6 +70,7 @@ class MetaState:
         self._continuous = ContinuousQueries()
         self._restore: RestoreAttempt | None = None
         self.tables = TableCatalog()  # read only
+        self.mqtt_rules = MqttRules()  # read only
         self.grace = ExpiryGrace()  # read only
         self.backups = BackupHistory()  # read only
         self.partial_restores = PartialRestores()  # read only
@@ -300,7 +302,9 @@ class MetaState:
 
     def _portable(self) -> portable.PortableMetadata:
         ttls = {database.path: self.effective_ttl(database.ttl_ms) for database in self.databases(hidden=True)}
-        return portable.PortableMetadata(self._auth, self._templates, ttls, self._ttls, self._continuous, self.tables)
+        return portable.PortableMetadata(
+            self._auth, self._templates, ttls, self._ttls, self._continuous, self.tables, self.mqtt_rules
+        )
 
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
@@ -491,6 +495,7 @@ class MetaState:
         after = portable.install(before, fields.mapping("items"), index)
         self._auth, self._templates = after.auth, after.templates
         self._ttls, self._continuous, self.tables = after.ttl_rules, after.continuous, after.tables
+        self.mqtt_rules = after.mqtt_rules
         for path, ttl_ms in after.database_ttls.items():
             if ttl_ms != before.database_ttls[path]:
                 self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)
@@ -551,6 +556,7 @@ class MetaState:
                 **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
                 **({"restore": list(self._restore)} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
+                **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
                 **({"grace": self.grace.dump()} if self.grace else {}),
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
@@ -576,6 +582,7 @@ class MetaState:
         state._continuous = ContinuousQueries.load(dumped.get("continuous", ()))
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
+        state.mqtt_rules = MqttRules(dumped.get("mqtt_rules", ()))
         state.grace = ExpiryGrace.load(dumped.get("grace"))
         state.backups = BackupHistory(*dumped.get("backups", ()))
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
@@ -609,6 +616,8 @@ _HANDLERS: dict[str, Callable[[MetaState, int, CommandFields], Any]] = {
     "create_continuous_query": lambda state, index, fields: state._continuous.create(index, fields),
     "drop_continuous_query": lambda state, index, fields: state._continuous.drop(index, fields),
     "end_window": lambda state, index, fields: state._continuous.end_window(index, fields),
+    "create_mqtt_rule": lambda state, _, fields: state.mqtt_rules.create(fields),
+    "drop_mqtt_rule": lambda state, _, fields: state.mqtt_rules.drop(fields),
     **grace_commands.HANDLERS,
 }
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from iotdb_cluster.common.histogram import Durations
-from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 
 OTHERS = "other"  # methods that are unknown or do nothing
 
@@ -41,11 +40,3 @@ class CallStats:
     @property
     def failed(self) -> int:
         return sum(sum(stats.failures.values()) for stats in self.by_method.values())
-
-
-class PublishedMessages:
-    """Counts MQTT messages. The port's thread changes only the values, so the node's thread can read them."""
-
-    def __init__(self) -> None:
-        self.outcomes = dict.fromkeys(WriteOutcome, 0)
-        self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema"), 0)

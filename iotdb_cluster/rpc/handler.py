@@ -15,6 +15,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
@@ -303,6 +304,14 @@ class ClientHandler(Protocol):
 
     async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
         """Write rows of MQTT messages. Each succeeds or fails by itself; a CallerError has `parts`, one per row."""
+        ...
+
+    def mqtt_rule(self, topic: str) -> MqttRule | None:
+        """Return the rule that matches an MQTT topic. Any thread may call this."""
+        ...
+
+    async def insert_by_rules(self, session: Session, messages: Sequence[RuleMessage]) -> None:
+        """Write MQTT messages to the tables of their rules. The `parts` of a CallerError are one per message."""
         ...
 
     async def raw_query(

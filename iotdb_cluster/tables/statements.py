@@ -8,6 +8,7 @@ from typing import ClassVar, NamedTuple, TypeAlias
 import msgspec
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.columns import ColumnSpec
@@ -208,6 +209,34 @@ class ShowCreate(_WithRows, frozen=True):
 
 class ShowCurrent(_WithRows, frozen=True):
     subject: str  # CURRENT_DATABASE, CURRENT_USER, CURRENT_SQL_DIALECT or CURRENT_TIMESTAMP
+
+
+# --- MQTT rules -------------------------------------------------------------------------------------------------------
+
+
+class CreateMqttRule(TableStatement, frozen=True):
+    rule: MqttRule
+    replace: bool
+    if_not_exists: bool
+
+
+class DropMqttRule(TableStatement, frozen=True):
+    name: str
+    if_exists: bool
+
+
+class PreviewMqttRule(_WithRows, frozen=True):
+    rule: MqttRule
+    topic: str
+    payload: str
+
+
+class ShowMqttRules(_WithRows, frozen=True):
+    pass
+
+
+class ShowMqttRejections(_WithRows, frozen=True):
+    pass
 
 
 # --- privileges -------------------------------------------------------------------------------------------------------

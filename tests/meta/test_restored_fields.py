@@ -10,6 +10,7 @@ import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
@@ -20,7 +21,9 @@ from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, Ro
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_databases _auth _ttls _templates _continuous tables",
+    "MetaState": "_databases _auth _ttls _templates _continuous tables mqtt_rules",
+    "MqttRules": "_by_name",
+    "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms",
     "TableCatalog": "_databases _tables",
     "Database": "name ttl_ms policies",
     "DefaultPolicy": "database name ttl_ms",
@@ -61,6 +64,7 @@ TABLE_CHANGES = (
     changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
 )
+MQTT_RULE = MqttRule("plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1)
 DATABASES = ("root.plant", "root.fleet")
 
 
@@ -95,6 +99,7 @@ def populated() -> MetaState:
         commands.assign_template(NO_REQUEST, "pump", "root.plant.pumps", True),
         commands.create_continuous_query(NO_REQUEST, name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
         commands.create_continuous_query(NO_REQUEST, name="b", user="root", start_offset=10, end_offset=0, **QUERY),
+        commands.create_mqtt_rule(NO_REQUEST, MQTT_RULE, False, False),
         *(commands.change_tables(NO_REQUEST, change) for change in TABLE_CHANGES),
         commands.change_table_privileges(
             NO_REQUEST, "anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True
@@ -184,6 +189,7 @@ def test_restored_meta_state_equals_the_source_also_after_a_restart() -> None:
         (commands.assign_template(NO_REQUEST, "pump", "root.plant.pumps", False), "template path root.plant.pumps"),
         (commands.set_ttl(NO_REQUEST, "root.fleet", 1), "database root.fleet"),
         (commands.unset_path_ttl(NO_REQUEST, "root.plant.keep"), "TTL rule root.plant.keep"),
+        (commands.drop_mqtt_rule(NO_REQUEST, "plugs", False), "MQTT rule plugs"),
         (commands.drop_continuous_query(NO_REQUEST, "a"), "continuous query a"),
         (commands.change_tables(NO_REQUEST, changes.DropTable("plant", table="tree")), "table plant.tree"),
     ],

@@ -332,14 +332,18 @@ class Mqtt(Interface):
         while not done() and self.client.loop(0.1) == paho.MQTT_ERR_SUCCESS:
             assert time.monotonic() < end, "neither an acknowledgement nor a disconnection"
 
+    def message(self, point: Point) -> tuple[str, dict[str, Any]]:
+        value = point.text if point.type in ("DATE", "BLOB") else point.value
+        message = {"device": point.device, "timestamp": point.time, "measurements": [point.name], "values": [value]}
+        return "contract", message
+
     def send(self) -> Reply:
         if self.client.socket() is None:
             self._connect()
         self.reasons.clear()
         for point in self.points:
-            value = point.text if point.type in ("DATE", "BLOB") else point.value
-            message = {"device": point.device, "timestamp": point.time, "measurements": [point.name], "values": [value]}
-            self.client.publish("contract", json.dumps(message), qos=1)
+            topic, message = self.message(point)
+            self.client.publish(topic, json.dumps(message), qos=1)
         self._loop(lambda: len(self.reasons) == len(self.points))
         if len(self.reasons) < len(self.points):
             return Reply.SEND_AGAIN

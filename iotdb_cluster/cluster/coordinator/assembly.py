@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
+from iotdb_cluster.cluster.coordinator.tables.mqtt.statements import MqttStatements
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import tree_delete_warning
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
@@ -85,8 +86,9 @@ class Coordinator:
         statements = TreeStatements(
             node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, delete_warning, audit
         )
+        mqtt = MqttStatements(node, privileges, lambda: self.port.service.published)
         self.tables = tables = TableStatements(
-            services, queries, changes, writes, statements, privileges, audit, scheduler, self._next_query_id
+            services, queries, changes, writes, statements, mqtt, privileges, audit, scheduler, self._next_query_id
         )
         self.backends = PostgresBackends(node)
         self.logins = Logins(node, audit)

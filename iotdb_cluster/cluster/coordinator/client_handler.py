@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog
 from iotdb_cluster.cluster.coordinator.tables.line_check import LineCheck
 from iotdb_cluster.cluster.coordinator.tables.line_writer import LineWriter
+from iotdb_cluster.cluster.coordinator.tables.mqtt.writer import RuleWriter
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
 from iotdb_cluster.cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
@@ -26,6 +27,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.accounts import UserAccount
@@ -77,6 +79,7 @@ class CoordinatorHandler:
         self._statements = statements
         self._tables = tables
         self._lines = LineWriter(node, privileges, tables.writer, writes)
+        self._rules = RuleWriter(node, privileges, tables.writer, writes)
         self._privileges = privileges
         self._logins = logins
 
@@ -191,6 +194,15 @@ class CoordinatorHandler:
         errors = await self._writes.write_published(session, rows, self._deadline())
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
+
+    def mqtt_rule(self, topic: str) -> MqttRule | None:
+        return self._node.meta.state.mqtt_rules.topics.match(topic)
+
+    async def insert_by_rules(self, session: Session, messages: Sequence[RuleMessage]) -> None:
+        session.require_open()
+        errors = await self._rules.write(session, messages)
+        if any(errors):
+            raise CallerError(Status.MULTIPLE_ERROR, "some messages were not completely written", errors)
 
     def _redirect(self, block: Block) -> Redirect | None:
         """Return a redirect to the leader that stores the block, if redirects are enabled and it is another node."""

@@ -85,6 +85,7 @@ class Operations:
             checkup_warnings,
             membership.commands["placement"],
             sickness,
+            coordinator.port.service.published,
         )
         commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
         commands.extend(pending_expiry.commands)

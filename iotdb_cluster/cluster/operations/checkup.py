@@ -12,12 +12,14 @@ from msgspec import to_builtins
 
 from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.operations.creation_gaps import creation_gaps
+from iotdb_cluster.cluster.operations.mqtt_findings import mqtt_findings
 from iotdb_cluster.cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.meta import NodeRecord
+from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.runtime.world import Pool
 
 CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
@@ -38,8 +40,10 @@ class Checkup:
         warnings: Callable[[], Awaitable[list[str]]],
         placement: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
         sickness: SicknessReport,
+        published: PublishedMessages,
     ) -> None:
         self._sickness = sickness
+        self._published = published
         self._placement = placement
         self._node = node
         self._peers = peers
@@ -94,7 +98,10 @@ class Checkup:
             machine=dict(self._machine()),
             settings=comparable_values(settings),
             warnings=await self._warnings(),
-            line_findings=list(node.line_counters.findings(node.world.clock.monotonic_ms())),
+            line_findings=[
+                *node.line_counters.findings(node.world.clock.monotonic_ms()),
+                *mqtt_findings(node, self._published),
+            ],
         )
 
     async def _sync_ms(self) -> float | None:

@@ -18,6 +18,7 @@ from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
+from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 SlotRun: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
@@ -596,6 +597,12 @@ CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new va
 RELOAD = PeerMethod("reload", NoneType, str, needs=lambda features: features.configuration_reloads)
 CERTIFICATE_WARNINGS = PeerMethod(
     "certificate warnings", NoneType, list[str], needs=lambda features: features.certificate_warnings
+)
+MQTT_RULE_COUNTS = PeerMethod(
+    "mqtt rule counts", NoneType, list[RuleCounts], needs=lambda features: features.mqtt_rules
+)
+MQTT_REJECTIONS = PeerMethod(
+    "mqtt rejections", NoneType, list[RejectedTopic], needs=lambda features: features.mqtt_rules
 )
 META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 

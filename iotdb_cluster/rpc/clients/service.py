@@ -26,7 +26,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.accounts import SessionEnded
-from iotdb_cluster.rpc.call_stats import CallStats, MethodStats, PublishedMessages
+from iotdb_cluster.rpc.call_stats import CallStats, MethodStats
 from iotdb_cluster.rpc.clients.calls import ClientLimits
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.insert_calls import write
@@ -58,6 +58,7 @@ from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Sessi
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog, SessionLimit
+from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
@@ -344,7 +345,7 @@ class ClientService:
         self.buffers = TransferBuffers(log, account, buffer_bytes)
         self.call_stats = CallStats((*HOT_CALLS, *METHODS))
         self.rejected_writes = RejectedWrites(world.clock.wall_ms)
-        self.published = PublishedMessages()
+        self.published = PublishedMessages(world.clock.wall_ms)
         self._past_traffic = (0, 0)  # bytes received and sent on closed connections
         self._on_fault = on_fault
         self._on_failure = on_failure

@@ -2,5 +2,5 @@
 
 `packets` decodes and encodes packets, `payloads` reads messages in JSON and `lines` those in line protocol, `ingest`
 writes messages and decides their outcomes, `sessions` holds the state of client ids, and `connection` runs the
-protocol.
+protocol. Messages under a rule are converted by `tables.mqtt`.
 """

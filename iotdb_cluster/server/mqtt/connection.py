@@ -100,6 +100,7 @@ class _Client:
     session: Session
     state: MqttSessionState[MqttConnection]
     keep_alive_s: int
+    is_bridge: bool
 
 
 class MqttConnection(asyncio.Protocol):
@@ -246,7 +247,7 @@ class MqttConnection(asyncio.Protocol):
         if replaced is not None:
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
             await asyncio.wait([replaced._task])  # its messages are older than those of this connection
-        return _Client(client_id, session, state, connect.keep_alive_s)
+        return _Client(client_id, session, state, connect.keep_alive_s, connect.is_bridge)
 
     def _admit(self, session: Session, client_id: str) -> None:
         server, host = self._server, client_host(self._address)
@@ -275,6 +276,8 @@ class MqttConnection(asyncio.Protocol):
         except ProtocolError as error:
             logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
+            if error.reason is Reason.PACKET_TOO_LARGE:
+                self._server.ingest.record_oversized(client.session, client.id, str(error))
         finally:
             client.state.persists &= not client.session.has_ended
             self._server.sessions.detach(client.state)
@@ -404,7 +407,7 @@ class MqttConnection(asyncio.Protocol):
         if not pool.try_acquire(owner):
             await pool.wait(owner)
         try:
-            return await server.ingest.store(client.session, client.id, messages)
+            return await server.ingest.store(client.session, client.id, messages, is_bridge=client.is_bridge)
         finally:
             pool.release(owner)
 

@@ -9,14 +9,15 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.server.mqtt.lines import database_of, independent_runs, is_line_protocol
-from iotdb_cluster.server.mqtt.packets import Publish
+from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
 from iotdb_cluster.server.mqtt.payloads import read_points
 
 logger = logging.getLogger(__name__)
@@ -26,6 +27,7 @@ LOGGED_IN_FULL = 10  # failures of one kind and client; after that only the 16th
 WRITE_VALUES_MAX = 1_000  # values per write, unless a single row has more
 UNIT_BY_MAGNITUDE = 0  # see `ClientHandler.insert_lines`
 LOG_COUNTERS_MAX = 10_000
+UNKNOWN_TOPIC = "(not read)"
 _REASONS = {
     Status.ILLEGAL_PARAMETER: "payload",
     Status.SQL_PARSE_ERROR: "payload",
@@ -68,6 +70,15 @@ async def _error_of(clients: ClientService, session: Session, write: Awaitable[N
     return None
 
 
+async def _write_by_rules(clients: ClientService, session: Session, messages: Sequence[RuleMessage]) -> Errors:
+    failure = await _error_of(clients, session, clients.handler.insert_by_rules(session, messages))
+    return list(failure.parts) if failure is not None and failure.parts else [failure] * len(messages)
+
+
+def _sender(session: Session) -> str:
+    return f"{session.user} at {session.client}"
+
+
 class Ingest:
     """Logs MQTT clients in and writes their messages. It runs on the port's thread, and uses `on_node` to run
     coroutines on the node's event loop.
@@ -93,8 +104,43 @@ class Ingest:
         session: Session = await self._on_node(login())
         return session
 
-    async def store(self, session: Session, client_id: str, messages: Sequence[Publish]) -> Errors:
-        """Write messages in order. Return for each None if all its points are stored, else its most severe error."""
+    async def store(
+        self, session: Session, client_id: str, messages: Sequence[Publish], *, is_bridge: bool = False
+    ) -> Errors:
+        """Write messages. Return for each None if all its points are stored, else its most severe error."""
+        clients = self._node.clients
+        by_rule: dict[int, RuleMessage] = {}
+        others: dict[int, Publish] = {}
+        for index, message in enumerate(messages):
+            if clients is not None and (rule := clients.handler.mqtt_rule(message.topic)) is not None:
+                by_rule[index] = RuleMessage(rule, message.topic, message.payload)
+            elif not (message.topic.startswith(BRIDGE_STATE_PREFIX) and message.payload in (b"0", b"1")):
+                others[index] = message
+        results: Errors = []
+        if clients is None:  # the rules are unknown, so no message may be rejected for lacking one
+            results += [_NOT_SERVING] * len(others)
+        else:
+            if by_rule:
+                results += await self._on_node(_write_by_rules(clients, session, list(by_rule.values())))
+            if others:
+                results += await self._store_by_format(session, list(others.values()))
+        errors: Errors = [None] * len(messages)
+        for index, error in zip((*by_rule, *others), results, strict=True):
+            # Keeping one device's message until a GRANT would stop all other devices behind a bridge.
+            blocks_others = is_bridge and isinstance(error, CreationDenied)
+            errors[index] = CallerError(error.code, error.message) if error and blocks_others else error
+            rule = by_rule[index].rule if index in by_rule else None
+            self._record(session, client_id, messages[index], rule, errors[index])
+        return errors
+
+    def record_oversized(self, session: Session, client_id: str, reason: str) -> None:
+        """Report a message that closed its connection before its topic was read."""
+        if (clients := self._node.clients) is not None:
+            error = CallerError(Status.ILLEGAL_PARAMETER, f"{reason} (client {client_id!r})")
+            clients.published.add_dropped(UNKNOWN_TOPIC, b"", None, _sender(session), error)
+
+    async def _store_by_format(self, session: Session, messages: Sequence[Publish]) -> Errors:
+        """Write messages without a rule in order, as line protocol or in the JSON format of Apache IoTDB."""
         errors: Errors = []
         for is_lines, group in itertools.groupby(messages, lambda message: is_line_protocol(message.payload)):
             same_format = list(group)
@@ -105,8 +151,6 @@ class Ingest:
                     errors += await self._on_node(self._write_lines(session, run))
                 else:
                     errors += await self._store_json(session, run)
-        for error in errors:
-            self._record(session, client_id, error)
         return errors
 
     async def _write_lines(self, session: Session, messages: Sequence[Publish]) -> Errors:
@@ -156,13 +200,19 @@ class Ingest:
         middle = len(rows) // 2
         return await self._write(session, rows[:middle]) + await self._write(session, rows[middle:])
 
-    def _record(self, session: Session, client_id: str, error: CallerError | None) -> None:
+    def _record(
+        self, session: Session, client_id: str, message: Publish, rule: MqttRule | None, error: CallerError | None
+    ) -> None:
         """Count the outcome of a message, and log why it is not stored."""
         outcome, clients = outcome_of(error), self._node.clients
         if clients is not None:
             clients.published.outcomes[outcome] += 1
             if error is not None:
                 clients.rejected_writes.add("MQTT", session, error)
+                if outcome.is_final or not message.qos:
+                    clients.published.add_dropped(message.topic, message.payload, rule, _sender(session), error)
+            elif rule is not None:
+                clients.published.counts_of(rule).stored += 1
             if error is not None and outcome is WriteOutcome.REJECTED:
                 clients.published.rejections[_REASONS.get(error.code, "schema")] += 1
         if error is None:
@@ -173,7 +223,8 @@ class Ingest:
             del self._failures[next(iter(self._failures))]
         if count <= LOGGED_IN_FULL or count.bit_count() == 1:
             logger.warning(
-                "an MQTT message is %s (client %r, user %s at %s, %d of this kind so far): %s",
+                "an MQTT message is %s (topic %r, client %r, user %s at %s, %d of this kind so far): %s",
                 "rejected" if outcome.is_final else "not stored and not acknowledged",
+                message.topic[:LOGGED_STATEMENT_CHARS_MAX],
                 *(key[0], session.user, session.client, count, error.message[:LOGGED_STATEMENT_CHARS_MAX]),
             )

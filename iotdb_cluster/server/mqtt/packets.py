@@ -76,6 +76,8 @@ _FIXED_FLAGS = {
     PacketType.DISCONNECT: 0,
 }
 _DUPLICATE = 0x08
+_BRIDGE_BIT = 0x80  # Mosquitto sets it in the protocol level of a bridge, before MQTT 5
+BRIDGE_STATE_PREFIX = "$SYS/broker/connection/"  # of the topic on which a bridge announces that it is connected
 _SUBSCRIPTION_FAILED = 0x80
 
 
@@ -126,6 +128,7 @@ class Connect:
     """A decoded CONNECT packet.
 
     If `resumes`, the client continues an earlier session. If `persists`, the session outlives this connection.
+    If `is_bridge`, the client is a broker that forwards the messages of many devices.
     """
 
     client_id: str
@@ -134,6 +137,7 @@ class Connect:
     keep_alive_s: int
     resumes: bool
     persists: bool
+    is_bridge: bool = False
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
@@ -277,7 +281,7 @@ def read_version(packet: Packet) -> Version:
         raise ProtocolError(Reason.PROTOCOL_ERROR, "the first packet is not an MQTT CONNECT")
     level = reader.number(1)
     for version, expected in _PROTOCOL_NAMES.items():
-        if (version, expected) == (level, name):
+        if (version, expected) == (level & ~_BRIDGE_BIT, name):
             return version
     raise ProtocolError(Reason.UNSUPPORTED_VERSION, f"protocol level {level} is not supported")
 
@@ -285,7 +289,8 @@ def read_version(packet: Packet) -> Version:
 def read_connect(packet: Packet, version: Version) -> Connect:
     """Decode CONNECT. A will message is validated and dropped, because nothing can subscribe to it."""
     reader = _Reader(packet.body)
-    reader.take(len(_PROTOCOL_NAMES[version]) + 3)
+    reader.take(len(_PROTOCOL_NAMES[version]) + 2)
+    is_bridge = bool(reader.number(1) & _BRIDGE_BIT)
     flags, keep_alive_s = reader.number(1), reader.number(2)
     has_user, has_password, has_will, clean = (bool(flags & bit) for bit in (0x80, 0x40, 0x04, 0x02))
     will_is_valid = flags & 0x18 != 0x18 if has_will else not flags & 0x38
@@ -296,7 +301,7 @@ def read_connect(packet: Packet, version: Version) -> Connect:
     properties, client_id = reader.properties(version), reader.string()
     if has_will:
         reader.properties(version)
-        reader.string()
+        is_bridge |= reader.string().startswith(BRIDGE_STATE_PREFIX)
         reader.binary()
     optional = version is Version.V3_1  # there the packet length takes precedence over the flags
     user = reader.string() if has_user and not (optional and reader.at_end) else ""
@@ -308,7 +313,7 @@ def read_connect(packet: Packet, version: Version) -> Connect:
     if not client_id and (version is Version.V3_1 or (version is Version.V3_1_1 and not clean)):
         raise ProtocolError(Reason.INVALID_CLIENT_ID, "the client identifier is empty")
     persists = bool(properties.get(_SESSION_EXPIRY)) if version is Version.V5 else not clean
-    return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, persists)
+    return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, persists, is_bridge)
 
 
 def read_publish(packet: Packet, version: Version) -> Publish:

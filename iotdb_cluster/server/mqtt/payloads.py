@@ -20,8 +20,8 @@ from iotdb_cluster.rpc.handler import TextRow
 from iotdb_cluster.rpc.ingest.caches import ComputedCache, decoded_bytes
 
 EXPECTED_FORMAT = (
-    'expected {"device": "root.a.d1", "timestamp": 1700000000000, "measurements": ["x"], "values": [1.5]}, the same '
-    'with "timestamps" and a list of values for each, or a list of such objects'
+    'a topic without an MQTT rule expects line protocol, or JSON like {"device": "root.a.d1", '
+    '"timestamp": 1700000000000, "measurements": ["x"], "values": [1.5]}'
 )
 NAMES_CACHED_BYTES_MAX = 4 * MIB
 _TIMESTAMP_DIGITS_MAX = 19  # of a 64-bit integer; converting 1e999999999 would take minutes

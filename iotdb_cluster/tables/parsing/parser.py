@@ -15,6 +15,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
+from iotdb_cluster.tables.parsing.mqtt import MqttStatementRules
 from iotdb_cluster.tables.parsing.names import TableStatementSource
 from iotdb_cluster.tables.parsing.rules import (
     CommonRules,
@@ -40,7 +41,11 @@ _SHARED_WITH_TREE = re.compile(
     r"|show\s+(?:version|variables|cluster|clusterid|(?:data|config|ai)nodes|(?:data\s+|schema\s+)?regions))\b",
     re.IGNORECASE,
 )
-_OF_ANY_SESSION = re.compile(r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database))\b", re.IGNORECASE)
+_OF_ANY_SESSION = re.compile(
+    r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
+    r"|(?:create(?:\s+or\s+replace)?|preview|drop|show)\s+mqtt)\b",
+    re.IGNORECASE,
+)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 
 
@@ -53,6 +58,7 @@ def table_parser() -> Lark:
         RowRules(),
         ConditionRules(),
         HistoryRules(),
+        MqttStatementRules(),
         PrivilegeRules(),
     )
     return build_parser(GRAMMAR, TERMINALS, TableLexer, TreeBuilder({}, *rules))

@@ -20,8 +20,8 @@ from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
-from iotdb_cluster.rpc.call_stats import PublishedMessages
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
@@ -226,10 +226,10 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
         stored.extend(row.time for row in rows)
 
     clients = SimpleNamespace(
-        handler=SimpleNamespace(insert_published=insert_published),
+        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None),
         track_call=lambda _method, _session, work: work,
         report_unexpected=lambda error, _: repr(error),
-        published=PublishedMessages(),
+        published=PublishedMessages(lambda: 0),
         rejected_writes=RejectedWrites(lambda: 0),
     )
     ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)

@@ -35,6 +35,28 @@ def check_lengths(*names: str) -> None:
         raise limit_exceeded(f"a name exceeds {TABLE_NAME_CHARS_MAX} characters")
 
 
+def creation_error(
+    node: NodeContext, access: TableAccess, scope: GrantScope, has_table: bool, subject: str
+) -> CallerError | None:
+    """Return the error for a `subject`, such as a line, that needs a new column or table; None if it may add them."""
+    creates = node.settings.auto_create_schema
+    if has_table:
+        if not creates:
+            return semantic_error(
+                f"the {subject} has a column that {scope} lacks, and enable_auto_create_schema is false"
+            )
+        if access.permits(TablePrivilege.ALTER, scope) or access.permits(TablePrivilege.CREATE, scope):
+            return None
+        return CreationDenied(f"the {subject} has a new column. {denial_message(TablePrivilege.ALTER, scope)}")
+    has_database = node.meta.state.tables.database(scope.database) is not None
+    if not creates:
+        return unknown_table(*scope) if has_database else unknown_database(scope.database)
+    scope = scope if has_database else GrantScope(scope.database)
+    if access.permits(TablePrivilege.CREATE, scope):
+        return None
+    return CreationDenied(denial_message(TablePrivilege.CREATE, scope))
+
+
 class LineCatalog:
     """Finds and creates tables for one sender of line protocol. The methods check privileges and raise CallerError."""
 
@@ -82,24 +104,7 @@ class LineCatalog:
 
     def creation_error(self, target: LineTarget) -> CallerError | None:
         """Return the error for a line that needs a new column or table; None if the sender may create them."""
-        scope, permits, creates = target.scope, self._access.permits, self._node.settings.auto_create_schema
-        if target.table_id:
-            if not creates:
-                return semantic_error(
-                    f"the line has a column that {scope} lacks, and enable_auto_create_schema is false"
-                )
-            if permits(TablePrivilege.ALTER, scope) or permits(TablePrivilege.CREATE, scope):
-                return None
-            return CreationDenied(f"the line has a new column. {denial_message(TablePrivilege.ALTER, scope)}")
-        has_database = self._node.meta.state.tables.database(scope.database) is not None
-        if not creates:
-            return unknown_table(*scope) if has_database else unknown_database(scope.database)
-        scope = scope if has_database else GrantScope(scope.database)
-        return (
-            None
-            if permits(TablePrivilege.CREATE, scope)
-            else CreationDenied(denial_message(TablePrivilege.CREATE, scope))
-        )
+        return creation_error(self._node, self._access, target.scope, bool(target.table_id), "line")
 
     async def declare(
         self,

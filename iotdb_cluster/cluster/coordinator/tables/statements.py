@@ -29,6 +29,7 @@ from iotdb_cluster.cluster.coordinator.tables.devices import DeviceStatements
 from iotdb_cluster.cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.cluster.coordinator.tables.influx_statements import InfluxStatements
 from iotdb_cluster.cluster.coordinator.tables.inserts import TableInserts
+from iotdb_cluster.cluster.coordinator.tables.mqtt.statements import MqttStatements
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.rollups.history import HistoryStatements
 from iotdb_cluster.cluster.coordinator.tables.rollups.jobs import RollupJobs
@@ -73,6 +74,7 @@ class TableStatements:
         schema: SchemaChanges,
         writes: WriteService,
         tree_statements: TreeStatements,
+        mqtt: MqttStatements,
         privileges: PrivilegeChecker,
         audit: AuditLog,
         scheduler: JobScheduler,
@@ -80,6 +82,7 @@ class TableStatements:
     ) -> None:
         node = self._node = services.node
         self._tree, self._privileges, self._audit = tree_statements, privileges, audit
+        self._mqtt = mqtt
         self._next_query_id = next_query_id
         attributes = AttributeWriter(services.catalog, schema)
         self.influx = InfluxStatements(node, privileges, audit)
@@ -195,6 +198,10 @@ class TableStatements:
                 return await self._run_audited(call, statement, self._history.recompute, context)
             case st.FreezeWindows() | st.AcceptGaps():
                 return await self._run_audited(call, statement, self._history.alter)
+            case st.CreateMqttRule() | st.DropMqttRule():
+                return await self._run_audited(call, statement, self._mqtt.change)
+            case st.ShowMqttRules() | st.ShowMqttRejections() | st.PreviewMqttRule():
+                return await self._mqtt.show(session, statement)
             case st.Grant():
                 await self._run_audited(call, statement, self._grant)
         return None

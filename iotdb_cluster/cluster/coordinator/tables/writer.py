@@ -174,16 +174,21 @@ class TableWriter:
             for failure in failures:
                 stored[slice(None) if failure.rows is None else failure.rows] = False
             values = await run_by_cost(workers, cost, plan.attribute_values, rows, tablet, stored)
-            try:
-                if any(values.values()):
-                    await self._attributes.write(self._catalog.table_storage(plan.table.storage_path), values, deadline)
-            except CallerError as error:
-                incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
-                failures = [
-                    *failures,
-                    WriteFailure(0, None, OutcomeUnknown(incomplete) if is_transient(error) else error),
-                ]
+            if (error := await self.write_attributes(plan.table, values, deadline)) is not None:
+                failures = [*failures, WriteFailure(0, None, error)]
         return failures if plan.error is None else [*failures, WriteFailure(0, None, plan.error)]
+
+    async def write_attributes(
+        self, table: Table, values: dict[str, dict[str, bytes]], deadline: Deadline
+    ) -> CallerError | None:
+        """Write the attributes of stored rows, given by key and device. Return the error for those rows, if any."""
+        try:
+            if any(values.values()):
+                await self._attributes.write(self._catalog.table_storage(table.storage_path), values, deadline)
+        except CallerError as error:
+            incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
+            return OutcomeUnknown(incomplete) if is_transient(error) else error
+        return None
 
 
 def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str]) -> Table | None:

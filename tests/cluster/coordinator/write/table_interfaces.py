@@ -15,6 +15,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import (
     WAIT_S,
     Interface,
+    Mqtt,
     Point,
     Reply,
     Target,
@@ -117,4 +118,20 @@ class TableTablets(Thrift):
         return max(replies, key=list(Reply).index)
 
 
-TABLE_INTERFACES: list[type[Interface]] = [LineProtocol, TableInsert, TableTablets]
+class MqttRule(Mqtt):
+    """A device's own JSON under a rule. New columns are DOUBLE, so those for integers are defined in advance."""
+
+    def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
+        table = ".".join(scope_of(points[0]))
+        run(
+            target,
+            f"CREATE MQTT RULE IF NOT EXISTS \"{table}\" TOPIC '{points[0].device}' INTO {table} WITH (time='ts')",
+            *(f"ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {p.name} INT64" for p in points if p.type == "INT64"),
+        )
+        super().__init__(target, points, user)
+
+    def message(self, point: Point) -> tuple[str, dict[str, Any]]:
+        return point.device, {"ts": point.time, point.name: point.value}
+
+
+TABLE_INTERFACES: list[type[Interface]] = [LineProtocol, TableInsert, TableTablets, MqttRule]

@@ -6,6 +6,7 @@ The node is simulated, so that the requests of a test arrive in the same turn of
 from __future__ import annotations
 
 import asyncio
+import json
 import struct
 from collections.abc import Awaitable, Iterator
 from itertools import count
@@ -22,6 +23,7 @@ from iotdb_cluster.common.blocks import RowBlock, Tablet, client_shape, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, exceeds_limit, most_severe, outcome_of
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
@@ -108,6 +110,15 @@ class Lines(Records):
         )
 
 
+class MqttRules(Records):
+    tables = True
+
+    async def send(self, sql: SqlSession, device: str, time: int, field: str, value: Value) -> None:
+        rule = MqttRule(self.name, "{id}", "plant", self.name, "ts", "ms")
+        payload = json.dumps({"ts": time, field: value}).encode()
+        await self.handler.insert_by_rules(sql.session, [RuleMessage(rule, device, payload)])
+
+
 @pytest.fixture(scope="module")
 def trial() -> Iterator[Trial]:
     with Trial(
@@ -118,7 +129,7 @@ def trial() -> Iterator[Trial]:
         yield trial
 
 
-@pytest.fixture(params=[Records, Tablets, Mqtt, TableTablets, Lines])
+@pytest.fixture(params=[Records, Tablets, Mqtt, TableTablets, Lines, MqttRules])
 def interface(trial: Trial, request: pytest.FixtureRequest) -> Records:
     interface: Records = request.param(trial)
     assert trial.run(interface.write(0, 0, "text", "s")) is None

@@ -1,0 +1,90 @@
+"""Counts a node's MQTT messages by outcome and rule, and keeps a sample for each topic that was recently rejected."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.mqtt_rules import MqttRule
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome
+
+TOPICS_MAX = 200  # the topic that was rejected longest ago is forgotten
+RULES_MAX = 2_000  # including dropped rules; the oldest counts are forgotten
+SAMPLE_BYTES_MAX = 8 * KIB
+TEXT_CHARS_MAX = 400
+KEPT_MS = 86_400_000
+
+
+class RejectedTopic(NamedTuple):
+    """The messages of one topic that were dropped in full or in part. The last four fields describe the latest."""
+
+    topic: str
+    messages: int
+    last_ms: int
+    sender: str
+    error: str
+    sample: bytes
+
+    def precedes(self, rule: MqttRule | None) -> bool:
+        """Return whether the topic's rule was created after these rejections, which probably ends them."""
+        return rule is not None and rule.created_ms >= self.last_ms
+
+
+class RuleCounts(msgspec.Struct):
+    """The messages under one version of a rule."""
+
+    name: str
+    created_ms: int
+    stored: int = 0
+    rejected: int = 0
+    last_error_ms: int = 0
+    last_error: str = ""
+
+
+class PublishedMessages:
+    """Statistics of MQTT messages since the node started. The port's thread writes them, and the node's reads them."""
+
+    def __init__(self, wall_ms: Callable[[], int]) -> None:
+        self.outcomes = dict.fromkeys(WriteOutcome, 0)
+        self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema"), 0)
+        self.dropped = 0
+        self._wall_ms = wall_ms
+        self._topics: dict[str, RejectedTopic] = {}
+        self._rules: dict[tuple[str, int], RuleCounts] = {}
+
+    def counts_of(self, rule: MqttRule) -> RuleCounts:
+        key = rule.name, rule.created_ms
+        if (counts := self._rules.get(key)) is None:
+            if len(self._rules) >= RULES_MAX:
+                del self._rules[next(iter(self._rules))]
+            counts = self._rules[key] = RuleCounts(*key)
+        return counts
+
+    def add_dropped(self, topic: str, payload: bytes, rule: MqttRule | None, sender: str, error: CallerError) -> None:
+        """Record a message that is not stored in full, and that its sender will not repeat with success."""
+        self.dropped += 1
+        now_ms = self._wall_ms()
+        topic = topic[:TEXT_CHARS_MAX]
+        reason = error.message[:TEXT_CHARS_MAX].encode(errors="replace").decode()  # it can quote invalid Unicode
+        earlier = self._topics.pop(topic, None)
+        count = 1 if earlier is None else earlier.messages + 1
+        self._topics[topic] = RejectedTopic(topic, count, now_ms, sender, reason, payload[:SAMPLE_BYTES_MAX])
+        if len(self._topics) > TOPICS_MAX:
+            del self._topics[next(iter(self._topics))]
+        if rule is not None:
+            counts = self.counts_of(rule)
+            counts.rejected += 1
+            counts.last_error_ms = now_ms
+            counts.last_error = f"{topic}: {reason}"
+
+    def rejected_topics(self) -> list[RejectedTopic]:
+        """Return the topics that were rejected in the last day, the most recent first."""
+        since_ms = self._wall_ms() - KEPT_MS
+        return [topic for topic in reversed(self._topics.copy().values()) if topic.last_ms > since_ms]
+
+    def rule_counts(self) -> list[RuleCounts]:
+        return list(self._rules.copy().values())

@@ -1,0 +1,173 @@
+"""Runs the manual's rules on a real node, with messages that arrive directly and through its Mosquitto bridge."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from iotdb_cluster.cli.doctor import doctor
+from iotdb_cluster.cli.main import main
+from tests.cluster.coordinator.write.table_interfaces import run
+from tests.support.mqtt_packets import CLOSED, Link, ack, connect, message, publish
+from tests.support.write_interfaces import PASSWORD, ROOT, Target, reserved_port, rows_of, unique, until
+
+pytestmark = pytest.mark.slow(seconds=6)
+
+MANUAL = (ROOT / "docs" / "mqtt.md").read_text()
+RULES = re.findall(r"^CREATE MQTT RULE.*?;", MANUAL, re.MULTILINE | re.DOTALL)
+(BRIDGE,) = re.findall(r"^connection iotdb[^`]*", MANUAL, re.MULTILINE)
+MOSQUITTO = shutil.which("mosquitto", path=f"{os.environ['PATH']}:/usr/sbin")
+T0 = 1_772_341_200_000  # 2026-03-01T05:00:00Z
+# The topic, the payload and the expected row, which has no time if that is the time of arrival.
+RECIPES = {
+    "home.plugs": (
+        "tele/plug1/SENSOR",
+        '{"Time":"2026-03-01T05:00:00","ENERGY":{"Power":9}}',
+        {"device": "plug1", "time__field": "2026-03-01T05:00:00", "energy.power": 9},
+    ),
+    "home.relays": ("shellies/plug-1/relay/0/power", "41.5", {"device": "plug-1", "channel": "0", "power": 41.5}),
+    "home.switches": (
+        "plug-2/events/rpc",
+        '{"src":"plug-2","params":{"ts":1772341200.37,"switch:0":{"apower":12.5}}}',
+        {"time": T0 + 370, "device": "plug-2", "switch:0.apower": 12.5},
+    ),
+    "home.zigbee": (
+        "zigbee2mqtt/hall",
+        '{"battery":97,"temperature":21.4}',
+        {"device": "hall", "battery": 97, "temperature": 21.4},
+    ),
+    "home.esphome": ("boiler/sensor/flow/state", "61.2", {"device": "boiler", "flow": 61.2}),
+    "farm.tanks": (
+        "application/1/device/0101/event/up",
+        '{"time":"2026-03-01T06:00:00.5+01:00","deviceInfo":{"devEui":"0101"},"object":{"level":1.2}}',
+        {"time": T0 + 500, "device": "0101", "level": 1.2},
+    ),
+    "farm.wells": (
+        "v3/app/devices/t1/up",
+        '{"received_at":"2026-03-01T05:00:00.123456789Z","uplink_message":{"decoded_payload":{"level":1.2}}}',
+        {"time": T0 + 123, "device": "t1", "level": 1.2},
+    ),
+    "plant.machines": (
+        "plant/line1/oven",
+        '{"timestamp":1772341200000,"temperature":181.5}',
+        {"time": T0, "line": "line1", "machine": "oven", "temperature": 181.5},
+    ),
+}
+
+
+def records(target: Target, sql: str) -> list[dict[str, Any]]:
+    result = json.loads(target.http("POST", "/rest/table/v1/query", {"sql": sql}))
+    assert "values" in result, result
+    return [dict(zip(result["column_names"], row, strict=True)) for row in result["values"]]
+
+
+@contextmanager
+def bridged(target: Target, user: str, directory: Path, options: str = "") -> Iterator[Link]:
+    """Start a broker with the manual's bridge, and return a connection to it."""
+    if MOSQUITTO is None:
+        assert os.environ.get("CI") != "true", "CI must install mosquitto"
+        pytest.skip("there is no Mosquitto on this machine (apt install mosquitto)")
+    bridge, replaced = re.subn(r"address \S+", f"address 127.0.0.1:{target.mqtt_port}", BRIDGE)
+    assert replaced == 1
+    bridge = bridge.replace("username bridge", f"username {user}").replace("secret-1843", PASSWORD)
+    log = directory / "mosquitto.log"
+    with reserved_port() as port, log.open("w") as output:
+        (directory / "conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n{bridge}{options}\n")
+        with subprocess.Popen([MOSQUITTO, "-v", "-c", directory / "conf"], stdout=output, stderr=output) as broker:
+            try:
+                assert until(lambda: "Received CONNACK" in log.read_text(), 20), log.read_text()
+                with closing(Link(port, connect())) as link:
+                    yield link
+            finally:
+                broker.kill()
+    assert log.read_text().count("Received CONNACK") == 1, "the bridge had to reconnect"
+
+
+@pytest.mark.parametrize("route", ["direct", "bridge"])
+def test_each_recipe_stores_its_payload(target: Target, tmp_path: Path, route: str) -> None:
+    user = target.user()
+    databases = "home", "farm", "plant"
+    run(target, *(f"DROP MQTT RULE {rule['name']}" for rule in records(target, "SHOW MQTT RULES")))
+    run(target, *(f"DROP DATABASE IF EXISTS {name}" for name in databases), *RULES)
+    run(target, *(f"GRANT INSERT, CREATE ON DATABASE {name} TO USER {user}" for name in databases))
+    rejections = target.metric("iotdb_mqtt_rejections_total")
+    began_ms = int(time.time() * 1000)
+    with (
+        closing(Link(target.mqtt_port, connect(user=user))) if route == "direct" else bridged(target, user, tmp_path)
+    ) as link:
+        for topic, payload, _ in RECIPES.values():
+            assert link.exchange(publish(1, payload.encode(), topic=topic)) == ack(0x40, 1)
+        until(lambda: all(rule["stored"] + rule["rejected"] for rule in records(target, "SHOW MQTT RULES")), 20)
+    assert [(rule["stored"], rule["last_error"]) for rule in records(target, "SHOW MQTT RULES")] == [(1, None)] * 8
+    for table, (_, _, expected) in RECIPES.items():
+        (row,) = records(target, f"SELECT * FROM {table}")
+        if "time" not in expected:
+            assert began_ms <= row.pop("time") <= time.time() * 1000
+        assert row == expected
+    assert target.metric("iotdb_mqtt_rejections_total") == rejections
+
+
+@pytest.mark.parametrize("version", ["mqttv311", "mqttv50"])
+def test_forbidden_or_oversized_message_does_not_stop_a_bridge(target: Target, tmp_path: Path, version: str) -> None:
+    device = f"root.bridged.{unique('d')}"
+    target.run(f"CREATE TIMESERIES {device}.v DOUBLE")
+    user = target.user("WRITE_DATA ON root.bridged.**")
+    with bridged(target, user, tmp_path, f"bridge_protocol_version {version}") as link:
+        link.acknowledged(message(device, 0, name="fresh"), b"x" * 2**21, *(message(device, at) for at in range(200)))
+        assert until(lambda: len(rows_of(target.admin, f"SELECT v FROM {device}")) == 200, 20)
+    assert any(f"{device}.fresh" in row["error"] for row in records(target, "SHOW MQTT REJECTIONS"))
+
+
+def test_doctor_and_show_report_what_was_dropped(target: Target) -> None:
+    def findings(text: str) -> list[bool]:
+        report = CliRunner().invoke(doctor, ["-p", str(target.cluster.member(1).nodetool_port), "--json"]).output
+        return [finding["wrong"] for finding in json.loads(report)["findings"] if text in finding["what"]]
+
+    def rejections() -> list[tuple[Any, ...]]:
+        rows = records(target, "SHOW MQTT REJECTIONS")
+        return [(row["rule"], row["messages"], row["sample"]) for row in rows if row["topic"] == "lab/a"]
+
+    with closing(Link(target.mqtt_port, connect())) as link:
+        for payload in b"\xff", b"1.5":
+            link.exchange(publish(1, payload, topic="lab/a"))
+        assert rejections() == [(None, 2, "1.5")]
+        assert findings("2 MQTT messages rejected on the topic 'lab/a'") == [True]
+        target.run("CREATE MQTT RULE lab TOPIC 'lab/{id}' INTO lab.t")  # in a session of the tree
+        assert (rejections(), findings("lab/a")) == ([], [False])
+        for payload in b"1.5", b"high":
+            link.exchange(publish(1, payload, topic="lab/a"))
+        assert link.exchange(b"\x30\xff\xff\xff\x7f") == CLOSED
+    assert rejections() == [("lab", 3, "high")]
+    (rule,) = [rule for rule in records(target, "SHOW MQTT RULES") if rule["name"] == "lab"]
+    assert (rule["stored"], rule["rejected"]) == (1, 1)
+    assert rule["last_error"] == "lab/a: the value 'high' does not fit the DOUBLE column 'value'"
+    assert findings("mqtt_max_message_size") == [True]
+
+
+def test_rule_continues_the_columns_of_an_imported_history(target: Target, tmp_path: Path) -> None:
+    def reading(number: int) -> str:
+        return json.dumps({"ts": T0 + number, "id": "a", "ENERGY": {"Power": number + 0.5}, "acc": [1.5, 2.5]})
+
+    (tmp_path / "history.jsonl").write_text(f"{reading(0)}\n{reading(1)}\n")
+    run(target, "CREATE DATABASE old", "CREATE MQTT RULE old TOPIC 'old' INTO old.t WITH (time='ts', tags='id')")
+    options = ["-p", str(target.port), "-u", "root", "-pw", "root", "--database", "old", "--table", "t", "--tag", "id"]
+    try:
+        code = main(["import", str(tmp_path / "history.jsonl"), *options])
+    except SystemExit as ended:
+        code = ended.code
+    assert not code
+    with closing(Link(target.mqtt_port, connect())) as link:
+        link.exchange(publish(1, reading(2).encode(), topic="old"))
+    expected = [{"time": T0 + n, "id": "a", "energy.power": n + 0.5, "acc.0": 1.5, "acc.1": 2.5} for n in range(3)]
+    assert records(target, "SELECT * FROM old.t ORDER BY time") == expected
