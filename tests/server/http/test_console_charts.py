@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +15,9 @@ import pytest
 from tests.support.browser import MARKUP, console_tab, expect_texts, log_in, saved_csv, search_field, start_page, zoom
 from tests.support.commands import run_nodetool
 from tests.support.http_calls import HttpCaller
+from tests.support.mqtt_packets import Link, connect, publish
 from tests.support.processes import Processes
+from tests.support.write_interfaces import reserved_port
 
 pytestmark = pytest.mark.slow(seconds=25)
 
@@ -49,8 +52,15 @@ def execute(port: int, *statements: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
-    with Processes(tmp_path_factory.mktemp("node"), nodes=1, timestamp_precision="ns") as processes:
+def mqtt_port() -> Iterator[int]:
+    with reserved_port() as reserved:
+        yield reserved
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory, mqtt_port: int) -> Iterator[Processes]:
+    keys = {"timestamp_precision": "ns", "enable_mqtt_service": "true", "mqtt_port": mqtt_port}
+    with Processes(tmp_path_factory.mktemp("node"), nodes=1, **keys) as processes:
         yield processes
 
 
@@ -282,6 +292,116 @@ def test_cluster_page_shows_disk_use_rejected_writes_rollups_and_the_last_backup
     expect_lines(page, ["speed"])
 
 
+def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port: int, tmp_path: Path) -> None:
+    def send(plug: str, power: float) -> None:
+        payload = json.dumps({"Time": "2026-03-01T05:00:00", "Note": f"it's {MARKUP}", "ENERGY": {"Power": power}})
+        with closing(Link(mqtt_port, connect())) as link:
+            assert link.exchange(publish(1, payload.encode(), topic=f"tele/{plug}/SENSOR"))
+
+    send("plug1", 9)
+    page.get_by_role("link", name="MQTT", exact=True).click()
+    page.locator(".topics tr", has_text=MARKUP).get_by_text("Add a rule").click()
+    cells = page.locator(".preview td:not(.time)")
+    expect_texts(cells, ["plug1", "2026-03-01T05:00:00", f"it's {MARKUP}", "9"])
+    page.get_by_label("Part to keep").fill("energy")
+    page.locator(".preview").get_by_text("no value at 'energy'").wait_for()
+    page.get_by_label("Part to keep").fill("ENERGY")
+    expect_texts(cells, ["plug1", "9"])
+    check_both_widths(page, tmp_path / "form")
+    page.get_by_role("button", name="Create rule").click()
+    page.get_by_text("None in the last day").wait_for()
+    for plug, power in ("plug1", 11), ("plug2", 40), ("plug1", 12):
+        send(plug, power)
+    page.get_by_role("link", name="devices.tasmota").click()
+    expect_lines(page, ["plug1", "plug2"])
+    expect_texts(page.locator(".legend td.at"), ["12", "40"])
+    page.screenshot(path=tmp_path / "chart.png")
+
+    page.get_by_role("link", name="MQTT", exact=True).click()
+    page.locator(".rules tr", has_text="3 stored").get_by_text("Edit").click()
+    assert page.get_by_label("Part to keep").input_value() == "ENERGY"
+    page.get_by_role("button", name="Replace rule").click()
+    page.get_by_text("Waiting for a message").wait_for()
+    page.get_by_role("button", name="Drop").click()
+    page.screenshot(path=tmp_path / "rules.png")
+    page.get_by_role("button", name="Confirm drop").click()
+    page.get_by_text("None. A rule stores").wait_for()
+
+
+def check_both_widths(page: Any, screenshots: Path) -> None:
+    """Check that the page fits a phone and a desktop, and save a screenshot of each."""
+    for width in 390, 1280:
+        page.set_viewport_size({"width": width, "height": 800})
+        page.screenshot(path=f"{screenshots}-{width}.png", full_page=True)
+        assert page.evaluate("document.documentElement.scrollWidth") == width
+
+
+def painted(page: Any, line: int) -> list[list[int]]:
+    """Return the x and y of the chart's pixels that have the color of a line, which is counted from 1."""
+    script = """async (canvas, line) => {
+        await new Promise(requestAnimationFrame);
+        const hex = getComputedStyle(canvas).getPropertyValue(`--line-${line}`).trim();
+        const color = [1, 3, 5].map((at) => parseInt(hex.slice(at, at + 2), 16));
+        const { data, width } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
+        const pixels = [];
+        for (let at = 0; at < data.length; at += 4)
+            if (data[at + 3] > 150 && color.every((part, index) => Math.abs(data[at + index] - part) < 12))
+                pixels.push([(at / 4) % width, Math.floor(at / 4 / width)]);
+        return JSON.stringify(pixels);
+    }"""
+    return json.loads(page.locator(".plot canvas").evaluate(script, line))
+
+
+def count_runs(coordinates: Iterable[int]) -> int:
+    present = set(coordinates)
+    return sum(coordinate - 1 not in present for coordinate in present)
+
+
+def test_bursts_narrower_than_a_pixel_are_drawn_with_their_peak(page: Any, port: int, tmp_path: Path) -> None:
+    seconds = [day * 86_400 + second for day in range(30) for second in range(10)]
+    lines = (f"bursts v={95 if second == seconds[174] else 20} {START_NS + second * 10**9}" for second in seconds)
+    assert write_lines(port, "shapes", lines) == 204
+    page.goto(f"{page.url.partition('#')[0]}#explore?database=shapes&table=bursts")
+    expect_lines(page, ["v"])
+    page.screenshot(path=tmp_path / "bursts.png")
+    columns, rows = zip(*painted(page, 1), strict=True)
+    assert count_runs(columns) == 30
+    assert max(rows) - min(rows) > 0.8 * page.locator(".u-over").bounding_box()["height"]
+
+
+def test_fields_with_different_scales_are_stacked(page: Any, port: int, tmp_path: Path) -> None:
+    fields = {"level1": (2, 0.2), "level2": (4, 0.5), "rpm": (1_450, 30), "bar": (0.02, 0.001), "kwh": (9e6, 500)}
+    lines = []
+    for tick in range(200):
+        values = (f"{name}={mean + swing * math.sin(tick / 9 + mean)}" for name, (mean, swing) in fields.items())
+        lines.append(f"tanks {','.join(values)} {START_NS + tick * TICK_NS}")
+    assert write_lines(port, "shapes", lines) == 204
+    page.goto(f"{page.url.partition('#')[0]}#explore?database=shapes&table=tanks&field={'&field='.join(fields)}")
+    expect_lines(page, fields)
+    check_both_widths(page, tmp_path / "stacked")
+    assert page.locator(".plot").get_attribute("aria-description") == "level1, level2; rpm; bar; kwh"
+    rows = [[y for x, y in painted(page, line) if x > 200] for line in (2, 1, 3, 4, 5)]  # right of the titles
+    edges = [edge for line in rows for edge in (min(line), max(line))]
+    assert edges == sorted(edges)
+    assert all(max(line) - min(line) > 60 for line in rows[2:])
+
+
+def test_two_numeric_columns_are_plotted_against_each_other(page: Any, port: int, tmp_path: Path) -> None:
+    lines = [f"curve,unit=a wind={wind},power={min(wind, 8) ** 3} {wind}" for wind in range(3, 13)]
+    assert write_lines(port, "shapes", [*lines, "curve,unit=b wind=7.5,power=269.5 1", "curve,unit=b wind=1 2"]) == 204
+    page.get_by_role("link", name="Query", exact=True).click()
+    run(page, "USE shapes; SELECT unit, wind, power FROM curve ORDER BY power DESC")
+    press(page, "Scatter")
+    page.get_by_text("Not drawn: 1 row").wait_for()
+    page.locator(".u-over").hover()  # the point of b is in the middle of both ranges
+    expect_texts(page.locator(".tooltip div"), ["b", "wind 7.5", "power 269.5"])
+    page.screenshot(path=tmp_path / "scatter.png")
+    assert [count_runs(axis) for axis in zip(*painted(page, 1), strict=True)] == [10, 6]
+    page.get_by_label("X axis").select_option("power")
+    page.get_by_label("Y axis").select_option("wind")
+    assert [count_runs(axis) for axis in zip(*painted(page, 1), strict=True)] == [6, 10]
+
+
 def test_user_with_one_table_charts_unusual_names_and_values(page: Any, port: int) -> None:
     future_ns = 4_102_444_800 * 10**9
     tags = ["null", "''", "'null'", f"'{MARKUP}'", "'it''s\\'"]
@@ -297,6 +417,8 @@ def test_user_with_one_table_charts_unusual_names_and_values(page: Any, port: in
     page.get_by_label("Log out").click()
     log_in(page, "viewer", "secret-1843")
     try:
+        page.get_by_role("link", name="MQTT", exact=True).click()
+        page.get_by_text("needs the MAINTAIN privilege").wait_for()
         page.get_by_role("link", name="Query", exact=True).click()
         page.locator(".examples").get_by_text("Latest rows of").wait_for()  # the user has no tree to start in
         page.get_by_role("link", name="Explore", exact=True).click()

@@ -5,10 +5,16 @@ import { showCluster } from "./cluster/cluster.js";
 import { button, fill, make } from "./dom.js";
 import { showExplore } from "./explore/explore.js";
 import { showLogin } from "./login.js";
+import { showMqtt } from "./mqtt/mqtt.js";
 import { showQuery } from "./query/query.js";
 import { logout, user } from "./server.js";
 
-const VIEWS = { explore: ["Explore", showExplore], query: ["Query", showQuery], cluster: ["Cluster", showCluster] };
+const VIEWS = {
+  explore: ["Explore", showExplore],
+  query: ["Query", showQuery],
+  cluster: ["Cluster", showCluster],
+  mqtt: ["MQTT", showMqtt],
+};
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");
 let activeView = null; // { name, leave(), follow(params) }

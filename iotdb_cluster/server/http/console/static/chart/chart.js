@@ -1,44 +1,23 @@
 // A line chart with a band between the lowest and highest values. It uses the global `uPlot`, loaded by index.html.
 
 import { fill, make } from "../dom.js";
-import { formatTime, hasValue, number, numberTicks, ticks } from "../formats.js";
+import { formatTime, hasValue, number, ticks } from "../formats.js";
+import { axisStyle, axisWidth, placeTooltip, pngOf, sizeOf } from "./canvas.js";
 import { colorOf, css } from "./colors.js";
-import { gapsOf } from "./gaps.js";
+import { gapsOf, runsOf } from "./gaps.js";
 import { drawLanes, heightOfLanes } from "./lanes.js";
 import { Legend } from "./legend.js";
 import { addNavigation, addTouch } from "./navigation.js";
+import { PANEL_PX_MIN, drawPanels, layOut, panelsOf, scaleRange, ticksOf, titleOf } from "./panels.js";
 import { clampRange, labelOf } from "./picture.js";
 
-const AXES_MAX = 4;
 const COLORED_BANDS_MAX = 3; // more would hide the lines
-const NARROW_PX = 560;
-const LANE_LABEL_PX = [140, 100, 70]; // space for lane names, by the number of axes
+const TOP_PX = 12;
+const TIME_AXIS_PX = 44;
+const LANE_LABEL_PX = [140, 100]; // space for lane names, without and with an axis
 const DOT_SPACING_PX = 14; // a line has dots if its values are this far apart on average
-
-/** Groups lines into axes by their unit, or else by the name of their measurement. */
-function scalesOf(lines) {
-  const nameOf = ({ unit, axis }) => unit || axis;
-  const names = [...new Set(lines.map(({ series }) => nameOf(series)))];
-  return (series) => {
-    const index = names.indexOf(nameOf(series));
-    return { key: `y${Math.min(index, AXES_MAX - 1)}`, name: names[index] };
-  };
-}
-
-/** Returns [minimum, maximum] of an axis for the visible times and their neighbors, including the bands. */
-function limits(lines, { times, from, to }) {
-  let [min, max] = [Infinity, -Infinity];
-  for (const { lows, highs } of lines) {
-    lows.forEach((low, index) => {
-      if (!hasValue(low) || times[index + 1] < from || times[index - 1] > to) return;
-      min = Math.min(min, low);
-      max = Math.max(max, highs[index]);
-    });
-  }
-  if (min > max) return [0, 1];
-  const margin = (max - min > Math.abs(max) * 1e-12 ? max - min : Math.abs(max) || 1) * 0.06;
-  return [min - margin, max + margin];
-}
+const RUN_PX_MIN = 6; // a narrower run of values is drawn as dots
+const CLIPPED_PX = 1; // a gap hides the line this close to it
 
 export class Chart {
   /**
@@ -62,7 +41,7 @@ export class Chart {
     this.picture = null;
     this.hidden = new Set();
     this.ending = new AbortController();
-    this.watching = new ResizeObserver(() => this.plot && this.plot.setSize(this.size()));
+    this.watching = new ResizeObserver(() => this.plot && this.resize());
     this.watching.observe(parent);
     addNavigation(this, this.ending.signal);
     addEventListener("theme", () => this.picture && this.show(this.picture), { signal: this.ending.signal });
@@ -74,8 +53,14 @@ export class Chart {
     this.plot?.destroy();
   }
 
-  size() {
-    return { width: Math.max(200, this.parent.clientWidth), height: Math.max(160, this.parent.clientHeight) };
+  resize() {
+    this.plot.setSize(sizeOf(this.parent));
+    this.moveTo(this.picture);
+  }
+
+  /** Returns the height that the panels share. */
+  panelsHeight() {
+    return Math.max(1, sizeOf(this.parent).height - TOP_PX - TIME_AXIS_PX - heightOfLanes(this.lanes.length));
   }
 
   /** Hides the line of a series, or shows it again. */
@@ -92,6 +77,7 @@ export class Chart {
   /** Shows another range of the loaded data. */
   moveTo({ from, to }) {
     this.picture = { ...this.picture, from, to };
+    layOut(this.panels, this.picture, this.panelsHeight());
     this.plot.setData(this.plot.data);
   }
 
@@ -101,13 +87,16 @@ export class Chart {
     const lines = picture.lines.map((line, at) => ({ ...line, at })).filter((line) => !this.hidden.has(line.series.id));
     const drawn = lines.filter((line) => line.series.isNumber);
     this.lanes = lines.filter((line) => !line.series.isNumber);
-    const signature = JSON.stringify(
-      [drawn, this.lanes].map((group) => group.map((line) => [line.series.id, line.at])),
-    );
+    for (const line of drawn) line.gaps = gapsOf(picture.times, line, picture.step);
+    this.panels = panelsOf(drawn);
+    const groups = [...this.panels.map((panel) => panel.lines), this.lanes];
+    const signature = JSON.stringify(groups.map((group) => group.map((line) => [line.series.id, line.at])));
     const theme = document.documentElement.dataset.theme;
     this.drawn = drawn;
     this.parent.style.setProperty("--lanes", `${heightOfLanes(this.lanes.length)}px`);
-    this.gaps = drawn.map((line) => gapsOf(picture.times, line, picture.step));
+    this.parent.style.setProperty("--panels", `${this.panels.length * PANEL_PX_MIN + TOP_PX + TIME_AXIS_PX}px`);
+    this.parent.setAttribute("aria-description", this.panels.map(titleOf).join("; "));
+    layOut(this.panels, picture, this.panelsHeight());
     const data = [picture.times, ...drawn.map((line) => line.values)];
     if (this.plot && this.made === signature + theme) {
       this.plot.setData(data);
@@ -122,33 +111,21 @@ export class Chart {
   }
 
   options() {
-    const scaleOf = scalesOf(this.drawn);
-    const groups = new Map();
-    for (const line of this.drawn) {
-      const { key, name } = scaleOf(line.series);
-      if (!groups.has(key)) groups.set(key, { name, lines: [] });
-      groups.get(key).lines.push(line);
-    }
-    const scales = { x: { time: true, range: () => [this.picture.from, this.picture.to] } };
-    for (const [key, group] of groups) {
-      const ids = new Set(group.lines.map((line) => line.series.id));
-      scales[key] = {
-        range: () =>
-          limits(
-            this.drawn.filter((line) => ids.has(line.series.id)),
-            this.picture,
-          ),
-      };
-    }
-    if (!groups.size) scales.y0 = { range: () => [0, 1] };
+    const scaleOf = (line) => `y${this.panels.findIndex((panel) => panel.lines.includes(line))}`;
+    const scales = {
+      x: { time: true, range: () => [this.picture.from, this.picture.to] },
+      position: { range: () => [0, 1] },
+    };
+    for (const index of this.panels.keys()) scales[`y${index}`] = { range: () => scaleRange(this.panels[index]) };
+    const hasLines = this.drawn.length > 0;
     return {
-      ...this.size(),
+      ...sizeOf(this.parent),
       ms: 1,
       padding: [
-        12,
+        TOP_PX,
         20,
-        groups.size ? heightOfLanes(this.lanes.length) : 0,
-        this.lanes.length ? (LANE_LABEL_PX[groups.size] ?? 0) : 0,
+        hasLines ? heightOfLanes(this.lanes.length) : 0,
+        this.lanes.length ? LANE_LABEL_PX[Number(hasLines)] : 0,
       ],
       legend: { show: false },
       cursor: {
@@ -160,10 +137,10 @@ export class Chart {
       },
       focus: { alpha: 0.35 },
       scales,
-      axes: this.axes(groups),
-      series: [{}, ...this.drawn.map((line, index) => this.line(line, index, scaleOf(line.series).key))],
+      axes: this.axes(),
+      series: [{}, ...this.drawn.map((line, index) => this.line(line, index, scaleOf(line)))],
       hooks: {
-        drawClear: [(plot) => this.drawBands(plot)],
+        drawAxes: [(plot) => drawPanels(plot, this.panels), (plot) => this.drawBands(plot)],
         draw: [(plot) => drawLanes(plot, this.picture, this.lanes)],
         setSelect: [(plot) => this.selected(plot)],
         setCursor: [(plot) => this.point(plot)],
@@ -173,7 +150,8 @@ export class Chart {
   }
 
   /** Shows the values under the pointer in the legend, and that of the nearest line in the tooltip. */
-  point({ cursor: { idx: index, left, top }, over }) {
+  point(plot) {
+    const index = plot.cursor.idx;
     this.legend.point(index ?? null);
     const line = this.drawn[this.drawn.length === 1 ? 0 : this.nearest - 1];
     this.tooltip.hidden = !hasValue(line?.values[index]);
@@ -186,47 +164,37 @@ export class Chart {
       make("b", {}, `${number(line.values[index])} ${line.series.unit} `),
       low < high && make("span", { class: "soft" }, `${number(low)} to ${number(high)}`),
     );
-    const beside = (offset, size) => (offset > size / 2 ? `calc(${offset - 12}px - 100%)` : `${offset + 12}px`);
-    this.tooltip.style.translate = `${beside(left, over.clientWidth)} ${beside(top, over.clientHeight)}`;
+    placeTooltip(this.tooltip, plot);
   }
 
-  /** Returns the indexes of a line's dots: all values if there are few, else those that no segment connects. */
-  dots(index, width) {
-    const present = this.drawn[index].values.flatMap((value, point) => (hasValue(value) ? [point] : []));
-    if (present.length * DOT_SPACING_PX < width) return present;
-    const starts = new Set([present[0], ...this.gaps[index].map(([, after]) => after)]);
-    return [...this.gaps[index].map(([before]) => before), present.at(-1)].filter((point) => starts.has(point));
+  /** Returns the indexes of a line's dots: all values if there are few, else those that its segments may not show. */
+  dots(plot, line) {
+    const runs = runsOf(line);
+    const present = runs.flat();
+    if (present.length * DOT_SPACING_PX < plot.width) return present;
+    const xOf = (point) => plot.valToPos(this.picture.times[point], "x");
+    return runs.flatMap((run, index) => {
+      const [left, right] = [xOf(run[0]), xOf(run.at(-1))];
+      if (right - left < RUN_PX_MIN) return run;
+      const followsGap = (point) => index > 0 && xOf(point) - left < CLIPPED_PX;
+      const precedesGap = (point) => index < runs.length - 1 && right - xOf(point) < CLIPPED_PX;
+      return run.filter((point) => followsGap(point) || precedesGap(point));
+    });
   }
 
-  axes(groups) {
-    const [ink, grid] = [css("--soft"), css("--grid")];
-    const font = `12px ${css("--font")}`;
-    const axisCount = this.parent.clientWidth < NARROW_PX ? 2 : AXES_MAX;
-    const time = {
-      stroke: ink,
-      font,
-      grid: { stroke: grid, width: 1 },
-      ticks: { show: false },
-      space: 76,
-      size: 44,
-      values: (_, times, __, ___, step) => ticks(times, step),
-    };
-    const others = [...groups].map(([scale, { name, lines }], index) => ({
-      scale,
-      font,
-      side: index % 2 ? 1 : 3,
-      show: index < axisCount,
-      size: axisWidth,
-      ticks: { show: false },
-      stroke: groups.size > 1 && lines.length === 1 ? colorOf(lines[0].at) : ink,
-      grid: { show: !index, stroke: grid, width: 1 },
-      label: groups.size > 1 || lines[0].series.unit ? name : undefined,
-      labelFont: font,
-      labelSize: 18,
-      labelGap: 2,
-      values: (_, values, __, ___, step) => numberTicks(values, step),
-    }));
-    return [time, ...(others.length ? others : [{ scale: "y0", show: false }])];
+  axes() {
+    const panelTicks = () => ticksOf(this.panels, this.panelsHeight());
+    return [
+      { ...axisStyle(), space: 76, size: TIME_AXIS_PX, values: (_, times, __, ___, step) => ticks(times, step) },
+      {
+        ...axisStyle(),
+        scale: "position",
+        show: this.panels.length > 0,
+        size: axisWidth,
+        splits: () => panelTicks().map(({ position }) => position),
+        values: () => panelTicks().map(({ label }) => label),
+      },
+    ];
   }
 
   line({ series, at: colorIndex }, index, scale) {
@@ -238,12 +206,12 @@ export class Chart {
       value: (_, value) => number(value),
       points: {
         show: false,
-        filter: (plot) => this.dots(index, plot.width),
+        filter: (plot) => this.dots(plot, this.drawn[index]),
         fill: colorOf(colorIndex),
         size: 5,
       },
       gaps: (plot) =>
-        this.gaps[index].map(([before, after]) =>
+        this.drawn[index].gaps.map(([before, after]) =>
           [before, after].map((point) => Math.round(plot.valToPos(this.picture.times[point], "x", true))),
         ),
     };
@@ -261,6 +229,9 @@ export class Chart {
       ctx.beginPath();
       for (const index of indexes) this.traceBand(plot, index);
       ctx.fill();
+      // Without an outline, the peak of a single window would be too faint to see.
+      Object.assign(ctx, { strokeStyle: color, globalAlpha: 2.5 * alpha, lineWidth: 1, lineJoin: "bevel" });
+      ctx.stroke();
     };
     ctx.save();
     ctx.beginPath();
@@ -276,13 +247,7 @@ export class Chart {
   /** Adds the outline of a line's band to the canvas's current path. */
   traceBand(plot, index) {
     const { lows, highs } = this.drawn[index];
-    const breaks = new Set(this.gaps[index].map(([before]) => before));
-    const runs = [[]];
-    lows.forEach((low, point) => {
-      if (hasValue(low)) runs.at(-1).push(point);
-      if (breaks.has(point)) runs.push([]);
-    });
-    for (const run of runs.filter(({ length }) => length)) {
+    for (const run of runsOf(this.drawn[index])) {
       const spread = run.length === 1 ? [-3, 3] : [0]; // a single window becomes a bar
       const edge = (bounds) =>
         run.flatMap((point) =>
@@ -308,29 +273,8 @@ export class Chart {
   }
 
   /** Renders the chart as a PNG image, with the names of its series below. */
-  async png() {
-    const source = this.plot.ctx.canvas;
-    const copy = document.createElement("canvas");
-    const line = 20 * devicePixelRatio;
-    Object.assign(copy, { width: source.width, height: source.height + (this.drawn.length + 0.5) * line });
-    const ctx = copy.getContext("2d");
-    ctx.fillStyle = css("--card");
-    ctx.fillRect(0, 0, copy.width, copy.height);
-    ctx.drawImage(source, 0, 0);
-    ctx.font = `${12 * devicePixelRatio}px ${css("--font")}`;
-    this.drawn.forEach(({ series, at }, row) => {
-      ctx.fillStyle = colorOf(at);
-      ctx.fillText(`${labelOf(series)} ${series.unit}`, line, source.height + (row + 0.7) * line);
-    });
-    return new Promise((done) => copy.toBlob(done, "image/png"));
+  png() {
+    const caption = ({ series, at }) => ({ text: `${labelOf(series)} ${series.unit}`, color: colorOf(at) });
+    return pngOf(this.plot, this.drawn.map(caption));
   }
-}
-
-/** Returns the width that an axis needs for its longest label. */
-function axisWidth(plot, values, index, cycle) {
-  const axis = plot.axes[index];
-  if (cycle > 1) return axis._size;
-  const longest = (values ?? []).reduce((best, label) => (label.length > best.length ? label : best), "");
-  plot.ctx.font = axis.font[0];
-  return Math.ceil(plot.ctx.measureText(longest).width / devicePixelRatio) + 14;
 }

@@ -15,3 +15,15 @@ export function gapsOf(times, line, step) {
   const longest = dense ? step * 1.5 : median * GAP_FACTOR;
   return distances.flatMap((distance, index) => (distance > longest ? [[present[index], present[index + 1]]] : []));
 }
+
+/** Splits the indexes of a line's values at its `gaps`. */
+export function runsOf({ values, gaps }) {
+  const starts = new Set(gaps.map(([, after]) => after));
+  const runs = [];
+  values.forEach((value, index) => {
+    if (value === null || value === undefined) return;
+    if (!runs.length || starts.has(index)) runs.push([]);
+    runs.at(-1).push(index);
+  });
+  return runs;
+}

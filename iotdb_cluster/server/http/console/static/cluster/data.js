@@ -13,7 +13,7 @@ const ROLLUP_STYLES = { CURRENT: "good", FAILING: "bad", STUCK: "bad", INCOMPLET
 const tableLink = (database, table, text = table) => make("a", { href: linkTo("explore", { database, table }) }, text);
 
 /** Shows one page of a card's items. The page is kept in the element, so it survives a refresh. */
-function showCard(parent, card) {
+export function showCard(parent, card) {
   const { title, headings, items, render, whenEmpty, footnote } = card;
   if (!items.length) return fill(parent, make("h2", {}, title), make("p", { class: "soft" }, whenEmpty));
   const page = Math.min(Number(parent.dataset.page ?? 0), Math.ceil(items.length / PAGE_ROWS) - 1);
@@ -63,7 +63,10 @@ export const showRejected = (parent, rejected) =>
     headings: ["Interface", "Latest error"],
     items: rejected,
     render: (entry) => [
-      [make("b", {}, entry.interface), make("small", {}, countOf(entry.requests, "request"))],
+      [
+        make("b", {}, entry.interface === "MQTT" ? make("a", { href: "#mqtt" }, "MQTT topics") : entry.interface),
+        make("small", {}, countOf(entry.requests, "request")),
+      ],
       [entry.message, make("small", {}, `${age(entry.last_ms)}, from ${entry.sender}`)],
     ],
     whenEmpty: "None since the nodes started.",

@@ -1,10 +1,11 @@
-// Shows a query result as a table that grows on scrolling, and as a chart if it has a time column.
+// Shows a query result as a table that grows on scrolling, as a chart over time, or as a scatter plot.
 
 import { button, fill, make } from "../dom.js";
 import { countOf, isNumeric, isoTimestamp, number, readable } from "../formats.js";
 import { csv, fileName, save } from "../save.js";
 import { perMs } from "../server.js";
 import { isChartable, showChart } from "./result_chart.js";
+import { canScatter, showScatter } from "./result_scatter.js";
 
 export const [FIRST_ROWS, MORE_ROWS] = [1_000, 20_000];
 const ROWS_PER_STEP = 200; // rows that are added at a time
@@ -12,14 +13,14 @@ const COLUMNS_MAX = 100;
 const INCOMPLETE_CHART = "Only the first rows are charted. To see all data, group by longer periods or use Explore.";
 
 /** Returns the columns of a result as { name, type, cells }, including the times of a tree query. */
-const columnsOf = ({ names, types, columns, times }) => [
+export const columnsOf = ({ names, types, columns, times }) => [
   ...(times ? [{ name: "Time", type: "TIMESTAMP", cells: times }] : []),
   ...names.map((name, index) => ({ name, type: types?.[index] ?? "", cells: columns[index] ?? [] })),
 ];
 
 const styleOf = ({ type }) => (isNumeric(type) ? "number" : type === "TIMESTAMP" ? "time" : "");
 
-function tableOf(columns, unitsPerMs) {
+export function tableOf(columns, unitsPerMs) {
   const shown = columns.slice(0, COLUMNS_MAX);
   const cellOf = (column, row) =>
     column.cells[row] === null
@@ -67,7 +68,7 @@ function tableOf(columns, unitsPerMs) {
 }
 
 /** Returns how many rows to request for a result in `parent`. A chart of only the first rows would lack devices. */
-export const rowLimitOf = (parent) => (parent.dataset.tab === "Chart" ? MORE_ROWS : FIRST_ROWS);
+export const rowLimitOf = (parent) => ((parent.dataset.tab ?? "Table") === "Table" ? FIRST_ROWS : MORE_ROWS);
 
 /**
  * Shows a result, and returns a function that closes its chart. `again(limit)`, if given, repeats the query.
@@ -81,7 +82,8 @@ export async function showResult(parent, result, { took, again, database, catalo
   const catalog = hasChart ? await catalogColumns() : [];
   const container = make("div", { class: "place" });
   let chart = null;
-  const [asTable, asChart] = ["Table", "Chart"].map((tab) => button(tab, () => selectTab(tab), { role: "tab" }));
+  const tabNames = ["Table", hasChart && "Chart", canScatter(columns) && "Scatter"].filter(Boolean);
+  const tabs = tabNames.map((tab) => button(tab, () => selectTab(tab), { role: "tab" }));
   const asCsv = () => {
     const cells = columns.map(({ type, cells }) => cells.map((cell) => readable(cell, type, unitsPerMs, isoTimestamp)));
     save(
@@ -110,15 +112,15 @@ export async function showResult(parent, result, { took, again, database, catalo
   function selectTab(tab) {
     parent.dataset.tab = tab;
     draw();
-    if (tab === "Chart" && result.more && again) again(MORE_ROWS);
+    if (tab !== "Table" && result.more && again) again(MORE_ROWS);
   }
 
   function draw() {
-    const isChart = hasChart && parent.dataset.tab === "Chart";
-    asTable.setAttribute("aria-selected", String(!isChart));
-    asChart.setAttribute("aria-selected", String(isChart));
+    const shown = tabNames.includes(parent.dataset.tab) ? parent.dataset.tab : "Table";
+    const isChart = shown !== "Table";
+    tabs.forEach((tab, index) => tab.setAttribute("aria-selected", String(tabNames[index] === shown)));
     chart?.close();
-    chart = isChart ? showChart(container, columns, catalog, unitsPerMs) : null;
+    chart = isChart ? (shown === "Chart" ? showChart : showScatter)(container, columns, catalog, unitsPerMs) : null;
     if (isChart && result.more) container.prepend(make("p", { class: "message warn" }, INCOMPLETE_CHART));
     if (!isChart) fill(container, rows ? tableOf(columns, unitsPerMs) : make("p", { class: "none soft" }, "No rows."));
   }
@@ -128,7 +130,7 @@ export async function showResult(parent, result, { took, again, database, catalo
     make(
       "div",
       { class: "tools" },
-      make("span", { class: "tabs", role: "tablist" }, asTable, hasChart && asChart),
+      make("span", { class: "tabs", role: "tablist" }, tabs),
       make("b", {}, countOf(rows, "row")),
       make("span", { class: "soft" }, took),
       more,

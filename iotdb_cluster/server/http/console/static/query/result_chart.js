@@ -82,7 +82,7 @@ function seriesOf({ time, keys, values }) {
         id: `${index} ${key}`,
         prefix: keys.length && values.length > 1 ? `${column.name}: ` : "",
         name: keys.length ? name : column.name,
-        axis: axisOf(column, values),
+        axis: axisOf(column),
         unit: "",
         type: column.type,
         isNumber: isNumeric(column.type),
@@ -92,18 +92,10 @@ function seriesOf({ time, keys, values }) {
     );
 }
 
-/** Names the axis of a column: the measurement of a series, or else the columns with values of similar size. */
-function axisOf(column, values) {
-  if (isSeries(column))
-    return /^count\(/i.test(column.name) ? "count" : unquote(lastNode(column.name.replace(/\)+$/, "")));
-  const leaderOf = ({ magnitude }) =>
-    values.find((other) => other.magnitude <= 10 * magnitude && magnitude <= 10 * other.magnitude);
-  const leader = leaderOf(column);
-  return values
-    .filter((other) => leaderOf(other) === leader)
-    .slice(0, 3)
-    .map(({ name }) => name)
-    .join(", ");
+/** Returns the name under which a column's lines share a scale: the measurement of a series, or else its own. */
+function axisOf(column) {
+  if (!isSeries(column)) return column.name;
+  return /^count\(/i.test(column.name) ? "count" : unquote(lastNode(column.name.replace(/\)+$/, "")));
 }
 
 function pictureOf(seriesList, time, unitsPerMs) {
@@ -125,20 +117,13 @@ function pictureOf(seriesList, time, unitsPerMs) {
   };
 }
 
-/** Returns the columns with the `magnitude` of their largest number. SELECT LAST's strings become numbers. */
+/** Returns the columns, with the strings of SELECT LAST as numbers. */
 function prepare(columns) {
   const types = columns.find(({ name }) => name === "DataType");
   return columns.map((column) => {
-    if (column.name === "Value" && types?.cells.some(isNumeric))
-      column = {
-        ...column,
-        type: "DOUBLE",
-        cells: column.cells.map((cell, row) => (isNumeric(types.cells[row]) ? cell : null)),
-      };
-    const magnitude = isNumeric(column.type)
-      ? column.cells.reduce((max, cell) => Math.max(max, Math.abs(Number(cell)) || 0), 0)
-      : NaN;
-    return { ...column, magnitude };
+    if (column.name !== "Value" || !types?.cells.some(isNumeric)) return column;
+    const cells = column.cells.map((cell, row) => (isNumeric(types.cells[row]) ? cell : null));
+    return { ...column, type: "DOUBLE", cells };
   });
 }
 

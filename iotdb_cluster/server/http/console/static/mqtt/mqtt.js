@@ -1,0 +1,120 @@
+// The MQTT view: the topics that were recently rejected, the rules, and the form that leads from one to the other.
+
+import { linkTo } from "../address.js";
+import { showCard } from "../cluster/data.js";
+import { button, empty, fill, make, note } from "../dom.js";
+import { age, countOf, number } from "../formats.js";
+import { SYSTEM_DATABASE, quoteName } from "../schema/tables.js";
+import { DENIED, executeUpdate, perMs, records, toMs } from "../server.js";
+import { repeat } from "../ticking.js";
+import { ruleForm } from "./rule_form.js";
+import { draftOf, suggestRule } from "./suggestions.js";
+
+const POLL_MS = 3_000;
+const ROWS_MAX = 1_000;
+const SAMPLE_CHARS_MAX = 200;
+
+const shortened = (text) => (text.length > SAMPLE_CHARS_MAX ? `${text.slice(0, SAMPLE_CHARS_MAX)}…` : text);
+
+export function showMqtt(view) {
+  const failure = make("p", { class: "wrong", hidden: true });
+  const editor = make("div", { hidden: true });
+  const rejectedCard = make("section", { class: "card topics" });
+  const rulesCard = make("section", { class: "card rules" });
+  let rules = [];
+  let rejections = [];
+  let unitsPerMs = 1;
+  let dropping = null; // the name of the rule that waits for confirmation
+  fill(view, failure, editor, rejectedCard, rulesCard);
+
+  /** Opens the form for a rule, or else for a new one. `message` is the sample for the preview. */
+  function edit(rule, message = { topic: "", sample: "" }) {
+    const done = (isSaved) => {
+      fill(editor).hidden = true;
+      if (!isSaved) return;
+      note("The rule is saved, and applies from the next message on.");
+      load();
+    };
+    const draft = rule ? draftOf(rule) : suggestRule(message, rules);
+    fill(editor, ruleForm({ ...draft, topic: message.topic, sample: message.sample }, Boolean(rule), done));
+    editor.hidden = false;
+    editor.querySelector("input").focus();
+  }
+
+  async function drop({ name }) {
+    const isConfirmed = dropping === name;
+    dropping = isConfirmed ? null : name;
+    if (!isConfirmed) return draw();
+    const sql = `DROP MQTT RULE IF EXISTS ${quoteName(name)}`;
+    await executeUpdate(sql, SYSTEM_DATABASE).catch((error) => note(error.message, true));
+    await load();
+  }
+
+  function rejectionCells(message) {
+    const rule = rules.find(({ name }) => name === message.rule);
+    const latest = `last ${age(toMs(message.last_time, unitsPerMs))} from ${message.sender}`;
+    return [
+      [make("b", {}, message.topic), make("small", {}, `${countOf(message.messages, "message")}, ${latest}`)],
+      [make("code", {}, shortened(message.sample)), make("small", {}, message.error)],
+      button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
+    ];
+  }
+
+  function ruleCells(rule) {
+    const { database, table_name: table, last_error: error } = rule;
+    const sample = rejections.find((message) => message.rule === rule.name);
+    const link = make("a", { href: linkTo("explore", { database, table }), title: "Chart" }, `${database}.${table}`);
+    return [
+      [make("b", {}, rule.name), " → ", link, make("small", {}, rule.topic), make("small", {}, rule.options)],
+      [
+        rule.stored || rule.rejected ? `${number(rule.stored)} stored` : "Waiting for a message",
+        rule.rejected > 0 && make("span", { class: "bad" }, `, ${number(rule.rejected)} rejected`),
+        error && make("small", {}, `${age(toMs(rule.last_error_time, unitsPerMs))}, ${error}`),
+      ],
+      [
+        button("Edit", () => edit(rule, sample)),
+        " ",
+        button(dropping === rule.name ? "Confirm drop" : "Drop", () => drop(rule)),
+      ],
+    ];
+  }
+
+  function draw() {
+    showCard(rejectedCard, {
+      title: "Rejected topics",
+      headings: ["Topic", "Latest message", ""],
+      items: rejections.toSorted((a, b) => a.topic.localeCompare(b.topic)), // rows must not move under the pointer
+      render: rejectionCells,
+      whenEmpty: "None in the last day. Devices can publish to nodes that have enable_mqtt_service=true.",
+      footnote: "These messages were dropped in full or in part. A rule stores the ones that follow.",
+    });
+    showCard(rulesCard, {
+      title: "Rules",
+      headings: ["Rule and table", "Messages since the nodes started", ""],
+      items: rules,
+      render: ruleCells,
+      whenEmpty: "None. A rule stores the JSON or plain values of matching topics in a table.",
+    });
+  }
+
+  async function load(signal) {
+    const list = (subject) => records(`SHOW MQTT ${subject}`, ROWS_MAX, signal, SYSTEM_DATABASE);
+    try {
+      [rules, rejections] = await Promise.all([list("RULES"), list("REJECTIONS")]);
+      unitsPerMs = await perMs();
+      failure.hidden = true;
+      draw();
+    } catch (error) {
+      if (error.name === "AbortError" || !failure.isConnected) return;
+      fill(failure, error.message).hidden = false;
+      if (error.code !== DENIED) return;
+      stop();
+      fill(view, empty("MQTT rules are for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
+    }
+  }
+
+  const create = button("New rule", () => edit(null));
+  view.append(make("p", {}, create));
+  const stop = repeat(load, () => POLL_MS);
+  return { leave: stop };
+}
