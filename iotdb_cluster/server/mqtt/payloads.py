@@ -113,7 +113,9 @@ def _read_object(item: Any, points: ParsedPayload) -> None:
         return
     device, names, values = item.get("device"), item.get("measurements"), item.get("values")
     times, rows = (item["timestamps"], values) if "timestamps" in item else ([item.get("timestamp")], [values])
-    if not _is_text(device) or not str(device).startswith("root."):
+    if names is None and values is None:
+        points.reject("no rule matches the topic")
+    elif not _is_text(device) or not str(device).startswith("root."):
         points.reject('"device" must be a path starting with "root."')
     elif not isinstance(names, list) or not names or not (_are_plain(names) or all(map(_is_text, names))):
         points.reject('"measurements" must be a list of names')

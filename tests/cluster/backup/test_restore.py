@@ -43,6 +43,7 @@ def backup() -> Files:
             "CREATE USER anna 'secret12'",
             "GRANT READ_DATA ON root.a.** TO USER anna WITH GRANT OPTION",
             "CREATE CQ c BEGIN SELECT count(v) INTO root.a.out(n) FROM root.a.keep GROUP BY(10s) END",
+            "CREATE MQTT RULE plugs TOPIC 'tele/{device}' INTO home.plugs WITH (tags='a.b AS c')",
             "SET TTL TO root.a.keep INF",
             "SET TTL TO root.a 86400000",
         )
@@ -90,6 +91,7 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
         job = run_job(trial, "restore")
         assert (job["failure"], job["result"]["equal"], job["result"]["points"]) == ("", True, 2 * POINTS)
         assert [job["result"][key] for key in ("users", "templates", "continuous_queries")] == [1, 1, 1]
+        assert trial.state().mqtt_rules.topics.match("tele/plug1").tags == (("a.b", "c"),)
         assert INCOMPLETE not in trial.send_command(2, "status")["warnings"]
         trial.until(lambda: progress(trial.state()) > progress(source))
         trial.until(lambda: "root.a.aged" not in stored_devices(trial))

@@ -353,8 +353,9 @@ def painted(page: Any, line: int) -> list[list[int]]:
 
 
 def count_runs(coordinates: Iterable[int]) -> int:
+    """Count the runs of adjacent coordinates. A grid line that shines through a dot does not split it."""
     present = set(coordinates)
-    return sum(coordinate - 1 not in present for coordinate in present)
+    return sum(present.isdisjoint((coordinate - 1, coordinate - 2)) for coordinate in present)
 
 
 def test_bursts_narrower_than_a_pixel_are_drawn_with_their_peak(page: Any, port: int, tmp_path: Path) -> None:

@@ -17,6 +17,8 @@ from paho.mqtt.client import topic_matches_sub
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.tables.mqtt.times import ARRIVALS_KEPT_MIN, ArrivalTimes, read_time_ns
@@ -226,6 +228,28 @@ def test_rule_is_previewed_replaced_and_dropped(trial: Trial) -> None:
 def test_invalid_rule_is_refused(trial: Trial, clauses: str, reason: str) -> None:
     with pytest.raises(CallerError, match=reason):
         SqlSession(trial)(f"CREATE MQTT RULE invalid TOPIC {clauses}")
+
+
+def test_rules_wait_for_the_upgrade_of_all_nodes(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(mqtt_rules=False))
+    for statement in "CREATE MQTT RULE early TOPIC 'a' INTO t", "DROP MQTT RULE IF EXISTS early":
+        with pytest.raises(CallerError, match="once all nodes are upgraded"):
+            SqlSession(trial)(statement)
+
+
+@pytest.mark.parametrize("options", ["tags='b'", "time='a', time_unit='ns'", "time='a.b', fields='a'"])
+def test_any_json_is_stored_or_rejected_and_so_never_blocks_a_bridge(trial: Trial, options: str) -> None:
+    rng = random.Random(2)
+    scalars = [None, True, -1, 0.5, T0, 10**30, 1e308, float("-inf"), "", "1e999", "é\0", "0001-01-01T00:00+14:00"]
+
+    def document(depth: int) -> Any:
+        if not depth or rng.random() < 0.3:
+            return rng.choice([T0, rng.choice(scalars)])
+        items = {key: document(depth - 1) for key in rng.sample(["a", "A", "b", "a.b", "id", ""], rng.randint(0, 5))}
+        return items if rng.random() < 0.8 else list(items.values())
+
+    site = Site(trial, options)
+    assert 0 < site.publish("a", *(document(2) for _ in range(100))).count("") < 100
 
 
 def test_most_specific_of_the_filters_that_paho_matches_is_chosen() -> None:

@@ -52,9 +52,9 @@ export function showMqtt(view) {
 
   function rejectionCells(message) {
     const rule = rules.find(({ name }) => name === message.rule);
-    const latest = `last ${age(toMs(message.last_time, unitsPerMs))} from ${message.sender}`;
+    const latest = `latest: ${age(toMs(message.last_time, unitsPerMs))}, from ${message.sender}`;
     return [
-      [make("b", {}, message.topic), make("small", {}, `${countOf(message.messages, "message")}, ${latest}`)],
+      [make("b", {}, message.topic), make("small", {}, `${countOf(message.messages, "message")}; ${latest}`)],
       [make("code", {}, shortened(message.sample)), make("small", {}, message.error)],
       button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
     ];

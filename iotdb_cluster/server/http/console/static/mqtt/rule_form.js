@@ -10,12 +10,12 @@ const PREVIEW_ROWS = 20;
 const ERROR_COLUMN = "Rejected";
 const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const REQUIRED = { pattern: "Topic pattern", name: "Rule name", database: "Database", table: "Table" };
-// option -> [label, what applies if it is empty]
+// option -> [label, placeholder]
 const OPTIONS = {
   fields: ["Part to keep", "everything"],
-  tags: ["Tags from the payload", "none; or path AS name"],
+  tags: ["Tags from the payload", "path AS name"],
   time: ["Path of the time", "time of arrival"],
-  time_unit: ["Time unit", "automatic; or s, ms, us, ns"],
+  time_unit: ["Time unit (s, ms, us, ns)", "automatic"],
   time_zone: ["Time zone", BROWSER_ZONE],
   max_columns: ["New columns per device", "200"],
 };
