@@ -70,7 +70,7 @@ class CounterQueries:
         """Return the query for the view's rows from `low` on, with `HIDDEN_COLUMNS`."""
         time = self._time
         window = f"PARTITION BY {', '.join(self._tags)} ORDER BY {time}" if self._tags else f"ORDER BY {time}"
-        computed = []
+        computed: list[str] = []
         outputs = [f"{_name(column)} AS {quoted_name(column.name)}" for column in self._used]
         earliest = [f"CAST({time} AS INT64)"]
         are_first = []

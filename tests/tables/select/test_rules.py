@@ -4,6 +4,7 @@ import operator
 import random
 import re
 from datetime import UTC
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -66,7 +67,7 @@ READS = {
         "SELECT avg(kw) FROM readings WHERE meter NOT IN (SELECT meter FROM alarms)": [METERS, 3],
     },
     "aggregate_before_joins": {
-        "SELECT code, sum(kw), count(*), min(code) FROM alarms JOIN readings USING (meter) GROUP BY 1": [3, METERS],
+        "SELECT code, sum(kw), count(*), min(code) FROM alarms JOIN readings USING (meter) GROUP BY 1": [3, 2],
         "SELECT code, count(code), avg(kw) FROM readings r LEFT JOIN alarms a ON r.meter < a.meter GROUP BY 1":
             [METERS, 3],
         "SELECT site, code, max(kw), avg(kw) FROM readings, alarms WHERE kw > 2 GROUP BY 1, 2": [4, 3],
@@ -83,16 +84,25 @@ READS = {
         "SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2": [2],
     },
     "join_lookups": {
-        f"SELECT code, (SELECT kw {NEAREST.format('<', 'DESC')}) FROM alarms a": [3, BATCH + 2 * 3],
-        f"SELECT code FROM alarms a WHERE EXISTS (SELECT kw {NEAREST.format('>=', 'ASC')})": [3, BATCH + 2 * 3],
+        f"SELECT code, (SELECT kw {NEAREST.format('<', 'DESC')}) FROM alarms a": [3, BATCH + 2],
+        f"SELECT code FROM alarms a WHERE EXISTS (SELECT kw {NEAREST.format('>=', 'ASC')})": [3, BATCH + 2],
         "postgres: SELECT * FROM alarms a LEFT JOIN LATERAL (SELECT time, coalesce(kw, 0), code "
-        f"{NEAREST.format('<=', 'DESC')}) x ON true": [3, BATCH + 2 * 3],
-        f"postgres: SELECT kw FROM alarms a, LATERAL (SELECT kw {NEAREST.format('>', 'ASC')}) x": [3, BATCH + 2 * 3],
+        f"{NEAREST.format('<=', 'DESC')}) x ON true": [3, BATCH + 2],
+        f"postgres: SELECT kw FROM alarms a, LATERAL (SELECT kw {NEAREST.format('>', 'ASC')}) x": [3, BATCH + 2],
+    },
+    "read_nearest_pairs": {
+        "SELECT code, max(r.time) FROM alarms a JOIN readings r ON r.meter = a.meter AND r.time < a.time GROUP BY 1":
+            [3, BATCH + 2],
+    },
+    "resolve_time_bounds": {
+        "SELECT avg(kw) FROM readings WHERE time > (SELECT max(time) FROM readings) - INTERVAL '15 ms'": [1, METERS],
     },
     "probe_small_sides": {
         "SELECT kw FROM readings WHERE time = (SELECT max(time) FROM readings)": [METERS, METERS],
-        "SELECT avg(kw) FROM readings WHERE time > (SELECT max(time) FROM readings) - INTERVAL '15 ms'":
-            [2 * METERS, METERS],
+        # Any of the rows that tie for the limit may be chosen, so the probe returns the meters of all.
+        "SELECT count(*) FROM readings WHERE meter IN (SELECT meter FROM (VALUES ('m1'), ('m2')) v(meter) LIMIT 1)":
+            [2],
+        "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM alarms ORDER BY code LIMIT 1)": [TIMES, 1],
         "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM alarms WHERE code > 1)": [TIMES, 2],
         "SELECT kw FROM readings WHERE time IN (SELECT time FROM alarms WHERE code > 9)": [0, 0],
         "WITH b AS (SELECT @20 AS low, @35 AS high) SELECT kw FROM readings, b WHERE time BETWEEN low AND high":
@@ -103,12 +113,18 @@ READS = {
         "SELECT code, (SELECT sum(kw) FROM readings r WHERE r.time < a.time) FROM alarms a": [3, BATCH + 8 * METERS],
         # These joins read their right side twice, to return all rows with the nearest time.
         "table: SELECT code, kw FROM alarms a ASOF JOIN readings r ON a.meter = r.meter AND a.time > r.time":
-            [3, BATCH + 2 * 2 * 3],
+            [3, BATCH + 2 * 2],
         "table: SELECT code, kw FROM alarms a ASOF LEFT JOIN readings r ON a.time <= r.time":
             [3, BATCH + 2 * 3 * METERS],
         "table: SELECT code, kw FROM alarms a ASOF JOIN readings r ON a.time >= r.time AND kw = code":
             [3, BATCH + 2 * 8 * METERS],
     },
+}
+# Without a rule, this other one would serve some of its queries.
+SUBSTITUTES = {
+    "push_limits": "read_nearest_pairs",
+    "join_lookups": "read_nearest_pairs",
+    "probe_small_sides": "resolve_time_bounds",
 }
 # Queries in which a rule must leave all readings to the coordinator.
 FULL_READS = [
@@ -118,7 +134,6 @@ FULL_READS = [
     "SELECT kw, code FROM readings r LEFT JOIN alarms a ON a.meter = r.meter AND a.time = r.time",
     "SELECT kw FROM readings WHERE time > ALL (SELECT time FROM alarms WHERE code > 9)",
     "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM readings WHERE kw IS NULL OR kw > 0 AND site > 's0')",
-    "SELECT kw FROM readings WHERE meter IN (SELECT meter FROM alarms ORDER BY code LIMIT 1)",
     "SELECT code, count(*), sum(kw) FROM alarms a LEFT JOIN readings r ON a.meter < r.meter OR code > 2 GROUP BY 1",
     "SELECT code, sum(kw) FROM alarms a JOIN readings r ON kw <> code GROUP BY 1",
     "SELECT sum(kw * code) FROM alarms, readings",
@@ -187,7 +202,7 @@ def check_same_result(run, text, rules):
 
 @pytest.mark.parametrize(("name", "query"), [(name, query) for name in READS for query in READS[name]])
 def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
-    others = tuple(rule for rule in RULES if rule.__name__ != name)
+    others = tuple(rule for rule in RULES if rule.__name__ not in (name, SUBSTITUTES.get(name)))
     for run, text in in_dialects(db, query):
         assert rows_read(run, text) == READS[name][query]
         assert sum(rows_read(run, text, others)) > sum(READS[name][query])
@@ -378,6 +393,29 @@ def test_a_subquery_reads_the_computed_keys_of_its_enclosing_query(db):
     text = f"SELECT code * 4, {count}, sum({count}) FROM alarms GROUP BY code * 4 ORDER BY 1"
     counts = {limit: sum((row["kw"] or 0) > limit for row in db.rows["readings"]) for limit in (4, 8, 12)}
     assert db.query(text)[1] == [(limit, count, count) for limit, count in counts.items()]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT count(*) FROM (SELECT DISTINCT site, meter FROM readings) d", [(METERS,)]),
+        ("SELECT DISTINCT meter FROM readings WHERE kw IS NULL AND time < @10", [("m5",)]),
+        ("SELECT count(*) FROM readings WHERE kw > 9", [(8,)]),
+        ("SELECT count(*) FROM readings WHERE kw > (SELECT 9)", [(8,)]),
+        ("SELECT code FROM alarms WHERE code > 1 AND code < 3", [(2,)]),
+        ("SELECT rank() OVER (ORDER BY site) FROM readings WHERE time = @0 AND site = 's0'", [(1,)] * 3),
+    ],
+)
+def test_query_at_the_limit_of_a_rule_has_its_result(db, query, expected):
+    for run, text in in_dialects(db, query):
+        assert run(text)[1] == expected
+
+
+def test_local_days_of_another_column_do_not_depend_on_the_time_range():
+    midnight = 1_719_784_800_000  # of July 1, 2024, in Berlin
+    db = MemoryTables().create("t", "due TIMESTAMP", [(1_704_067_200_000, midnight + 5)])
+    text = "SELECT date_trunc('day', due) FROM t WHERE time BETWEEN 2024-01-01 AND 2024-01-02 GROUP BY 1"
+    assert db.query(text, zone=ZoneInfo("Europe/Berlin"))[1] == [(midnight,)]
 
 
 def test_explain_prints_the_tree(db):

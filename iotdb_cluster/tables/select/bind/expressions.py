@@ -368,6 +368,11 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
     return compiler.workspace.time_keys.record_cast(compiler.rules.cast(value, target), value, calendar)
 
 
+def _exists(compiler: SqlCompiler, node: exp.Exists) -> SqlValue:
+    rows = compiler.relation(node.this).sql
+    return computed_value(Sql("EXISTS {}", rows), BOOLEAN, ConditionFacts(existing_rows=rows))
+
+
 def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     column, relation = compiler.single_column(node)
     return SqlValue(relation, column.type)
@@ -670,5 +675,5 @@ COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     Conversion: _conversion,
     exp.StrPosition: _position,
     exp.Subquery: _scalar_subquery,
-    exp.Exists: lambda compiler, node: computed_value(Sql("EXISTS {}", compiler.relation(node.this)), BOOLEAN),
+    exp.Exists: _exists,
 }

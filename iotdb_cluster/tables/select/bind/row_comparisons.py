@@ -17,7 +17,7 @@ from iotdb_cluster.tables.select.expressions.operators import all_of, any_of
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN
-from iotdb_cluster.tables.select.expressions.values import SqlValue, computed_value, evaluate_once
+from iotdb_cluster.tables.select.expressions.values import ConditionFacts, SqlValue, computed_value, evaluate_once
 
 _Translation: TypeAlias = Callable[[SqlCompiler, Any], SqlValue]
 
@@ -53,12 +53,15 @@ def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Seq
 
 def _in_subquery(compiler: SqlCompiler, row: Sequence[SqlValue], node: exp.In) -> SqlValue:
     relation = compiler.relation(node.args.get("query") or node.expressions[0])
-    test = _compare(compiler.rules, "=", row, relation.columns).sql
+    test = _compare(compiler.rules, "=", row, relation.columns)
     parent = node.parent
     while isinstance(parent, exp.And | exp.Or | exp.Paren):
         parent = parent.parent
     if isinstance(parent, exp.Where):  # null counts as false, which allows a hash join
-        return computed_value(Sql("EXISTS (SELECT 1 FROM {} WHERE {})", relation, test), BOOLEAN)
+        names = {value.name for value in row}
+        comparisons = (each._replace(rows=relation.sql) for each in test.facts.comparisons if each.column in names)
+        facts = ConditionFacts(comparisons=tuple(comparisons))
+        return computed_value(Sql("EXISTS (SELECT 1 FROM {} WHERE {})", relation, test), BOOLEAN, facts)
     best = Sql("(SELECT max(coalesce(2 * CAST({} AS INTEGER), 1)) FROM {})", test, relation)  # false < null < true
     return computed_value(Sql("[false, NULL, true][coalesce({}, 0) + 1]", best), BOOLEAN)
 

@@ -35,7 +35,16 @@ from iotdb_cluster.tables.select.expressions.values import (
 )
 from iotdb_cluster.tables.select.parse.parser import Fill, allow_only, operands
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, Select, Window, WindowColumn
+from iotdb_cluster.tables.select.plan.nodes import (
+    Compute,
+    Filter,
+    Join,
+    PlanNode,
+    Select,
+    Window,
+    WindowColumn,
+    defined_columns,
+)
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -462,17 +471,12 @@ class SelectBinder:
         return [key._replace(sql=ColumnRef(export(key.sql))) for key in order]
 
     def _inlined_relation(self, select: Select, results: Sequence[RelationField]) -> Relation | None:
-        """Return the filtered table with the select list as its fields, if the SELECT does nothing else."""
+        """Return the filtered table or join with the select list as its fields, if the SELECT does nothing else."""
         if not self._derived or not self._workspace.pushdown or self._keeps_order or select.operations():
             return None
-        rows = table_rows(select.input)
-        if rows is None or not all(rows.scan.is_local(sql) for sql in select.expressions()):
+        if not (_computes_from_table(select) or _selects_from_join(select)):
             return None
         values = select.outputs.values()
-        if not all(value.is_column or (value.sql.columns and value.sql.size <= INLINED_CHARS_MAX) for value in values):
-            return None
-        if not all(rows.scan.is_local(condition.sql) for condition in rows.remaining):
-            return None
         fields = [
             replace(result, value=value if value.is_column else SqlValue(value.sql, value.type))
             for value, result in zip(values, results, strict=True)
@@ -517,3 +521,21 @@ class SelectBinder:
         if repeated:
             rows = Window(rows, {name: WindowColumn(sql) for name, sql in self._window_sql.items()})
         return rows, [key._replace(sql=rewrite(sql, repeated)) for key, sql in zip(order, keys, strict=True)]
+
+
+def _computes_from_table(select: Select) -> bool:
+    """Return whether a SELECT only filters one table and computes short expressions of its columns."""
+    rows = table_rows(select.input)
+    if rows is None or not all(rows.scan.is_local(sql) for sql in select.expressions()):
+        return False
+    values = select.outputs.values()
+    if not all(value.is_column or (value.sql.columns and value.sql.size <= INLINED_CHARS_MAX) for value in values):
+        return False
+    tests = [condition.sql for condition in rows.remaining]
+    return all(rows.scan.columns.keys() >= set(test.columns) and not test.is_random for test in tests)
+
+
+def _selects_from_join(select: Select) -> bool:
+    """Return whether a SELECT only filters a join and selects some of its columns."""
+    source = select.input.input if isinstance(select.input, Filter) else select.input
+    return isinstance(source, Join) and defined_columns(source) >= {value.name for value in select.outputs.values()}

@@ -32,7 +32,7 @@ from iotdb_cluster.tables.select.execute.inputs import (
     SparseWindowsError,
     open_input,
 )
-from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener
+from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener, UnknownBoundError
 from iotdb_cluster.tables.select.execute.operators import direct_batches
 from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 from iotdb_cluster.tables.select.execute.plan_cache import planned_query
@@ -146,7 +146,7 @@ class Execution:
     def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
         """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
 
-        Each of the two fallbacks removes its own cause, so there are at most three attempts.
+        Each of the three fallbacks removes its own cause, so there are at most four attempts.
         """
         query = self.query if self.query and fallbacks == NO_FALLBACKS else self.translation(text, fallbacks)
         time_range = self._options.time_range
@@ -167,6 +167,8 @@ class Execution:
                 inputs[scan.name] = yield from open_scan(scan)
         except SparseWindowsError:
             return (yield from self._open(text, fallbacks._replace(uses_states=False)))
+        except UnknownBoundError:
+            return (yield from self._open(text, fallbacks._replace(resolves_bounds=False)))
         except DeclinedScansError as declined:
             return (yield from self._open(text, fallbacks._replace(unreduced=declined.names)))
         return query, inputs

@@ -32,7 +32,7 @@ from iotdb_cluster.tables.scans import (
 from iotdb_cluster.tables.select.execute.device_selection import select_devices
 from iotdb_cluster.tables.select.execute.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
-from iotdb_cluster.tables.select.execute.nearest_rows import LOOKUPS_MAX, NearestRowCursor, within_nearest_rows
+from iotdb_cluster.tables.select.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
@@ -162,11 +162,11 @@ def open_input(
     lookups = {name: devices.labels[label] for name, label in labels.items()}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
     if (nearest := plan.nearest) is not None and len(devices) and plan.low <= plan.high:
-        plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
-        if nearest.are_all and len(nearest.times) * len(devices) <= LOOKUPS_MAX and plan.low <= plan.high:
-            rows = partial(NearestRowCursor, plan, nearest, reader, devices)
+        if (looked_up := lookup_groups(plan, nearest, devices)) is not None:
+            rows = partial(NearestRowCursor, plan, nearest, reader, devices, looked_up)
             stored = {name: name for name in plan.columns if name not in labels}
             return _build_input(plan, len(devices), rows, stored, lookups)
+        plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
 

@@ -21,6 +21,7 @@ from iotdb_cluster.tables.select.plan.scans import NearestRows, ScanPlan
 from iotdb_cluster.tables.select.planner import Translation
 
 PROBED_LABEL_BYTES_MAX = MIB  # longer values do not narrow a scan
+LATEST_READ_AHEAD_FACTOR = 8  # for the latest values that a probe reads, which are one row for each device
 
 
 class DeclinedScansError(Exception):
@@ -29,6 +30,10 @@ class DeclinedScansError(Exception):
     def __init__(self, names: frozenset[str]) -> None:
         super().__init__(names)
         self.names = names
+
+
+class UnknownBoundError(Exception):
+    """An exact probe has failed, or its input is too large, so the query itself must compare the times."""
 
 
 class InputOpener:
@@ -55,11 +60,11 @@ class InputOpener:
         self._probes = list(query.probes)  # those that have not run
 
     def open(self) -> Reads[dict[str, OpenInput]]:
-        """Return the input of each scan. Raises SparseWindowsError, DeclinedScansError and CallerError."""
+        """Return the input of each scan. Raises CallerError, or an error that asks for a plan with less pushdown."""
         try:
             while names := self._next_scans():
                 yield from self._read(names)
-        except (DeclinedScansError, SparseWindowsError):
+        except (DeclinedScansError, SparseWindowsError, UnknownBoundError):
             for opened in self._inputs.values():
                 opened.discard()
             raise
@@ -75,19 +80,29 @@ class InputOpener:
         unopened = [name for name in self._plans if name not in self._inputs]
         waiting = {probe.target for probe in self._probes if probe.is_awaited and not probe.inputs.isdisjoint(unopened)}
         reopened = [name for name in self._inputs if name in narrowed]
-        return [*reopened, *(name for name in unopened if name not in waiting)] or unopened
+        unbounded = {probe.target for probe in self._probes if probe.is_exact}
+        allowed = [name for name in unopened if name not in unbounded]
+        if unbounded and not (allowed or reopened):
+            raise UnknownBoundError
+        return [*reopened, *(name for name in allowed if name not in waiting)] or allowed
 
     def _run(self, probe: Probe) -> bool:
         """Narrow the plan of a probe's target, and return whether the probe had a result with which to do so."""
+        plan = self._plans[probe.target]
+        if probe.finds_nearest and plan.nearest is not None:
+            return False
         inputs = {name: self._inputs[name] for name in sorted(probe.inputs)}
         footprint = Footprint(self._query, inputs)
         sources = {name: opened.as_input(None) for name, opened in inputs.items()}
         result = self._connection.try_table(self._query.probes[probe], sources)
         footprint.release()
-        plan = self._plans[probe.target]
+        if result is None and probe.is_exact:
+            raise UnknownBoundError
         if result is None or len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
             return False
-        if probe.finds_nearest:
+        if probe.is_exact:
+            plan = _within_bound(plan, probe, result, self._query.calendar)
+        elif probe.finds_nearest:
             plan = _with_lookups(plan, probe, result, self._query.calendar)
         elif probe.type in INSTANTS:
             plan = _within_times(plan, probe, result, self._query.calendar)
@@ -112,9 +127,16 @@ class InputOpener:
                 earlier.discard()
             self._inputs[name] = opened
             unread.append(opened)
-        accepted = yield ClusterRead(concurrently([_read_ahead(opened, self._bytes_max) for opened in unread]))
+        accepted = yield ClusterRead(
+            concurrently([_read_ahead(opened, self._bytes_of(opened.plan)) for opened in unread])
+        )
         if declined := [opened.plan.name for opened, is_read in zip(unread, accepted, strict=True) if not is_read]:
             raise DeclinedScansError(frozenset(declined))
+
+    def _bytes_of(self, plan: ScanPlan) -> float:
+        """Return how much of a scan to read ahead."""
+        is_probed = any(plan.name in probe.inputs for probe in self._probes)
+        return self._bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and plan.partials and plan.partials.ends else 1)
 
 
 def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
@@ -138,18 +160,39 @@ def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
     )
 
 
+def _nearest_time(probe: Probe, symbol: str, value: int, calendar: Calendar) -> int:
+    """Return the stored time nearest to a probed value for which the inequality `time symbol value` holds."""
+    # Each comparison divides the stored times after the greatest that is at most, or less than, the probed time.
+    last = value - 1 if symbol in ("<", ">=") else value
+    last = last if probe.type is TIMESTAMP else calendar.units_of(last)
+    return last if symbol[0] == "<" else last + 1
+
+
+def _within_bound(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+    """Narrow a scan to exactly the times that satisfy the comparison with a probe's only value."""
+    if not len(result) or (value := result[0][0].as_py()) is None:
+        return plan.within(1, 0)
+    lower, upper = (">=", "<=") if probe.symbol == "=" else (probe.symbol, probe.symbol)
+    low = _nearest_time(probe, lower, value, calendar) if lower[0] == ">" else INT64_MIN
+    high = _nearest_time(probe, upper, value, calendar) if upper[0] == "<" else INT64_MAX
+    return plan.within(1, 0) if low > INT64_MAX or high < INT64_MIN else plan.within(low, high)
+
+
 def _with_lookups(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
     """Narrow a scan to the rows that are nearest to the times of a probe."""
     if not len(result):
         return plan.within(1, 0)
-    newest = probe.symbol[0] == "<"
-    # Each comparison divides the stored times after the greatest that is at most, or less than, the probed time.
-    below = 1 if probe.symbol in ("<", ">=") else 0
-    lasts = [time - below for time in result[0].to_pylist()]
-    lasts = lasts if probe.type is TIMESTAMP else [calendar.units_of(micros) for micros in lasts]
-    times = sorted({max(INT64_MIN, min(last if newest else last + 1, INT64_MAX)) for last in lasts})
-    plan = plan.within(INT64_MIN, times[-1]) if newest else plan.within(times[0], INT64_MAX)
-    return replace(plan, nearest=NearestRows(times, newest, are_all=result[1][0].as_py() == len(result)))
+    is_equal = probe.symbol == "="
+    symbol = "<=" if is_equal else probe.symbol
+    newest = symbol[0] == "<"
+    values, *others = (column.to_pylist() for column in result.columns)
+    times = [max(INT64_MIN, min(_nearest_time(probe, symbol, value, calendar), INT64_MAX)) for value in values]
+    plan = plan.within(times[0] if is_equal or not newest else INT64_MIN, times[-1] if newest else INT64_MAX)
+    if plan.low >= plan.high:
+        return plan
+    are_all = bool(probe.keys) or others[0][0] == len(times)
+    labels = list(zip(probe.keys, others, strict=False))
+    return replace(plan, nearest=NearestRows(times, newest, are_all, labels, probe.field, is_equal))
 
 
 def _stored_time(micros: int, calendar: Calendar) -> int:

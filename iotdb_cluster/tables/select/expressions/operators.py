@@ -110,7 +110,12 @@ def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRul
         return all_of((rules.compare(">=", subject, start), rules.compare("<=", subject, end)))
 
     if value.is_repeatable:
-        return both(value, low, high)
+        test = both(value, low, high)
+        return (
+            SqlValue(test.sql, BOOLEAN, facts=replace(test.facts, between=value.name))
+            if test.facts.comparisons
+            else test
+        )
     if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
         return computed_value(Sql("{} BETWEEN {} AND {}", value, low, high), BOOLEAN)
     return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)

@@ -72,7 +72,8 @@ class ConditionFacts:
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
     limits of numeric columns, which may be wider than the condition's. `null_test` is set if the condition only tests
-    that a column is null (True) or is not (False).
+    that a column is null (True) or is not (False). `existing_rows` is a subquery that must have rows. If the condition
+    is a BETWEEN, `between` is the column that it tests.
     """
 
     ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
@@ -81,6 +82,13 @@ class ConditionFacts:
     comparisons: tuple[ColumnComparison, ...] = ()
     bounds: Mapping[str, Late[tuple[float, float]]] = field(default_factory=dict)
     null_test: tuple[str, bool] | None = None
+    existing_rows: Sql = EMPTY
+    between: str = ""
+
+    def equivalent_comparisons(self, column: str) -> list[ColumnComparison]:
+        """Return the comparisons of a column that together are the whole condition, or an empty list."""
+        own = [each for each in self.comparisons if each.column == column]
+        return own if self.between == column and len(own) == 2 else [each for each in own if each.is_whole]
 
     @property
     def present_columns(self) -> set[str]:

@@ -72,8 +72,13 @@ def _probe_query(probe: Probe, values: str) -> str:
     """Return a query for a probe's distinct strings, or for the least and the greatest of its times.
 
     If it `finds_nearest`, the query lists the distinct times with their number, or only the two if they are too many.
+    With `keys`, it lists their distinct combinations with the times. An exact probe returns its only value.
     """
-    distinct = f"SELECT DISTINCT {PROBED} FROM {values} WHERE {PROBED} IS NOT NULL"
+    if probe.is_exact:
+        return f"SELECT {PROBED} FROM {values}"
+    distinct = f"SELECT DISTINCT * FROM {values} WHERE {PROBED} IS NOT NULL"
+    if probe.keys:
+        return f"{distinct} ORDER BY 1 LIMIT {PROBED_VALUES_MAX + 1}"
     if probe.finds_nearest:
         is_listed = f"total <= {PROBED_VALUES_MAX} OR row_number() OVER (ORDER BY {PROBED}) IN (1, total)"
         return f"SELECT {PROBED}, count(*) OVER () AS total FROM ({distinct}) QUALIFY {is_listed} ORDER BY 1"

@@ -104,10 +104,10 @@ def _without_pushed_conditions(node: PlanNode) -> PlanNode:
     if not isinstance(node, Filter):
         return node
     node.conditions = [condition for condition in node.conditions if not _push(node.input, condition)]
-    return node if node.conditions and not _push_together(node) else node.input
+    return node if node.conditions and not push_together(node) else node.input
 
 
-def _push_together(node: Filter) -> bool:
+def push_together(node: Filter) -> bool:
     """Push all conditions of a filter over a table into its fragment if possible, and return whether they were pushed.
 
     These conditions can fail, so they must stay together: one may exclude the rows on which another fails.

@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.tables.select.expressions.variables import assume
 from iotdb_cluster.tables.select.optimize.reductions import push_reduction
-from iotdb_cluster.tables.select.optimize.states import push_states
+from iotdb_cluster.tables.select.optimize.states import ignores_repeats, push_states
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
     AggregateStep,
-    Filter,
-    Join,
-    PlanNode,
     TableRead,
     defined_columns,
 )
-from iotdb_cluster.tables.select.plan.passages import passages
+from iotdb_cluster.tables.select.plan.passages import source_column
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
+from iotdb_cluster.tables.select.plan.table_rows import TableRows, joined_parts, table_rows
 
 ORDINARY_MICROS_MAX = 6 * 10**16  # about 1,900 years before or after 1970
 
@@ -32,12 +27,15 @@ def aggregate_before_joins(plan: QueryPlan) -> None:
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or table_rows(node.input) is not None:
             continue
-        for read in _joined_tables(node.input):
+        for read in (part for part in joined_parts(node.input) if isinstance(part, TableRead) and part.scan.is_stored):
             rows = TableRows(read.scan, (), frozenset(defined_columns(node.input) - read.scan.columns.keys()))
             expressions = (sql for below in plan.subqueries.walk(node.input) for sql in below.expressions())
+            is_padded = source_column(node.input, read.scan.time) is None
+            if is_padded and not _skips_padding(node, rows):
+                continue
             if not any(map(rows.varies_within_devices, expressions)):
                 push_states(plan, node, rows)
-                if _reads_plain_columns(plan, node, rows):
+                if not is_padded and _reads_plain_columns(plan, node, rows):
                     push_reduction(plan, node, rows)
             if node.step is not AggregateStep.ALL:
                 break
@@ -56,10 +54,10 @@ def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> b
     return not has_filter and all(value.is_column or value.is_constant for value in values)
 
 
-def _joined_tables(node: PlanNode) -> Iterator[TableRead]:
-    """Yield the tables that are only filtered and joined, and that no outer join pads with nulls."""
-    if isinstance(node, TableRead) and node.scan.is_stored:
-        yield node
-    elif isinstance(node, Filter | Join):
-        for passage in passages(node):
-            yield from _joined_tables(passage.input)
+def _skips_padding(node: Aggregate, rows: TableRows) -> bool:
+    """Return whether the aggregates ignore a row that an outer join adds with nulls in place of the table's columns."""
+    return all(
+        ignores_repeats(call, rows)
+        or (call.call.values and all(value.name in rows.scan.columns for value in call.call.values))
+        for call in node.calls
+    )

@@ -16,6 +16,12 @@ _RANKINGS = ("row_number", "rank", "dense_rank")
 
 def read_end_rows(plan: QueryPlan) -> None:
     """Read only the first or last rows of each device, if a condition keeps only low ranks in the order of time."""
+    for window, highest in highest_ranks(plan).items():
+        _limit_ranks(plan, window, highest)
+
+
+def highest_ranks(plan: QueryPlan) -> dict[Window, int]:
+    """Return the windows that only compute a rank which conditions bound, each with the highest rank that can pass."""
     ranks: dict[Window, int] = {}
     for node in plan.top_down():
         for tested, condition in tested_inputs(node):
@@ -25,15 +31,18 @@ def read_end_rows(plan: QueryPlan) -> None:
                     for name in below.columns.keys() & arrived.facts.ranges.keys():
                         highest = pinned(arrived.facts.ranges[name])[1]
                         ranks[below] = min(highest, ranks.get(below, highest))
-    for window, highest in ranks.items():
-        _limit_ranks(plan, window, max(highest, 1))
+    return {
+        window: max(highest, 1)
+        for window, highest in ranks.items()
+        if all(column.function in _RANKINGS for column in window.columns.values())
+    }
 
 
 def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
     (column,) = window.columns.values()
     source, computed = without_computed_columns(window.input)
     rows = table_rows(source)
-    if column.function not in _RANKINGS or highest > ROWS_EACH_MAX or rows is None:
+    if highest > ROWS_EACH_MAX or rows is None:
         return
     scan = rows.scan
 

@@ -21,10 +21,12 @@ from iotdb_cluster.tables.select.optimize.distinct import push_distinct
 from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_before_joins
 from iotdb_cluster.tables.select.optimize.limits import push_limits
 from iotdb_cluster.tables.select.optimize.lookups import join_lookups
+from iotdb_cluster.tables.select.optimize.nearest_pairs import read_nearest_pairs
 from iotdb_cluster.tables.select.optimize.rankings import read_end_rows
 from iotdb_cluster.tables.select.optimize.reductions import aggregate_in_fragments
 from iotdb_cluster.tables.select.optimize.small_sides import probe_small_sides
 from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
+from iotdb_cluster.tables.select.optimize.time_bounds import resolve_time_bounds
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 
 Rule: TypeAlias = Callable[[QueryPlan], None]
@@ -36,6 +38,7 @@ RULES: tuple[Rule, ...] = (
     preselect_devices,
     share_join_keys,
     drop_unused_columns,
+    resolve_time_bounds,
     # In which form the scans return them. These rules must see all conditions of a scan.
     read_end_rows,
     push_distinct,
@@ -45,6 +48,7 @@ RULES: tuple[Rule, ...] = (
     aggregate_before_joins,
     push_limits,
     join_lookups,
+    read_nearest_pairs,
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
     filter_without_engine,

@@ -2,73 +2,86 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
+from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED
-from iotdb_cluster.tables.select.expressions.types import INSTANTS, INT64, STRING_TYPES
-from iotdb_cluster.tables.select.expressions.values import SqlValue
-from iotdb_cluster.tables.select.plan.nodes import (
-    Aggregate,
-    AsofJoin,
-    Compute,
-    Filter,
-    Join,
-    PlanNode,
-    Recursion,
-    Select,
-    SharedRead,
-    SingleRow,
-    TableRead,
-    Window,
-    defined_columns,
-    subtree,
-)
+from iotdb_cluster.tables.select.expressions.types import INSTANTS, STRING_TYPES, TIMESTAMP
+from iotdb_cluster.tables.select.expressions.values import SqlValue, column_value
+from iotdb_cluster.tables.select.optimize.probe_sources import is_repeatable, queries_for, row_source, scans_of
+from iotdb_cluster.tables.select.optimize.states import required_field
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Select, TableRead
 from iotdb_cluster.tables.select.plan.passages import passages, scanned_columns, tested_inputs
 from iotdb_cluster.tables.select.plan.probes import PROBED, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.select.plan.subqueries import subqueries_in
+from iotdb_cluster.tables.select.plan.subqueries import Subquery, subqueries_in
 
-PROBES_MAX = 32  # that are considered in one query; each takes a walk over the plan, and may add a small query
-
-
-def probe_small_sides(plan: QueryPlan) -> None:
-    """Bound the times and devices of each scan by the values with which they are compared, where those come first."""
-    candidates = (
-        (comparison, scan, name)
-        for comparison in _comparisons(plan)
-        for scan, name in scanned_columns(comparison.tested, comparison.column)
-    )
-    for comparison, scan, name in islice(candidates, PROBES_MAX):
-        _add_probe(plan, comparison, scan, name)
+PROBES_MAX = 32  # comparisons that are considered in one query; each takes a walk over the plan, and may add probes
 
 
 class _Comparison(NamedTuple):
-    """A comparison without which a row of `tested` does not matter. One of the `sources` has the columns of `value`."""
+    """A comparison without which a row of `tested` does not matter. One of the `sources` has the columns of `value`.
+
+    Comparisons with equal `tested` and `sources` must hold for the same row of that source.
+    """
 
     tested: PlanNode
     column: str
     symbol: str
     value: SqlValue
-    sources: Sequence[PlanNode]
-    is_subquery: bool = False  # the only source is the subquery of IN or ANY
-    finds_nearest: bool = False
+    sources: tuple[PlanNode, ...]
+    is_subquery: bool = False  # the only source is a subquery of the condition, or a part of one
+    is_asof: bool = False  # of each device, only the nearest row can match
+    conditions: Sequence[Condition] = ()  # which that row of the source must satisfy too
+
+
+def probe_small_sides(plan: QueryPlan) -> None:
+    """Bound the times and devices of each scan by the values with which they are compared, where those come first."""
+    reached = (
+        (comparison, scan, name)
+        for comparison in _comparisons(plan)
+        for scan, name in scanned_columns(comparison.tested, comparison.column)
+    )
+    candidates = [candidate for candidate in islice(reached, PROBES_MAX) if not candidate[0].value.sql.is_fixed]
+    labels = [
+        (each, scan, name)
+        for each, scan, name in candidates
+        if scan.is_label(name) and each.symbol == "=" and each.value.type in STRING_TYPES
+    ]
+    for comparison, scan, name in labels:
+        _add_probe(plan, comparison, scan, name)
+    for comparison, scan, name in candidates:
+        if scan.is_time(name) and comparison.value.type in INSTANTS:
+            field = _looked_up_field(plan, comparison, scan)
+            keys = [
+                (scan.columns[label].name, each.value)
+                for each, target, label in labels
+                if target is scan and (each.tested, each.sources) == (comparison.tested, comparison.sources)
+            ]
+            if field is not None and keys:
+                _add_probe(plan, comparison, scan, name, field, keys)
+            _add_probe(plan, comparison, scan, name, field)
 
 
 def _comparisons(plan: QueryPlan) -> Iterator[_Comparison]:
     holders = plan.subquery_holders()
     # Each node comes with the relations whose columns it may read as those of enclosing queries.
     pending: list[tuple[PlanNode, tuple[PlanNode, ...]]] = [(plan.root, ())]
+    later_conditions: dict[PlanNode, Sequence[Condition]] = {}
     seen = set()
     while pending:
         node, outer = pending.pop()
         inputs = node.inputs()
+        conditions = [*later_conditions.get(node, ()), *(node.conditions if isinstance(node, Filter) else ())]
+        if isinstance(node, Filter | Join):
+            later_conditions |= {passage.input: conditions for passage in passages(node)}
         for tested, condition in tested_inputs(node):
-            for each in condition.facts.comparisons:
-                sources = [subquery.root for subquery in subqueries_in(each.rows)] or (*inputs, *outer)
-                yield _Comparison(tested, each.column, each.symbol, each.other, sources, bool(each.rows))
+            for comparison in _implied_by(condition, tested, (*inputs, *outer)):
+                yield comparison._replace(conditions=conditions)
         if isinstance(node, AsofJoin):
             yield from _asof_comparisons(node)
         for index, source in enumerate(inputs):
@@ -79,66 +92,115 @@ def _comparisons(plan: QueryPlan) -> Iterator[_Comparison]:
                 pending.append((root, (*inputs, *outer) if root in holders else ()))
 
 
+def _implied_by(condition: Condition, tested: PlanNode, relations: tuple[PlanNode, ...]) -> Iterator[_Comparison]:
+    for each in condition.facts.comparisons:
+        roots = tuple(subquery.root for subquery in subqueries_in(each.rows))
+        yield _Comparison(tested, each.column, each.symbol, each.other, roots or relations, bool(roots))
+        if isinstance(each.other.sql, Subquery) and each.other.sql.columns and not each.other.sql.renamings:
+            yield from _with_chosen_time(tested, each.column, each.symbol, each.other.sql)
+    for subquery in subqueries_in(condition.facts.existing_rows):
+        if isinstance(root := subquery.root, Select) and isinstance(root.input, Filter) and not subquery.renamings:
+            yield from _correlations(tested, subquery, root.input)
+
+
+def _correlations(tested: PlanNode, subquery: Subquery, rows: Filter) -> Iterator[_Comparison]:
+    """Yield the comparisons that an outer row must satisfy for a subquery's filter to have any rows."""
+    for condition in rows.conditions:
+        for each in condition.facts.comparisons:
+            if each.column in subquery.columns and not each.rows:
+                yield _Comparison(tested, each.column, each.symbol, each.other, (rows.input,), is_subquery=True)
+
+
+def _with_chosen_time(tested: PlanNode, column: str, symbol: str, subquery: Subquery) -> Iterator[_Comparison]:
+    """Yield the comparisons that follow from one with a correlated subquery, if that chooses one of a scan's times."""
+    if not isinstance(root := subquery.root, Select):
+        return
+    rows = root.input
+    name = root.outputs[subquery.results[0]].name
+    if isinstance(rows, Aggregate):
+        extremes = [call for call in rows.calls if call.column.name == name and call.function.name in ("min", "max")]
+        name = extremes[0].call.values[0].name if extremes else ""
+        rows = rows.input
+    if not isinstance(rows, Filter) or (read := row_source(rows)) is None or not read.scan.is_time(name):
+        return
+    # Other partial aggregates lack the time of each row.
+    if read.scan.reduction is None and (read.scan.partials is None or len(read.scan.partials.ends) == 1):
+        yield _Comparison(tested, column, symbol, column_value(name, TIMESTAMP), (rows.input,), is_subquery=True)
+        yield from _correlations(tested, subquery, rows)
+
+
 def _asof_comparisons(node: AsofJoin) -> Iterator[_Comparison]:
     # Each device's nearest row is a candidate only if nothing but the device decides whether a row matches.
     scan = node.right.scan if isinstance(node.right, TableRead) else None
-    has_all_rows = scan is not None and not scan.filters
     by_device = scan is not None and all(
         each.symbol != "=" or scan.is_label(each.right.name) for each in node.comparisons
     )
     for left, symbol, right, column in node.comparisons:
-        finds_nearest = symbol != "=" and has_all_rows and by_device
-        yield _Comparison(node.right, column or right.name, MIRRORED[symbol], left, [node.left], False, finds_nearest)
+        is_asof = symbol != "=" and by_device
+        yield _Comparison(node.right, column or right.name, MIRRORED[symbol], left, (node.left,), is_asof=is_asof)
 
 
-def _add_probe(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan, name: str) -> None:
+def _looked_up_field(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan) -> str | None:
+    """Return None unless lookups find all rows that a comparison of times needs; else the `field` of their probe."""
+    is_precise = comparison.value.type is TIMESTAMP or plan.calendar.precision != "ns"
+    if comparison.symbol == "=":
+        field = "" if is_precise else None
+    else:
+        field = "" if comparison.is_asof else plan.lookups.get((scan, comparison.symbol[0] == "<"))
+    if field is None or not scan.returns_plain_rows:
+        return None
+    field = required_field(scan) if scan.filters else field
+    if not field:
+        return field
+    # The states of one field do not have the other values of its row.
+    read = {name for name in plan.used_columns() if scan.category_of(name) is Category.FIELD}
+    return field if read == {field} else None
+
+
+def _add_probe(
+    plan: QueryPlan,
+    comparison: _Comparison,
+    scan: ScanPlan,
+    name: str,
+    field: str | None = None,
+    keys: Sequence[tuple[str, SqlValue]] = (),
+) -> None:
+    """Plan a probe, if some relation can supply its values. Unless `field` is None, it lists lookups."""
     value = comparison.value
-    is_label = scan.is_label(name) and comparison.symbol == "=" and value.type in STRING_TYPES
-    if not (is_label or (scan.is_time(name) and value.type in INSTANTS)) or value.sql.is_fixed:
-        return
-    columns = value.sql.columns
-    candidates = comparison.sources if comparison.is_subquery else _relations_with(columns, comparison.sources)
-    for source in candidates if columns else [SingleRow()]:
-        query = Select(source, {PROBED: value})
+    values = {PROBED: value} | {f"{PROBED}{index}": key for index, (_, key) in enumerate(keys)}
+    for query in queries_for(values, comparison.sources):
+        if isinstance(source := query.input, Select):  # conditions may not have reached its scans
+            query.input = Filter(source, [each for each in comparison.conditions if _tests_only(each, source)])
+        inputs = scans_of(plan, query)
         nodes = list(plan.subqueries.walk(query))
-        inputs = frozenset(node.scan.name for node in nodes if isinstance(node, TableRead))
-        if scan.name not in inputs and all(map(_is_repeatable, nodes)) and not plan.is_correlated(query):
-            is_awaited = comparison.is_subquery or not columns or not inputs
-            column, finds_nearest = scan.columns[name].name, comparison.finds_nearest
-            probe = Probe(scan.name, column, comparison.symbol, value.type, inputs, is_awaited, finds_nearest)
+        if scan.name not in inputs and all(map(is_repeatable, nodes)) and not plan.is_correlated(query):
+            is_costlier = _is_costlier(scan, [node.scan for node in nodes if isinstance(node, TableRead)])
+            probe = Probe(
+                scan.name,
+                scan.columns[name].name,
+                comparison.symbol,
+                value.type,
+                inputs,
+                is_awaited=comparison.is_subquery or not value.sql.columns or not inputs or is_costlier,
+                finds_nearest=field is not None,
+                field=field or "",
+                keys=tuple(label for label, _ in keys),
+            )
             plan.probes[probe] = query
             return
 
 
-def _relations_with(columns: Collection[str], relations: Sequence[PlanNode]) -> Iterator[PlanNode]:
-    """Yield the relations that have all these columns, each followed by the parts of its joins that have them too."""
-    for node in relations:
-        if defined_columns(node).issuperset(columns):
-            if not _multiplies_tables(node):
-                yield node
-            if isinstance(node, AsofJoin | Filter | Join) or (
-                isinstance(node, Compute) and node.columns.keys().isdisjoint(columns)
-            ):
-                yield from _relations_with(columns, [passage.input for passage in passages(node)])
+def _tests_only(condition: Condition, rows: Select) -> bool:
+    return condition.sql.reads_only(rows.outputs) and not condition.sql.is_random
 
 
-def _multiplies_tables(node: PlanNode) -> bool:
-    """Return whether a relation pairs all rows of two tables. The query may join them by a condition further up."""
-    if isinstance(node, Filter):
+def _is_costlier(scan: ScanPlan, sources: Sequence[ScanPlan]) -> bool:
+    """Return whether a scan should wait for others, because it has done all its work before its size is known."""
+    if any(map(_aggregates, sources)):
         return False
-    is_product = isinstance(node, Join) and all(sql.is_fixed for sql in node.expressions())
-    if is_product and all(any(isinstance(below, TableRead) for below in subtree(side)) for side in node.inputs()):
-        return True
-    return any(map(_multiplies_tables, node.inputs()))
+    is_selective = any(source.filters or source.device_tests for source in sources)
+    return _aggregates(scan) or (scan.partials is not None and is_selective)
 
 
-def _is_repeatable(node: PlanNode) -> bool:
-    """Return whether a node can run on its own, and returns the same rows whenever it gets the same input."""
-    if isinstance(node, Window | Recursion | SharedRead) or (isinstance(node, Select) and node.skips_rows):
-        return False
-    if isinstance(node, AsofJoin) and not node.returns_ties:  # it may choose another of the rows with the same time
-        return False
-    # Sums of floats, and lists, depend on the order of the rows.
-    calls = node.calls if isinstance(node, Aggregate) else ()
-    is_exact = all(call.function.ignores_repeats or call.pick or call.column.type is INT64 for call in calls)
-    return is_exact and not any(sql.is_random for sql in node.expressions())
+def _aggregates(scan: ScanPlan) -> bool:
+    return scan.reduction is not None or (scan.partials is not None and not scan.partials.ends)

@@ -57,6 +57,15 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
         node.key_sql = {name: label if sql == partials.key else sql for name, sql in node.key_sql.items()}
 
 
+def ends_read(plan: QueryPlan, node: Aggregate, rows: TableRows) -> set[str]:
+    """Return "first", "last" or both if an aggregation depends only on those values of a table, or else nothing."""
+    partials = StateScanPlan(rows.scan.time, None)
+    if node.windows or _States(plan.names, rows, partials, are_merged=True).aggregates(node.calls) is None:
+        return set()
+    ends = {column.partition("_")[0] for column in partials.columns.values()}
+    return ends if ends <= {"first", "last"} else set()
+
+
 def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> StateScanPlan | None:
     """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
     time = rows.scan.time
@@ -91,7 +100,7 @@ def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest:
         for name, column in scan.columns.items()
         if name in used and column.category is Category.FIELD
     }
-    required = _required_field(scan)
+    required = required_field(scan)
     if scan.filters and (required is None or fields.keys() - {required}):
         return
     if any(rows.varies_within_devices(test.sql) for test in rows.remaining):
@@ -112,7 +121,7 @@ def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest:
         reader.input = Compute(reader.input, values)
 
 
-def _required_field(scan: ScanPlan) -> str | None:
+def required_field(scan: ScanPlan) -> str | None:
     """Return a field if the scan's only row filter is that it is not null."""
     test = scan.filters[0].facts.null_test if len(scan.filters) == 1 else None
     return test[0] if test is not None and not test[1] and scan.category_of(test[0]) is Category.FIELD else None

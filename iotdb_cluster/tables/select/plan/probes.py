@@ -16,7 +16,9 @@ class Probe:
 
     `column` is the time, a tag or an attribute, by its name in the table. The values have this `type`, and come from
     the scans in `inputs`. The target waits for a probe that `is_awaited`; any other runs only if the target turns out
-    to be large. If the probe `finds_nearest`, only each device's row with the nearest time to each value is needed.
+    to be large. If the probe `finds_nearest`, only each device's row with the nearest time to each value is needed;
+    see `NearestRows` for `field`. The query then also has a column for each of the `keys`, the tags or attributes that
+    a device must match. A probe that `is_exact` has at most one value, and replaces the query's own comparison.
     """
 
     target: str
@@ -26,3 +28,6 @@ class Probe:
     inputs: frozenset[str]
     is_awaited: bool = False
     finds_nearest: bool = False
+    field: str = ""
+    keys: tuple[str, ...] = ()
+    is_exact: bool = False

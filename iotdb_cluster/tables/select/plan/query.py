@@ -22,6 +22,7 @@ class Fallbacks(NamedTuple):
 
     uses_states: bool = True
     unreduced: frozenset[str] = frozenset()  # the scans whose fragments must not aggregate
+    resolves_bounds: bool = True  # whether probes may be exact
 
 
 NO_FALLBACKS = Fallbacks()
@@ -32,7 +33,8 @@ class QueryPlan:
     """A tree of relations, and what binding has learned about its expressions.
 
     `results` are the columns of `root`, converted for the client if `converts_results`. With `direct`, the query
-    may not need DuckDB. `probes` have the queries for their values.
+    may not need DuckDB. `probes` have the queries for their values. `lookups` has the scans of which only the newest
+    (True) or oldest row that passes a comparison of times matters, each with the `field` of its probe.
     """
 
     root: PlanNode
@@ -46,6 +48,7 @@ class QueryPlan:
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: Late[DirectPlan] | None = None
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
+    lookups: dict[tuple[ScanPlan, bool], str] = field(default_factory=dict)
 
     def top_down(self) -> Iterator[PlanNode]:
         """Yield all nodes, each before those whose columns it reads. The caller may change the current node."""

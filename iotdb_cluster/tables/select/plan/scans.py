@@ -75,12 +75,17 @@ class TopRows:
 class NearestRows:
     """Lookups of each device's last row at or before some times if `newest`, and otherwise its first at or after them.
 
-    `times` ascend. Unless they `are_all`, they are only the first and the last.
+    `times` ascend. Unless they `are_all`, they are only the first and the last. `labels` has, by tag or attribute, the
+    value of the devices to look up at each time. With a `field`, the nearest row in which that is not null is needed
+    too. If the lookup `is_equal`, only rows at these very times are.
     """
 
     times: Sequence[int]
     newest: bool
     are_all: bool
+    labels: Sequence[tuple[str, Sequence[str | None]]] = ()
+    field: str = ""
+    is_equal: bool = False
 
 
 @dataclass(slots=True)
@@ -149,6 +154,11 @@ class ScanPlan:
     def is_stored(self) -> bool:
         """Whether the rows come from the data groups. No work can be pushed into the scan of a system table."""
         return not self.table.is_system and self.compute_rows is None
+
+    @property
+    def returns_plain_rows(self) -> bool:
+        """Whether it returns stored rows, and neither aggregates nor limits them."""
+        return self.is_stored and not (self.partials or self.reduction or self.rows_each or self.limit or self.top)
 
     @property
     def time(self) -> str:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, TableRead
+from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, Join, PlanNode, TableRead
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
 
@@ -47,6 +47,13 @@ def table_rows(node: PlanNode) -> TableRows | None:
         conditions = [*node.conditions, *conditions]
         node = node.input
     return TableRows(node.scan, conditions) if isinstance(node, TableRead) and node.scan.is_stored else None
+
+
+def joined_parts(node: PlanNode) -> Iterator[PlanNode]:
+    """Yield the filters and joins from a node down, and the relations that they combine."""
+    yield node
+    for source in node.inputs() if isinstance(node, Filter | Join) else ():
+        yield from joined_parts(source)
 
 
 def without_computed_columns(node: PlanNode) -> tuple[PlanNode, Mapping[str, Sql]]:
