@@ -194,3 +194,9 @@ def test_query_reads_only_what_it_needs(db, query):
 def test_similar_query_keeps_the_rows_that_it_needs(db, query):
     for run, text in in_dialects(db, query):
         assert check_same_result(run, text, ())
+
+
+def test_lookups_at_different_times_share_a_row(db):
+    rows = f"alarms a JOIN readings r ON {AT_ALARM}"
+    ranked = f"SELECT code, kwh, rank() OVER (PARTITION BY code ORDER BY r.time DESC) AS n FROM {rows}"
+    assert db.query(f"SELECT code, kwh FROM ({ranked}) WHERE n = 1 ORDER BY 1")[1] == [(1, 4), (2, 20), (3, 50), (4, 4)]
