@@ -71,6 +71,11 @@ def mqtt_lines(target: Target, table: str, rows: Rows) -> None:
     _publish(target, [("pairs", _line(table, row)) for row in rows])
 
 
+def mqtt_rule(target: Target, table: str, rows: Rows) -> None:
+    run(target, f"CREATE MQTT RULE {table} TOPIC '{table}' INTO pairs.{table} WITH (time='time', tags='meter_id')")
+    _publish(target, [(table, json.dumps(row)) for row in rows])
+
+
 def sql(target: Target, table: str, rows: Rows) -> None:
     fields = ", ".join(f"{name} {kind}" for name, kind in FIELDS.items())
     values = ", ".join(repr(tuple(row.values())) for row in rows)
@@ -94,7 +99,7 @@ def tablet(target: Target, table: str, rows: Rows) -> None:
     assert json.loads(target.http("POST", "/rest/table/v1/insertTablet", body))["code"] == 200
 
 
-WRITERS = [csv_file, json_file, parquet_file, line_file, http_lines, mqtt_lines, sql, tablet]
+WRITERS = [csv_file, json_file, parquet_file, line_file, http_lines, mqtt_lines, mqtt_rule, sql, tablet]
 
 
 def _readings(rng: random.Random, start: int, rain: list[float], pulses: int) -> Iterator[dict[str, Any]]:
