@@ -41,7 +41,7 @@ def read_time_ns(value: Any, unit: str, zone: tzinfo, now_ns: int) -> int:
 
 
 def _in_range(time_ns: int | Decimal) -> int:
-    if abs(time_ns) > _TIME_NS_MAX:
+    if not -_TIME_NS_MAX <= time_ns <= _TIME_NS_MAX:
         raise ValueError("it is out of range, so check time_unit and the device's clock")
     return int(time_ns)
 

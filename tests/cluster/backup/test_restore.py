@@ -75,7 +75,7 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
         with monkeypatch.context() as patch:
             patch.setattr(MetadataRestore, "differences", lambda _: asyncio.Event().wait())
             trial.send_command(1, "restore", directory="/backup")
-            trial.until(lambda: len(trial.state().continuous) == 1)
+            trial.until(lambda: len(trial.state().mqtt_rules) == 1)  # the last definitions to be installed
             trial.crash(1, power_cut=False)
         trial.restart(1)
         trial.until_serving()

@@ -336,20 +336,20 @@ def check_both_widths(page: Any, screenshots: Path) -> None:
         assert page.evaluate("document.documentElement.scrollWidth") == width
 
 
-def painted(page: Any, line: int) -> list[list[int]]:
+def painted(page: Any, line: int, alpha_min: int = 150) -> list[list[int]]:
     """Return the x and y of the chart's pixels that have the color of a line, which is counted from 1."""
-    script = """async (canvas, line) => {
+    script = """async (canvas, [line, alphaMin]) => {
         await new Promise(requestAnimationFrame);
         const hex = getComputedStyle(canvas).getPropertyValue(`--line-${line}`).trim();
         const color = [1, 3, 5].map((at) => parseInt(hex.slice(at, at + 2), 16));
         const { data, width } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
         const pixels = [];
         for (let at = 0; at < data.length; at += 4)
-            if (data[at + 3] > 150 && color.every((part, index) => Math.abs(data[at + index] - part) < 12))
+            if (data[at + 3] > alphaMin && color.every((part, index) => Math.abs(data[at + index] - part) < 12))
                 pixels.push([(at / 4) % width, Math.floor(at / 4 / width)]);
         return JSON.stringify(pixels);
     }"""
-    return json.loads(page.locator(".plot canvas").evaluate(script, line))
+    return json.loads(page.locator(".plot canvas").evaluate(script, [line, alpha_min]))
 
 
 def count_runs(coordinates: Iterable[int]) -> int:
@@ -367,6 +367,17 @@ def test_bursts_narrower_than_a_pixel_are_drawn_with_their_peak(page: Any, port:
     page.screenshot(path=tmp_path / "bursts.png")
     columns, rows = zip(*painted(page, 1), strict=True)
     assert count_runs(columns) == 30
+    assert max(rows) - min(rows) > 0.8 * page.locator(".u-over").bounding_box()["height"]
+
+
+def test_peak_within_an_aggregated_window_is_visible(page: Any, port: int, tmp_path: Path) -> None:
+    values = [95 if second == 7_000 else 20 + second % 3 for second in range(20_000)]
+    lines = (f"dense v={value},on={at > 9_000} {START_NS + at * 10**9}" for at, value in enumerate(values))
+    assert write_lines(port, "shapes", lines) == 204
+    page.goto(f"{page.url.partition('#')[0]}#explore?database=shapes&table=dense&field=v&field=on")
+    expect_lines(page, ["v", "on"])
+    page.screenshot(path=tmp_path / "peak.png")
+    rows = [y for _, y in painted(page, 1, alpha_min=60)]
     assert max(rows) - min(rows) > 0.8 * page.locator(".u-over").bounding_box()["height"]
 
 
