@@ -35,6 +35,7 @@ class Features(NamedTuple):
     view_counters: bool  # the query of a materialized view can have `counter_diff`
     short_reads: bool  # reads carry a read index, and a scan returns its first rows as it opens
     mqtt_rules: bool  # the meta group stores MQTT rules, and nodes report their counts and rejected topics
+    statement_statistics: bool  # `information_schema.statements` collects them from all nodes
     view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
     meta_digests: bool  # a digest can be requested for the meta group
 
@@ -50,6 +51,7 @@ FEATURE_LEVELS: Final = {
     "view_counters": 7,
     "short_reads": 7,
     "mqtt_rules": 7,
+    "statement_statistics": 7,
     "view_repairs": 7,
     "meta_digests": 7,
 }

@@ -518,6 +518,11 @@ class ListQueries:
 
 
 @dataclass(frozen=True, slots=True)
+class ListStatements:
+    """Requests the totals of each query shape from all nodes. Response: list[tuple[node id, StatementTotals]]."""
+
+
+@dataclass(frozen=True, slots=True)
 class ListRollups:
     """Requests the states of all materialized views from the leader of the meta group. Response: list[RollupStatus]."""
 
@@ -560,6 +565,7 @@ Request: TypeAlias = (
     | MergeTasks
     | ListQueries
     | ListRollups
+    | ListStatements
 )
 
 Steps: TypeAlias = Generator[Request, Any, T]

@@ -19,6 +19,8 @@ _COLUMNS = {
     "materialized_views": "database table_name | source owner state lag_seconds:DOUBLE last_error "
     "frozen_before:TIMESTAMP definition",
     "queries": "query_id | start_time:TIMESTAMP datanode_id:INT32 elapsed_time:FLOAT statement",
+    "statements": "user_name database statement | datanode_id:INT32 calls:INT64 total_ms:DOUBLE max_ms:DOUBLE "
+    "rows_read:INT64 rows_returned:INT64 last_call:TIMESTAMP",
     "tables": "database table_name | ttl(ms) status comment table_type",
     "views": "database table_name | view_definition",
 }

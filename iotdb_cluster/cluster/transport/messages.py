@@ -468,6 +468,20 @@ class SentSnapshot(PeerMessage, frozen=True):
     bytes_per_s: int
 
 
+class StatementTotals(PeerMessage, frozen=True):
+    """The totals of one user's queries of one shape, on the node that coordinated them."""
+
+    user: str
+    database: str | None
+    shape: str
+    calls: int
+    total_ms: float
+    max_ms: float
+    rows_read: int
+    rows_returned: int
+    last_call_ms: int
+
+
 class ActivityReport(PeerMessage, frozen=True):
     """A node's running queries, as (start in Unix ms, id, statement), and flush tasks, as (total, working, waiting)."""
 
@@ -553,6 +567,7 @@ RELAY = PeerMethod("relay", RelayedCall, memoryview, read=True)
 STATE = PeerMethod("state", NoneType, list[ReplicaReport])
 SNAPSHOTS = PeerMethod("snapshots", NoneType, list[SentSnapshot])
 ACTIVITY = PeerMethod("activity", NoneType, ActivityReport)
+STATEMENTS = PeerMethod("statements", NoneType, list[StatementTotals])
 LOAD = PeerMethod("load", NoneType, NodeLoad)
 HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms

@@ -64,7 +64,7 @@ class _Aggregation:
     """Collects the states of an `Aggregate` request, keyed by (output index + group) * windows + window."""
 
     def __init__(self, shards: Sequence[ReadableShard], request: Aggregate, counters: ScanCounters | None) -> None:
-        self._shards, self._request, self._counters = shards, request, counters
+        self._shards, self._request, self._counters = shards, request, counters or ScanCounters()
         self._window_count, self._span = len(request.starts), request.span
         self._with_times = request.with_times or self._window_count > 1
         self.collector = StateCollector()
@@ -158,6 +158,7 @@ class _Aggregation:
         )
         with Reservation("the rows of a scan") as reservation:
             for piece in interruptible(summary):
+                self._counters.rows_read += _row_count(piece)
                 if not isinstance(piece, DeviceTotals):
                     reservation.resize(slice_bytes(piece))
                     self._reduce(part, groups, round_rows(piece, part, presence_only))
@@ -199,6 +200,7 @@ class _Aggregation:
             np.maximum(self._request.starts, part.visible_from),
             scale_to_budget(BLOCK_STATES_MAX) // (windows + 16),
         )
+        points = 0
         for (kind, needs, decimals), outputs in outputs_by_kind.items():
             pairs, plan = (
                 product(devices, outputs),
@@ -211,6 +213,12 @@ class _Aggregation:
                     states = series_states(readers, series, keys, plan)
                 if states is not None:
                     self.collector.add((states.partials.type, needs), states)
+                    points += int(states.partials.count.sum())
+        self._counters.rows_read += points // len(part.outputs)
+
+
+def _row_count(piece: DeviceTotals | DeviceRows) -> int:
+    return len(piece) if isinstance(piece, DeviceRows) else max(int(counts.sum()) for counts in piece.counts)
 
 
 def _statistics_suffice(part: DevicePart, output: AggregateOutput) -> bool:

@@ -37,7 +37,11 @@ def execute(shards: Sequence[ReadableShard], request: PointRequest, counters: Sc
     """Execute a point request that needs no cursor on these shards, and return its response."""
     if isinstance(request, Scan):
         return scan_pages(shards, request, counters)
-    return read_latest(shards, request) if isinstance(request, Latest) else aggregate(shards, request, counters)
+    if not isinstance(request, Latest):
+        return aggregate(shards, request, counters)
+    if counters is not None:
+        counters.rows_read += sum(len(part.devices) for part in request.parts)
+    return read_latest(shards, request)
 
 
 def open_cursor(shards: Sequence[ReadableShard], request: Scan) -> Iterator[RowBatch]:
@@ -106,6 +110,8 @@ def _page_slices(
                 rows = DeviceRows(passed.devices + first, passed.starts, passed.times, passed.columns[: part.returned])
                 yield _limit_per_device(rows, request.rows_per_device) if request.rows_per_device else rows
         if stop < len(part.devices) and (end_rows := _end_rows(shards, part, stop, request, available)) is not None:
+            if counters is not None:
+                counters.rows_read += len(end_rows)
             yield end_rows
         first = stop + 1
 

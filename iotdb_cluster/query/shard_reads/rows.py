@@ -86,6 +86,8 @@ def part_rows(
     with Reservation("the rows of a scan") as reservation:
         for scanned in interruptible(slices):
             reservation.resize(slice_bytes(scanned))
+            if counters is not None:
+                counters.rows_read += len(scanned)
             rows = round_rows(scanned, part, presence_only)
             if len(intervals) > 1:
                 rows = rows_where(rows, times_within(rows.times, intervals))

@@ -1,8 +1,8 @@
-"""Counts the work of scans, for EXPLAIN."""
+"""Counts the work of scans, for EXPLAIN and the statistics of statements."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
@@ -15,3 +15,4 @@ class ScanCounters:
     pages_read: int = 0
     pages_skipped: int = 0
     pages_summarized: int = 0
+    rows_read: int = field(default=0, compare=False)  # scanned or summarized; storage leaves this to its callers

@@ -183,6 +183,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("state", "null", None),
     ("snapshots", "null", None),
     ("activity", "null", None),
+    ("statements", "null", None),
     ("load", "null", None),
     ("hottest", "null", None),
     ("clock", "null", None),
@@ -371,6 +372,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         "snapshots",
         '[{"bytes_per_s":50,"done":100,"group":1,"index":65,"to":3,"total":268}]',
         [m.SentSnapshot(1, 3, 65, 100, 268, 50)],
+    ),
+    (
+        "statements",
+        '[{"calls":2,"database":null,"last_call_ms":9,"max_ms":1.5,"rows_read":7,"rows_returned":3,'
+        '"shape":"SELECT ?","total_ms":2.5,"user":"root"}]',
+        [m.StatementTotals("root", None, "SELECT ?", 2, 2.5, 1.5, 7, 3, 9)],
     ),
     (
         "activity",

@@ -287,6 +287,7 @@ def test_cluster_page_shows_disk_use_rejected_writes_rollups_and_the_last_backup
     page.locator(".rejected").get_by_text("Line protocol", exact=True).wait_for()
     page.locator(".storage").get_by_text("root.fleet").wait_for()
     page.locator(".rollups tr", has_text="depot.daily").get_by_text("current").wait_for()
+    page.locator(".shapes code").first.wait_for()
     page.locator(".tile", has_text="Last backup").get_by_text("ago").wait_for()
     page.locator(".storage").get_by_text("depot.trucks", exact=True).press("Enter")
     expect_lines(page, ["speed"])

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.cluster.coordinator.read.statement_statistics import RowsRead
 from iotdb_cluster.cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.query.budget import NODE_KEY, MemoryAccount
@@ -55,6 +56,7 @@ class ActiveQuery:
     is_restartable: bool = True  # true until the query returns or writes rows
     needed_bytes: int = 0  # memory to queue for, estimated from earlier attempts
     preemptions: int = 0
+    rows_read: RowsRead | None = None  # None if the statistics of statements leave the query out
     idle_since_ms: float | None = None  # None during a call
 
     @property

@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivile
 from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.result_cache import CachedResult, ResultCache
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.cluster.coordinator.read.statement_statistics import RowsRead
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX, MATCHES_CACHED_MAX
@@ -96,6 +97,7 @@ class LocalStatement(NamedTuple, Generic[T]):
     dialect: Dialect
     now_ms: int
     plan: Callable[[], Steps[T]]
+    rows_read: RowsRead
 
 
 class _Attempt(Generic[T]):
@@ -159,7 +161,13 @@ class LocalQueries:
         self._slow = _SlowShapes()
 
     async def try_execute(
-        self, text: str, statement: Statement, context: QueryContext, rows: int, indexes: ReadIndexes
+        self,
+        text: str,
+        statement: Statement,
+        context: QueryContext,
+        rows: int,
+        indexes: ReadIndexes,
+        rows_read: RowsRead,
     ) -> BufferedResult | None:
         """Return a tree query's whole result if it has at most `rows` rows, or None if it needs the other path."""
         key = _cache_key(text, context, rows)
@@ -172,7 +180,7 @@ class LocalQueries:
                 return None  # the distributed path retries, or reports the error
             self._results.pop(key)
         steps = partial(_plan_and_fetch, statement, context, rows)
-        local = LocalStatement(text, statement, context.user, context.dialect, context.now_ms, steps)
+        local = LocalStatement(text, statement, context.user, context.dialect, context.now_ms, steps, rows_read)
         if (outcome := await self.try_run(local, indexes)) is None:
             return None
         (plan, first), recorder = outcome
@@ -250,3 +258,4 @@ class LocalQueries:
             account.close()
             steps.close()
             reads.transport.close()
+            local.rows_read.local += reads.transport.rows_read

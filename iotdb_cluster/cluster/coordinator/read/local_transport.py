@@ -169,7 +169,9 @@ class LocalTransport:
             interruption_point()
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
-        return [next(self._cursors[cursor], None) for cursor in cursors]
+        batches = [next(self._cursors[cursor], None) for cursor in cursors]
+        self._counters.rows_read += sum(map(len, filter(None, batches)))
+        return batches
 
     async def close_cursors(self, cursors: Sequence[int]) -> None:
         """Do nothing: `close` releases the shards."""
@@ -195,6 +197,10 @@ class LocalTransport:
         self.recorder.shards[database_id, key] = ShardVersion(schema, key, location, version)
         self._open_shards[database_id, key] = shard
         return shard
+
+    @property
+    def rows_read(self) -> int:
+        return self._counters.rows_read
 
     @property
     def counters(self) -> Mapping[str, int]:

@@ -213,4 +213,5 @@ async def read_counters(routing: RoutingContext, _: ReadCounters) -> Counter[str
         skipped = set(routing.transport.directory(database_id).all().shards) - shards
         counters.update(shards_read=len(shards), shards_skipped=len(skipped))
     counters.update(routing.transport.counters)
+    del counters["rows_read"]  # EXPLAIN reports rows by scan
     return counters

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import tzinfo
 from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
@@ -23,6 +23,7 @@ from iotdb_cluster.cluster.coordinator.read.remote_cursors import QueryInterrupt
 from iotdb_cluster.cluster.coordinator.read.series_listing import SeriesListing
 from iotdb_cluster.cluster.coordinator.read.slow_queries import SlowQueryLog
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices, StatementReads
+from iotdb_cluster.cluster.coordinator.read.statement_statistics import RowsRead, StatementStatistics
 from iotdb_cluster.cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
@@ -80,6 +81,7 @@ class StatementCall:
     fetch_rows: int
     timeout_ms: int
     query_id: int
+    rows_read: RowsRead = field(default_factory=RowsRead, init=False, compare=False)
 
 
 class RowSource(Protocol):
@@ -131,6 +133,7 @@ class QueryExecutor:
         self.tracing = False  # set by TRACING ON
         self.latencies = services.node.query_latencies
         self.slow_log = SlowQueryLog(services.node.settings)
+        self.statistics = StatementStatistics(services.node)
 
     # --- the process list ---------------------------------------------------------------------------------------------
 
@@ -175,15 +178,21 @@ class QueryExecutor:
         try:
             if indexes is not None and self.may_run_locally(call):
                 context = self._context(call, clock.wall_ms())
-                result = await self.local.try_execute(call.text, statement, context, call.fetch_rows, indexes)
+                result = await self.local.try_execute(
+                    call.text, statement, context, call.fetch_rows, indexes, call.rows_read
+                )
                 if result is not None:
-                    self.slow_log.record(call.session, call.text, clock.monotonic_ms() - began_ms, result.rows)
+                    self._record_local(call, clock.monotonic_ms() - began_ms, result.rows)
                     return result
             return await self._execute(
                 call, statement, deadline, timeout_ms, partial(self._start, call, statement), indexes
             )
         finally:
             self.latencies.add(clock.monotonic_ms() - began_ms)
+
+    def _record_local(self, call: StatementCall, duration_ms: float, rows: int) -> None:
+        self.slow_log.record(call.session, call.text, duration_ms, rows)
+        self.statistics.record(call.session, call.text, duration_ms, call.rows_read.total, rows)
 
     def may_run_locally(self, call: StatementCall) -> bool:
         return not self.tracing and fits_inline(len(call.text) / INLINE_STATEMENT_CHARS_MAX)
@@ -199,7 +208,7 @@ class QueryExecutor:
             if try_locally is not None and self.may_run_locally(call):
                 result = await try_locally(indexes)
                 if result is not None:
-                    self.slow_log.record(call.session, call.text, deadline.elapsed_ms, result.rows)
+                    self._record_local(call, deadline.elapsed_ms, result.rows)
                     return result
             return await self._execute(call, Statement(), deadline, timeout_ms, start, indexes)
         finally:
@@ -263,6 +272,7 @@ class QueryExecutor:
         """Run a query on the distributed path, where it can be listed, killed and, until its first rows, restarted."""
         entry = self._register(call, timeout_ms)
         entry.indexes = indexes
+        entry.rows_read = call.rows_read
         if self.tracing:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
@@ -271,6 +281,10 @@ class QueryExecutor:
         except BaseException as error:
             entry.worked_ms = deadline.elapsed_ms
             self.count_refusal(error)
+            if isinstance(error, CallerError) and not (
+                call.rows_read.total or entry.killed or error.code == Status.TIME_OUT
+            ):
+                entry.rows_read = None  # the text may be malformed, so that its literals cannot be told from names
             self.unregister(
                 call.query_id, "cancelled" if isinstance(error, asyncio.CancelledError) else f"failed ({error})"
             )
@@ -332,6 +346,8 @@ class QueryExecutor:
         reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader, entry.indexes)
         if entry.indexes is not None:  # another attempt must see the change that ended this one
             entry.indexes = ReadIndexes(node)
+        if entry.rows_read is not None:
+            entry.rows_read.remote.append(reads.transport.counters)
         account = entry.account = MemoryAccount(node.query_budget, node.settings)
         account.is_tentative = entry.is_restartable
         runner = QueryStepRunner(self._world, reads, entry, statement, deadline, account)
@@ -364,6 +380,10 @@ class QueryExecutor:
             entry.failure.__traceback__ = entry.failure.__context__ = None
         outcome = "killed" if entry.killed else outcome
         self.slow_log.record(entry.session, entry.info.statement, entry.worked_ms, entry.rows, outcome)
+        if entry.rows_read is not None:
+            self.statistics.record(
+                entry.session, entry.info.statement, entry.worked_ms, entry.rows_read.total, entry.rows
+            )
         if entry.trace is not None:
             entry.trace.log_end(outcome, entry.rows)
 

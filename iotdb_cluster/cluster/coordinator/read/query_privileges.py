@@ -14,6 +14,7 @@ from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.requests import (
     ListQueries,
+    ListStatements,
     MatchSeries,
     MatchSets,
     PointRequest,
@@ -42,7 +43,7 @@ class QueryPrivileges:
 
     async def execute(self, reads: StatementReads, request: Request) -> Any:
         """Run a request. Listings leave out what the user may not read."""
-        if isinstance(request, ListQueries) and not self._auth.permits(self._user, "SHOW_NODES"):
+        if isinstance(request, ListQueries | ListStatements) and not self._auth.permits(self._user, "SHOW_NODES"):
             return []
         if self._readable_schema is not None:
             return await VisibleSchema(reads, self._readable_schema).execute(request)

@@ -139,7 +139,9 @@ class RemoteTransport:
         return list(cursors)
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
-        return await asyncio.gather(*(self._cursors[cursor].pull() for cursor in cursors))
+        batches = await asyncio.gather(*(self._cursors[cursor].pull() for cursor in cursors))
+        self.counters["rows_read"] += sum(map(len, filter(None, batches)))
+        return batches
 
     async def close_cursors(self, cursors: Sequence[int]) -> None:
         await close_scans(self._node, [self._cursors.pop(cursor) for cursor in cursors if cursor in self._cursors])

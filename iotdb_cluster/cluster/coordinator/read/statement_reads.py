@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.coordinator.read.remote_transport import RemoteTransport
 from iotdb_cluster.cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.cluster.coordinator.read.routing import RoutingContext
+from iotdb_cluster.cluster.coordinator.read.statement_statistics import list_statements
 from iotdb_cluster.cluster.coordinator.read.table_listings import TableListings, list_table_devices
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -36,6 +37,7 @@ from iotdb_cluster.query.requests import (
     ListLiveDevices,
     ListQueries,
     ListRollups,
+    ListStatements,
     ListTableDevices,
     MemberInfo,
     MergeInfo,
@@ -152,6 +154,8 @@ class StatementReads:
                 return services.merging()
             case ListQueries():
                 return await services.running(deadline)
+            case ListStatements():
+                return await list_statements(self.node, deadline)
             case ListRollups():
                 return await self.node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, deadline)
             case DescribeCluster():

@@ -146,7 +146,9 @@ class TableQueries:
 
         if self._queries.may_run_locally(call) and len(oids) <= INLINE_ITEMS_MAX:
             user, dialect = call.session.user, call.session.dialect
-            local = LocalStatement(f"DESCRIBE {call.text}", Statement(), user, dialect, now_ms, from_cached_plan)
+            local = LocalStatement(
+                f"DESCRIBE {call.text}", Statement(), user, dialect, now_ms, from_cached_plan, call.rows_read
+            )
             if (outcome := await self._queries.local.try_run(local, ReadIndexes(self._node))) is not None:
                 return outcome[0]
 

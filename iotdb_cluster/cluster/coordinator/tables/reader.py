@@ -10,9 +10,10 @@ from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.rollups.listing import rollup_rows
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport.messages import StatementTotals
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.query.requests import ListQueries, ReadCounters, RunningQuery, Steps
+from iotdb_cluster.query.requests import ListQueries, ListStatements, ReadCounters, RunningQuery, Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
@@ -68,6 +69,8 @@ class ClusterTableReader:
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         if table.name == "queries":
             rows = list(map(self._query_row, (yield ListQueries())))
+        elif table.name == "statements":
+            rows = [self._statement_row(*item) for item in (yield ListStatements())]
         elif table.name == "materialized_views":
             rows = yield from rollup_rows(self._node, self._access)
         elif table.name == "databases":
@@ -77,6 +80,11 @@ class ClusterTableReader:
             rows = rows_about(table.name, visible)
         arrays = [array_of([row[index] for row in rows], column.type) for index, column in enumerate(table.columns)]
         return pa.Table.from_arrays(arrays, list(table.by_name))
+
+    def _statement_row(self, node_id: int, totals: StatementTotals) -> Row:
+        costs = totals.calls, totals.total_ms, totals.max_ms, totals.rows_read, totals.rows_returned
+        last_call = from_ms(totals.last_call_ms, self._node.settings.timestamp_precision)
+        return totals.user, totals.database, totals.shape, node_id, *costs, last_call
 
     def _query_row(self, query: RunningQuery) -> Row:
         start = from_ms(query.start_ms, self._node.settings.timestamp_precision)

@@ -95,7 +95,9 @@ class SmallTableQueries:
         if not _may_be_small(query):
             return None
         steps = partial(self._steps, run, now_ms)
-        local = LocalStatement(call.text, Statement(), call.session.user, call.session.dialect, now_ms, steps)
+        local = LocalStatement(
+            call.text, Statement(), call.session.user, call.session.dialect, now_ms, steps, call.rows_read
+        )
         if (outcome := await self._local.try_run(local, indexes)) is None:
             return None
         (execution, inputs, rows), _ = outcome

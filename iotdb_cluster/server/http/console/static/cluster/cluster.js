@@ -11,8 +11,10 @@ import { showGroups, showNodes } from "./nodes.js";
 import { runningQueries, showQueries } from "./queries.js";
 import { Rates, secondsUntilFull } from "./rates.js";
 import { showSlots } from "./slots.js";
+import { refreshStatements } from "./statements.js";
 
 const POLL_MS = 5_000;
+const SHAPES_POLL_MS = 15_000;
 const FORECAST_S_MAX = 365 * 86_400;
 const FIRST_POLL_MS = 1_000; // delay before the second poll, which gives the first rates
 
@@ -147,6 +149,7 @@ export function showCluster(view) {
       "storage",
       "rejected",
       "rollups",
+      "shapes",
     ].map((name) => [name, make("section", { class: `${name} card` })]),
   );
   parts.tiles.className = "tiles";
@@ -164,6 +167,7 @@ export function showCluster(view) {
     parts.nodes,
     make("div", { class: "pair" }, parts.storage, make("div", { class: "stack" }, parts.rejected, parts.rollups)),
     make("div", { class: "pair" }, parts.slots, make("div", { class: "stack" }, parts.queries, parts.busiest)),
+    parts.shapes,
     details,
   );
   fill(parts.verdict, make("p", { class: "soft" }, "contacting the nodes ..."));
@@ -294,5 +298,9 @@ export function showCluster(view) {
 
   const end = repeat(refresh, () => (rates.curves.cpu.length ? POLL_MS : FIRST_POLL_MS));
   const endRollups = repeat(refreshRollups, () => POLL_MS);
-  return { leave: () => (end(), endRollups()) };
+  const endShapes = repeat(
+    (signal) => refreshStatements(parts.shapes, signal),
+    () => SHAPES_POLL_MS,
+  );
+  return { leave: () => (end(), endRollups(), endShapes()) };
 }
