@@ -31,6 +31,7 @@ from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
+from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 METHODS = {
@@ -236,6 +237,8 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("move loads", '{"group":3}', m.GroupRequest(3)),
     ("reload", "null", None),
     ("certificate warnings", "null", None),
+    ("mqtt rejections", "null", None),
+    ("mqtt rule counts", "null", None),
     ("configured", '{"group":0,"index":13,"replica":1}', m.AwaitConfiguration(0, 1, 13)),
     ("log end", '{"generation":2,"group":3,"replica":100001}', m.ReplicaRequest(3, 2, 100001)),
     ("meta log end", '{"node":3}', m.NodeRequest(3)),
@@ -456,6 +459,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("move loads", '{"4631":[2,1,5275]}', {4631: (2, 1, 5275)}),
     ("reload", '"changed: nothing"', "changed: nothing"),
     ("certificate warnings", '["it expires: replace it"]', ["it expires: replace it"]),
+    ("mqtt rejections", '[["a/b",2,17,"ann","why","MS41"]]', [RejectedTopic("a/b", 2, 17, "ann", "why", b"1.5")]),
+    (
+        "mqtt rule counts",
+        '[{"name":"r","created_ms":1,"stored":2,"rejected":3,"last_error_ms":4,"last_error":"why"}]',
+        [RuleCounts("r", 1, 2, 3, 4, "why")],
+    ),
     ("log end", "[2,4,50,0]", m.LogEnd(2, 4, 50)),
     ("log end", "[3,0,0,100001]", m.LogEnd(3, 0, 0, 100001)),
     ("meta log end", '{"end":[1,4,50,0],"left_out":false}', m.MetaLogEnd(m.LogEnd(1, 4, 50), False)),
