@@ -4,7 +4,8 @@ import pytest
 
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from tests.support.memory_tables import MemoryTables, finish
-from tests.tables.select.test_rules import BATCH, check_same_result, in_dialects
+from tests.tables.select.random_queries import same_rows
+from tests.tables.select.test_rules import BATCH, in_dialects
 
 DEVICES = 5
 TIMES = 90  # 10 ms apart; the device d0 stops after the first five
@@ -31,6 +32,7 @@ PREVIOUS_ROWS = {
     "WHERE time >= @800 AND time < @810": (DEVICES, BATCH + DEVICES),
     **dict.fromkeys((
         f"table: SELECT temp FROM alarms a ASOF JOIN readings r ON {AT_ALARM}",
+        f"table: SELECT temp FROM alarms a ASOF JOIN (SELECT time, device, temp FROM readings) r ON {AT_ALARM}",
         "table: SELECT temp FROM (SELECT * FROM alarms ORDER BY code LIMIT 3) a "
         f"ASOF JOIN readings r ON {AT_ALARM}",
         f"SELECT (SELECT temp FROM readings r WHERE {AT_ALARM} {NEWEST}) FROM alarms a",
@@ -63,6 +65,8 @@ COMPUTED_BOUNDS = {
         f"WITH b(t) AS {LAST_TIME} SELECT avg(temp) FROM readings, b WHERE time > t - {SPAN}",
         f"WITH b(t) AS {LAST_TIME} SELECT avg(temp) FROM readings JOIN b ON time > t - {SPAN} AND time < t",
         f"WITH b(t) AS {LAST_TIME} SELECT avg(temp) FROM readings WHERE time > (SELECT t FROM b) - {SPAN}",
+        f"WITH b(t) AS {LAST_TIME} SELECT avg(temp) FROM readings "
+        f"WHERE time > (SELECT t FROM b) - {SPAN} AND time < (SELECT t FROM b)",
         f"WITH day AS (SELECT * FROM readings WHERE time > {LAST_TIME} - {SPAN}) SELECT avg(temp) FROM day",
     ), (DEVICES, DEVICES)),
     "WITH b AS (SELECT @200 AS low, @220 AS high) SELECT temp FROM readings, b WHERE time >= low AND time < high":
@@ -86,7 +90,12 @@ CHOSEN_DEVICES = {
         f"SELECT avg(temp) FROM readings JOIN d USING (device) WHERE {NAMED}",
         "WITH t AS (SELECT device, avg(temp) AS mean FROM readings GROUP BY 1) "
         f"SELECT mean FROM t JOIN devices USING (device) WHERE {NAMED}",
+        "WITH r AS (SELECT device, temp FROM readings WHERE time > @10) "
+        f"SELECT avg(temp) FROM r JOIN devices USING (device) WHERE {NAMED}",
+        f"WITH d AS (SELECT DISTINCT device FROM devices WHERE {NAMED}) "
+        "SELECT avg(temp), (SELECT count(*) FROM d) FROM readings JOIN d USING (device)",
     ), (1, 1)),
+    "SELECT name, sum(temp * 0.25) FROM readings JOIN devices USING (device) GROUP BY 1": (DEVICES, 2 * DEVICES),
     "SELECT name, sum(temp), count(r.time) FROM devices LEFT JOIN readings r USING (device) GROUP BY 1":
         (DEVICES, DEVICES),
 }
@@ -145,6 +154,14 @@ def short_read_ahead(monkeypatch):
     monkeypatch.setattr(OpenInput, "read_ahead", read_if_small)
 
 
+def check_without_pushdown(run, text):
+    header, rows = run(text)
+    plain_header, plain_rows = run(text, pushdown=False)
+    assert header == plain_header
+    assert rows
+    assert same_rows(rows, plain_rows), text
+
+
 def reads_of_readings(run, text):
     """Return the most devices that EXPLAIN ANALYZE reports for a scan of the readings, and the most rows."""
     counts = {"Devices selected": [], "Rows read": []}
@@ -161,7 +178,7 @@ def reads_of_readings(run, text):
 def test_query_reads_only_what_it_needs(db, query):
     devices_max, rows_max = NEEDS[query]
     for run, text in in_dialects(db, query):
-        assert check_same_result(run, text, ())
+        check_without_pushdown(run, text)
         devices, rows = reads_of_readings(run, text)
         assert devices <= devices_max, text
         assert rows <= rows_max, text
@@ -177,6 +194,8 @@ def test_query_reads_only_what_it_needs(db, query):
         f"SELECT code, max(r.time) FROM alarms a JOIN readings r ON {AT_ALARM} AND r.time < a.time - {SPAN} GROUP BY 1",
         f"SELECT (SELECT kwh FROM readings r WHERE {AT_ALARM} AND temp IS NOT NULL {NEWEST}) FROM alarms a",
         "SELECT r.time, r.device FROM readings r WHERE r.device = 'd0' OR r.time IN (SELECT time FROM alarms)",
+        "SELECT name, t FROM devices LEFT JOIN (SELECT device, coalesce(temp, 1) AS t FROM readings) r USING (device)",
+        "SELECT name, kwh FROM devices FULL JOIN (SELECT * FROM readings WHERE kwh > 88) r USING (device)",
         "SELECT name, count(*), sum(temp) FROM devices LEFT JOIN readings USING (device) GROUP BY 1",
         f"SELECT count(*) FROM readings LEFT JOIN {LAST_TIME} b(t) ON time = t",
         "SELECT count(*) FROM readings, (SELECT max(time) FROM alarms GROUP BY device) b(t) WHERE time > t",
@@ -193,7 +212,7 @@ def test_query_reads_only_what_it_needs(db, query):
 )
 def test_similar_query_keeps_the_rows_that_it_needs(db, query):
     for run, text in in_dialects(db, query):
-        assert check_same_result(run, text, ())
+        check_without_pushdown(run, text)
 
 
 def test_lookups_at_different_times_share_a_row(db):

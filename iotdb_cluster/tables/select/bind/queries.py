@@ -28,6 +28,7 @@ from iotdb_cluster.tables.select.expressions.values import SqlValue, check_compa
 from iotdb_cluster.tables.select.parse.parser import Fill, WindowTable, allow_only, unsupported_node
 from iotdb_cluster.tables.select.plan.nodes import SetOperation, SingleRow, TableRead, Values
 from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.table_rows import table_rows
 
 QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
 
@@ -187,9 +188,9 @@ class _Binder:
 
     def _apply_joins(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
-        relations = [first]
+        relations = [_inline_columns(first) if node.args.get("joins") else first]
         for clause in node.args.get("joins") or ():
-            right = self._table(clause.this, _join_context(clause, relations, context))
+            right = _inline_columns(self._table(clause.this, _join_context(clause, relations, context)))
             if any(value for part, value in clause.args.items() if part != "this"):
                 relations[-1] = join(relations[-1], right, clause, self._compiler(context))
             else:
@@ -370,8 +371,21 @@ def _inline_projection(source: Relation, node: exp.Select, dialect: SqlDialect) 
     for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
         if isinstance(part, exp.Query) or ((function := dialect.function_of(part)) and function.fills_gaps):
             return source
-    pairs = zip(source.fields, source.inlined.fields, strict=True)
-    return replace(source.inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])
+    return _with_names_of(source, source.inlined)
+
+
+def _inline_columns(side: Relation) -> Relation:
+    """Replace a side of a join with its table, if it only filters that and selects columns."""
+    inlined = side.inlined
+    # An outer join would not make a computed column null.
+    if inlined is None or table_rows(inlined.node) is None or not all(each.value.is_column for each in inlined.fields):
+        return side
+    return _with_names_of(side, inlined)
+
+
+def _with_names_of(subquery: Relation, inlined: Relation) -> Relation:
+    pairs = zip(subquery.fields, inlined.fields, strict=True)
+    return replace(inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])
 
 
 def _is_table(node: exp.Expr) -> bool:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.tables.select.expressions.types import DOUBLE
+from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.expressions.variables import assume
 from iotdb_cluster.tables.select.optimize.reductions import push_reduction
 from iotdb_cluster.tables.select.optimize.states import ignores_repeats, push_states
@@ -51,7 +53,15 @@ def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> b
     keys = [key for key in node.keys.values() if key.sql not in windows and not rows.is_per_device(key.sql)]
     values = [*keys, *(value for call in node.calls for value in call.call.values)]
     has_filter = any(call.call.filter for call in node.calls)
-    return not has_filter and all(value.is_column or value.is_constant for value in values)
+    return not has_filter and all(
+        value.is_column or value.is_constant or _is_float_arithmetic(value, rows) for value in values
+    )
+
+
+def _is_float_arithmetic(value: SqlValue, rows: TableRows) -> bool:
+    """Return whether a value is plain arithmetic on a table's DOUBLE fields, which gives infinity instead of errors."""
+    doubles = {name for name, column in rows.scan.columns.items() if column.type is DOUBLE}
+    return value.type is DOUBLE and value.is_repeatable and not value.sql.is_volatile and value.sql.reads_only(doubles)
 
 
 def _skips_padding(node: Aggregate, rows: TableRows) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.optimize.rankings import highest_ranks
@@ -22,7 +23,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
 )
 from iotdb_cluster.tables.select.plan.passages import matched_sides, source_column
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX
+from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX, NearestRows
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, joined_parts
 
 
@@ -66,6 +67,8 @@ def read_nearest_pairs(plan: QueryPlan) -> None:
                 plan.lookups[scan, choice.newest] = choice.field
             elif not (near_bounds or choice.field or scan.filters) and choice.rows <= ROWS_EACH_MAX:
                 scan.rows_each = -choice.rows if choice.newest else choice.rows
+                if choice.rows == 1:  # latest values are cheaper to read than rows
+                    scan.nearest = NearestRows([INT64_MAX if choice.newest else INT64_MIN], choice.newest, are_all=True)
 
 
 def _of_order(rows: TableRows, order: Sequence[OrderTerm], count: int) -> _Choice | None:

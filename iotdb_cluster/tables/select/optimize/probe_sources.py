@@ -22,6 +22,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
     TableRead,
     Window,
     WindowColumn,
+    With,
     defined_columns,
     subtree,
 )
@@ -34,6 +35,24 @@ SUBSTITUTED_CHARS_MAX = 16_384  # size of a probe's values in terms of the colum
 
 def scans_of(plan: QueryPlan, root: PlanNode) -> frozenset[str]:
     return frozenset(node.scan.name for node in plan.subqueries.walk(root) if isinstance(node, TableRead))
+
+
+def standalone(plan: QueryPlan, query: PlanNode) -> PlanNode | None:
+    """Return a query together with the shared CTEs that it reads, or None if it cannot run on its own."""
+    missing = _undefined_ctes(plan, query)
+    for node in plan.bottom_up() if missing else ():
+        if isinstance(node, With) and node.name in missing:
+            if not all(map(is_repeatable, plan.subqueries.walk(node.left))):
+                return None
+            query = With(node.left, query, node.name, node.is_materialized)
+            missing = _undefined_ctes(plan, query)
+    return None if missing or plan.is_correlated(query) else query
+
+
+def _undefined_ctes(plan: QueryPlan, query: PlanNode) -> set[str]:
+    nodes = list(plan.subqueries.walk(query))
+    defined = {node.name for node in nodes if isinstance(node, With)}
+    return {node.name for node in nodes if isinstance(node, SharedRead)} - defined
 
 
 def queries_for(values: Mapping[str, SqlValue], relations: Sequence[PlanNode]) -> Iterator[Select]:
@@ -74,8 +93,8 @@ def _multiplies_tables(node: PlanNode) -> bool:
 
 
 def is_repeatable(node: PlanNode) -> bool:
-    """Return whether a node can run on its own, and returns the same rows whenever it gets the same input."""
-    if isinstance(node, Recursion | SharedRead):
+    """Return whether a node returns the same rows whenever it gets the same input."""
+    if isinstance(node, Recursion):
         return False
     if isinstance(node, Window) and not all(_is_unique_rank(node.input, column) for column in node.columns.values()):
         return False

@@ -10,7 +10,13 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED
 from iotdb_cluster.tables.select.expressions.types import INSTANTS, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue, column_value
-from iotdb_cluster.tables.select.optimize.probe_sources import is_repeatable, queries_for, row_source, scans_of
+from iotdb_cluster.tables.select.optimize.probe_sources import (
+    is_repeatable,
+    queries_for,
+    row_source,
+    scans_of,
+    standalone,
+)
 from iotdb_cluster.tables.select.optimize.states import required_field
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Select, TableRead
@@ -168,12 +174,14 @@ def _add_probe(
     """Plan a probe, if some relation can supply its values. Unless `field` is None, it lists lookups."""
     value = comparison.value
     values = {PROBED: value} | {f"{PROBED}{index}": key for index, (_, key) in enumerate(keys)}
-    for query in queries_for(values, comparison.sources):
-        if isinstance(source := query.input, Select):  # conditions may not have reached its scans
-            query.input = Filter(source, [each for each in comparison.conditions if _tests_only(each, source)])
+    for select in queries_for(values, comparison.sources):
+        if isinstance(source := select.input, Select):  # conditions may not have reached its scans
+            select.input = Filter(source, [each for each in comparison.conditions if _tests_only(each, source)])
+        if (query := standalone(plan, select)) is None:
+            continue
         inputs = scans_of(plan, query)
         nodes = list(plan.subqueries.walk(query))
-        if scan.name not in inputs and all(map(is_repeatable, nodes)) and not plan.is_correlated(query):
+        if scan.name not in inputs and all(map(is_repeatable, nodes)):
             is_costlier = _is_costlier(scan, [node.scan for node in nodes if isinstance(node, TableRead)])
             probe = Probe(
                 scan.name,

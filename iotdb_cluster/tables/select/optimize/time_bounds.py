@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import SqlValue
 from iotdb_cluster.tables.select.optimize.conditions import push_together
-from iotdb_cluster.tables.select.optimize.probe_sources import is_repeatable, scans_of
+from iotdb_cluster.tables.select.optimize.probe_sources import is_repeatable, scans_of, standalone
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -15,9 +15,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
     Join,
     JoinKind,
     PlanNode,
-    Recursion,
     Select,
-    SharedRead,
     SingleRow,
     With,
 )
@@ -61,14 +59,15 @@ def _resolve(plan: QueryPlan, node: PlanNode, condition: Condition) -> bool:
         is_exact = plan.calendar.precision != "ns" or all(each.other.type is TIMESTAMP for each in bounds)
         if not scan.is_time(name) or not is_exact:
             continue
-        queries = list(filter(None, (_query_for(plan, node, each.other) for each in bounds)))
+        selects = list(filter(None, (_query_for(plan, node, each.other) for each in bounds)))
+        queries = list(filter(None, (standalone(plan, select) for select in selects)))
         if len(queries) < len(bounds) or any(scan.name in scans_of(plan, query) for query in queries):
             continue
-        for each, query in zip(bounds, queries, strict=True):
+        for each, select, query in zip(bounds, selects, queries, strict=True):
             compared = scan.name, scan.columns[name].name, each.symbol, each.other.type
             plan.probes[Probe(*compared, scans_of(plan, query), is_awaited=True, is_exact=True)] = query
-            if isinstance(query.input, SingleRow):  # as a CTE that nothing reads, the other rules still reach it
-                plan.root = With(query, plan.root, f"{plan.names.new()}_bound", is_materialized=False)
+            if isinstance(select.input, SingleRow):  # as a CTE that nothing reads, the other rules still reach it
+                plan.root = With(select, plan.root, f"{plan.names.new()}_bound", is_materialized=False)
         return True
     return False
 
@@ -81,11 +80,8 @@ def _query_for(plan: QueryPlan, node: PlanNode, value: SqlValue) -> Select | Non
     if source is None or value.sql.is_random or bool(columns) == bool(subqueries):
         return None
     query = Select(source, {PROBED: value})
-    nodes = list(plan.subqueries.walk(query))
-    if any(isinstance(below, Recursion | SharedRead) for below in nodes) or plan.is_correlated(query):
-        return None
     # A relation stays in the query and so runs twice, whereas only the probe runs a subquery.
-    return query if subqueries or all(map(is_repeatable, nodes)) else None
+    return query if subqueries or all(map(is_repeatable, plan.subqueries.walk(query))) else None
 
 
 def _single_rows(node: PlanNode, columns: Collection[str]) -> Iterator[PlanNode]:
