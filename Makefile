@@ -216,6 +216,9 @@ bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; P
 agree-postgres: env ## QUERIES=10000 random queries must return the same results on the PostgreSQL port and on PostgreSQL 15; ALL_ZONES=1: each in all three zones
 	$(PY) -m tests.tables.select.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
 
+agree-rules: env ## QUERIES=2000 random table queries must agree with all optimizer rules and with none; RELEASE=dir: also on that source tree
+	$(PY) -m tests.tables.select.agree_rules --queries $(or $(QUERIES),2000) --seed $(SEED) $(if $(RELEASE),--release $(RELEASE)) $(ARGS)
+
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
 	$(PY) -m tests.tables.select.differential --cases $(or $(CASES),50000) --seed $(SEED)
 

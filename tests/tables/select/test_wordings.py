@@ -95,7 +95,8 @@ CHOSEN_DEVICES = {
         f"WITH d AS (SELECT DISTINCT device FROM devices WHERE {NAMED}) "
         "SELECT avg(temp), (SELECT count(*) FROM d) FROM readings JOIN d USING (device)",
     ), (1, 1)),
-    "SELECT name, sum(temp * 0.25) FROM readings JOIN devices USING (device) GROUP BY 1": (DEVICES, 2 * DEVICES),
+    "table: SELECT name, sum(temp * 0.25) FROM readings JOIN devices USING (device) GROUP BY 1":
+        (DEVICES, 2 * DEVICES),
     "SELECT name, sum(temp), count(r.time) FROM devices LEFT JOIN readings r USING (device) GROUP BY 1":
         (DEVICES, DEVICES),
 }

@@ -204,9 +204,9 @@ def _tests_only(condition: Condition, rows: Select) -> bool:
 
 def _is_costlier(scan: ScanPlan, sources: Sequence[ScanPlan]) -> bool:
     """Return whether a scan should wait for others, because it has done all its work before its size is known."""
-    if any(map(_aggregates, sources)):
-        return False
     is_selective = any(source.filters or source.device_tests for source in sources)
+    if any(map(_aggregates, sources)):
+        return _aggregates(scan) and is_selective and not scan.filters
     return _aggregates(scan) or (scan.partials is not None and is_selective)
 
 
