@@ -129,6 +129,17 @@ def test_early_stops_match_the_model_and_skip_shards(plant, monkeypatch, small_i
         assert read <= skipped, text
 
 
+@pytest.mark.parametrize("where", ["", "WHERE a > 0"])
+def test_a_stray_future_row_does_not_widen_the_search_for_the_newest_rows(plant, monkeypatch, where):
+    _, sql, _ = plant
+    monkeypatch.setattr(inputs, "SMALL_INPUT", FragmentConditions(cost_max=300))
+    rows = [(day * DAY, "n", str(unit), 1, None) for day in range(40) for unit in range(20)]
+    sql.insert("stray", COLUMNS, [*rows, (9_000 * DAY, "n", "0", 1, None)])
+    text = f"SELECT time FROM stray {where} ORDER BY time DESC LIMIT 10"
+    assert sql(text) == [(9_000 * DAY,)] + [(39 * DAY,)] * 9
+    assert ("  Rows read: 21",) in sql(f"EXPLAIN ANALYZE {text}")
+
+
 def test_a_filtered_limit_on_few_rows_needs_one_request(plant):
     _, sql, rows = plant
     for text, expected in early_stops(rows).items():

@@ -54,7 +54,9 @@ class LimitedCursor:
         is_bounded = plan.fragment is not None or 0 < end_rows <= (small_input.cost_max or 0)
         self._may_leap = is_bounded and limit.bins is None
         self._leaps_first = 0 < end_rows <= FIRST_ROWS and len(extent.devices) <= FEW_DEVICES
-        self._before_range = self._low, self._high, 0  # the unread times and the width before the current range
+        self._before_range = self._low, self._high  # the unread times before the current range
+        self._short_width = 0  # of the first range
+        self._edge_count = 0  # the devices that had rows near it
         self._cursor: BatchCursor | None = None
         self._width, self._missing = 0, limit.rows
         self._count = 0  # rows or groups read in the current range
@@ -71,7 +73,8 @@ class LimitedCursor:
             try:
                 batch = None if self._cursor is None else (yield from self._cursor.next())
             except FragmentDeclinedError:
-                self._low, self._high, self._width = self._before_range
+                self._low, self._high = self._before_range
+                self._width = self._short_width  # the rows may be much denser from here on
                 self._may_leap = False
                 batch = None
             if batch is not None:
@@ -79,7 +82,7 @@ class LimitedCursor:
                 return batch
             self._missing -= self._count
             is_leap = self._may_leap and self._width > 0
-            self._before_range = self._low, self._high, self._width
+            self._before_range = self._low, self._high
             span = (yield from self._next_range()) if self._missing > 0 and self._low <= self._high else None
             self._cursor, self._count, self._seen = None, 0, self._seen[:, :0]
             if span is None:
@@ -101,11 +104,18 @@ class LimitedCursor:
         newest, bins = self._limit.newest, self._limit.bins
         bound = self._high if newest else self._low
         starts_at_bound = not self._width and INT64_MIN < bound < INT64_MAX and (bins is not None or self._leaps_first)
-        if self._count or starts_at_bound:  # usually there are rows nearby
+        # An empty range of a filter rarely means a gap, until the ranges are long.
+        is_filtered = self._may_leap and self._plan.fragment is not None
+        is_short = 0 < self._width <= LEAP_SECONDS * self._limit.per_second
+        if self._count or starts_at_bound or (is_filtered and is_short):  # usually there are rows nearby
             edges = np.array([bound])
         elif not len(edges := (yield from self._extent.edges(self._low, self._high, newest=newest, any_device=True))):
             return None
-        self._width = self._next_width() if self._width else self._first_width(edges)
+        if len(edges) > 2 * self._edge_count:  # the first range, or the first after a few stray rows
+            self._edge_count = len(edges)
+            self._width = self._short_width = self._first_width(edges)
+        else:
+            self._width = self._next_width()
         if bins is not None and bins.width and self._plan.partials is not None:
             self._width = min(self._width, RANGE_WINDOWS_MAX * bins.width)
         edge = int(edges[0])
@@ -124,7 +134,7 @@ class LimitedCursor:
             return max(second, (windows - 1) * bins.longest + 1)
         if self._leaps_first:
             return LEAP_SECONDS * second
-        width = second * -(-max(rows, FIRST_ROWS) // len(edges))
+        width = second * -(-max(rows, FIRST_ROWS) // len(self._extent.devices))
         if not self._plan.rows_each:
             return width
         # Only a few rows of each device are read, so a range that is too wide costs little.
@@ -136,6 +146,6 @@ class LimitedCursor:
             growth = LEAP_GROWTH_MAX
         if self._count:
             growth = min(growth, GROWTH_MIN + 2 * self._missing // self._count)
-        if self._may_leap:
+        if self._may_leap and growth == LEAP_GROWTH_MAX:
             return max(growth * self._width, LEAP_SECONDS * self._limit.per_second)
         return growth * max(self._width, 0 if self._limit.bins is None else self._limit.bins.width)
