@@ -10,6 +10,8 @@ from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementRead
 from iotdb_cluster.cluster.coordinator.tables.engine_pool import EnginePool
 from iotdb_cluster.runtime.turns import TurnGate, next_turn
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.server.postgres.channel import ClientChannel
+from iotdb_cluster.server.postgres.queries import PipelinedIndexes
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.tables import devices
 from tests.support.fast_path import set_fast_path
@@ -104,6 +106,17 @@ def test_one_device_of_a_large_table_is_found_in_its_cached_list(trial, monkeypa
         sql("INSERT INTO m VALUES (12, 's', 'a', 5.0)")
         assert [sql(CURRENT) for _ in range(3)] == [[(5.0,)]] * 3
         assert search.call_count == 2
+
+
+def test_the_read_indexes_of_a_parse_serve_one_query_that_had_already_arrived():
+    channel = ClientChannel(None, lambda _: None)
+    pipelined, indexes = PipelinedIndexes(channel), object()
+    channel.data_received(b"Parse, Execute, Execute")
+    pipelined.keep(indexes)
+    assert [pipelined.take(), pipelined.take()] == [indexes, None]
+    pipelined.keep(indexes)
+    channel.data_received(b"Execute")
+    assert pipelined.take() is None
 
 
 def test_work_that_arrives_together_is_spread_over_turns():

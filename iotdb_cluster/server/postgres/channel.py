@@ -29,6 +29,7 @@ class ClientChannel(asyncio.Protocol):
         self._on_open = on_open
         self.on_lost: Callable[[], None] = lambda: None
         self.address = ""
+        self.received_bytes = 0
         self._input, self._output = bytearray(), bytearray()
         self._needed_bytes = 0
         self._changed = asyncio.Event()
@@ -52,6 +53,7 @@ class ClientChannel(asyncio.Protocol):
         if self._is_closing:
             return
         self._input += data
+        self.received_bytes += len(data)
         if len(self._input) >= self._needed_bytes:
             self._changed.set()
         if len(self._input) >= BUFFER_BYTES:

@@ -32,7 +32,7 @@ from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.errors import FatalError, SqlState
 from iotdb_cluster.server.postgres.interrupts import Interrupts
 from iotdb_cluster.server.postgres.protocol import QueryProtocol
-from iotdb_cluster.server.postgres.queries import SessionQueries
+from iotdb_cluster.server.postgres.queries import PipelinedIndexes, SessionQueries
 from iotdb_cluster.server.postgres.resources import PortResources, SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings, startup_settings
 
@@ -220,7 +220,9 @@ class PostgresConnection:
             for name, value in settings.take_reports():
                 channel.send(messages.parameter_status(name, value))
             channel.send(messages.backend_key(pid, secret))
-            queries = SessionQueries(coordinator, session, activity, server.tasks, server.start_ms)
+            queries = SessionQueries(
+                coordinator, session, activity, server.tasks, server.start_ms, PipelinedIndexes(channel)
+            )
             resources = SessionResources(server.resources, self._client_name(session), world.workers)
             protocol = QueryProtocol(channel, self._interrupts, queries, settings, resources)
             await protocol.serve(lambda: server.limit.logged_in.touch(self))

@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import tzinfo
 from typing import TYPE_CHECKING, NamedTuple
 
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.transport.messages import SignalBackend
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.queries import BackendActivity, BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.commands import RunQuery
 
 if TYPE_CHECKING:
@@ -31,6 +33,27 @@ class QueryEnvironment(NamedTuple):
     timeout_ms: int
 
 
+class PipelinedIndexes:
+    """Passes the read indexes of a Parse on to the next query, if the client had sent that before they were requested.
+
+    Drivers send Parse and Execute together, and would otherwise wait twice for the leaders.
+    """
+
+    def __init__(self, channel: ClientChannel) -> None:
+        self._channel = channel
+        self._indexes: ReadIndexes | None = None
+        self._received_bytes = 0
+
+    def keep(self, indexes: ReadIndexes) -> None:
+        """Keep new indexes, none of which has been requested yet."""
+        self._indexes = indexes
+        self._received_bytes = self._channel.received_bytes
+
+    def take(self) -> ReadIndexes | None:
+        indexes, self._indexes = self._indexes, None
+        return indexes if self._received_bytes == self._channel.received_bytes else None
+
+
 @dataclass(frozen=True, slots=True)
 class SessionQueries:
     """The coordinator as one session uses it. Queries get the privileges, budgets and process list of table queries."""
@@ -40,6 +63,7 @@ class SessionQueries:
     activity: BackendActivity
     closing_tasks: Tasks
     server_start_ms: int
+    pipelined: PipelinedIndexes
 
     @property
     def clients(self) -> ClientService:
@@ -48,12 +72,17 @@ class SessionQueries:
     def _call(self, text: str, environment: QueryEnvironment, rows: int) -> StatementCall:
         self.session.require_open()
         query_id = self.clients.next_query_id()
-        return StatementCall(self.session, text, environment.zone, rows, environment.timeout_ms, query_id)
+        return StatementCall(
+            self.session, text, environment.zone, rows, environment.timeout_ms, query_id, self.pipelined.take()
+        )
 
     async def describe(
         self, query: RunQuery, environment: QueryEnvironment, oids: Sequence[int] = ()
     ) -> QueryDescription:
-        call = self._call(query.text, environment, 1)
+        indexes = self.coordinator.queries.new_indexes()
+        call = replace(self._call(query.text, environment, 1), indexes=indexes)
+        self.pipelined.keep(indexes)
+        indexes.request_all()
         with _offsets_in_message(query):
             return await self.coordinator.tables.queries.describe(call, environment.session, oids)
 

@@ -82,6 +82,7 @@ class StatementCall:
     timeout_ms: int
     query_id: int
     rows_read: RowsRead = field(default_factory=RowsRead, init=False, compare=False)
+    indexes: ReadIndexes | None = None  # those that were requested since the statement arrived
 
 
 class RowSource(Protocol):
@@ -174,7 +175,7 @@ class QueryExecutor:
         began_ms = clock.monotonic_ms()
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
-        indexes = ReadIndexes(self._services.node) if only_reads_points(statement) else None
+        indexes = self.new_indexes() if only_reads_points(statement) else None
         try:
             if indexes is not None and self.may_run_locally(call):
                 context = self._context(call, clock.wall_ms())
@@ -194,6 +195,9 @@ class QueryExecutor:
         self.slow_log.record(call.session, call.text, duration_ms, rows)
         self.statistics.record(call.session, call.text, duration_ms, call.rows_read.total, rows)
 
+    def new_indexes(self) -> ReadIndexes:
+        return ReadIndexes(self._services.node)
+
     def may_run_locally(self, call: StatementCall) -> bool:
         return not self.tracing and fits_inline(len(call.text) / INLINE_STATEMENT_CHARS_MAX)
 
@@ -203,7 +207,7 @@ class QueryExecutor:
         """Run a query that `start` plans and authorizes, such as a table query, unless `try_locally` completes it."""
         timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
         deadline = Deadline(self._world, timeout_ms)
-        indexes = ReadIndexes(self._services.node)
+        indexes = call.indexes or self.new_indexes()
         try:
             if try_locally is not None and self.may_run_locally(call):
                 result = await try_locally(indexes)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from iotdb_cluster.cluster.replicas import NodeContext, has_applied, local_replica, wait_until_current
 from iotdb_cluster.cluster.transport.messages import READ_INDEX, ConfirmedIndex, GroupRequest
@@ -41,10 +41,12 @@ class ReadIndexes:
         self._known[group_id] = ConfirmedIndex(group.generation, group.applied)
         return True
 
-    async def wait_until_current(self, group_ids: Iterable[int]) -> None:
+    async def wait_until_current(self, group_ids: Collection[int]) -> None:
         """Bring this node's replicas of some groups up to date, in one round. Raises CallerError."""
         node = self._node
-        groups = {group_id: local_replica(node.driver, group_id) for group_id in group_ids}
+        for group_id in group_ids:
+            await self.wait_for(group_id)
+        groups = {each: local_replica(node.driver, each) for each in group_ids if not self.is_current(each)}
         await wait_until_current(node.driver, groups, node.patient_deadline(CONFIRM_MS_MAX))
         for group_id, group in groups.items():
             self._known[group_id] = ConfirmedIndex(group.generation, group.applied)
@@ -58,7 +60,7 @@ class ReadIndexes:
         local = [group_id for group_id in replicated if node.leaders.leader(group_id)]
         asks_leaders = len(replicated) - len(local) <= REMOTE_GROUPS_MAX and not node.settings.leader_lease
         for group_id in replicated if asks_leaders else local:
-            if not self.is_current(group_id):
+            if group_id not in self._requests and not self.is_current(group_id):
                 self._requests[group_id] = node.tasks.start(self._request(group_id))
 
     async def _request(self, group_id: int) -> None:

@@ -149,7 +149,9 @@ class TableQueries:
             local = LocalStatement(
                 f"DESCRIBE {call.text}", Statement(), user, dialect, now_ms, from_cached_plan, call.rows_read
             )
-            if (outcome := await self._queries.local.try_run(local, ReadIndexes(self._node))) is not None:
+            if (
+                outcome := await self._queries.local.try_run(local, call.indexes or ReadIndexes(self._node))
+            ) is not None:
                 return outcome[0]
 
         async def compute(runner: QueryStepRunner) -> QueryDescription:
