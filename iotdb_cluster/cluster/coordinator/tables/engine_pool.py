@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.queries_engine")
 
 MODULES = (
+    "numpy.ma",  # the first `np.unique` would import it on the event loop
     "iotdb_cluster.tables.select.execute.fragment_execution",
     "iotdb_cluster.cluster.coordinator.tables.small_queries",
     "iotdb_cluster.cluster.coordinator.tables.reader",
