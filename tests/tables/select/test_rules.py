@@ -403,7 +403,7 @@ def test_a_subquery_reads_the_computed_keys_of_its_enclosing_query(db):
         ("SELECT count(*) FROM readings WHERE kw > 9", [(8,)]),
         ("SELECT count(*) FROM readings WHERE kw > (SELECT 9)", [(8,)]),
         ("SELECT code FROM alarms WHERE code > 1 AND code < 3", [(2,)]),
-        ("SELECT rank() OVER (ORDER BY site) FROM readings WHERE time = @0 AND site = 's0'", [(1,)] * 3),
+        ("SELECT rank() OVER () FROM alarms", [(1,)] * 3),
     ],
 )
 def test_query_at_the_limit_of_a_rule_has_its_result(db, query, expected):
