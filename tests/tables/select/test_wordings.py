@@ -2,6 +2,7 @@
 
 import pytest
 
+from iotdb_cluster.tables.scans import RowScan
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from tests.support.memory_tables import MemoryTables, finish
 from tests.tables.select.random_queries import same_rows
@@ -220,3 +221,20 @@ def test_lookups_at_different_times_share_a_row(db):
     rows = f"alarms a JOIN readings r ON {AT_ALARM}"
     ranked = f"SELECT code, kwh, rank() OVER (PARTITION BY code ORDER BY r.time DESC) AS n FROM {rows}"
     assert db.query(f"SELECT code, kwh FROM ({ranked}) WHERE n = 1 ORDER BY 1")[1] == [(1, 4), (2, 20), (3, 50), (4, 4)]
+
+
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+def test_few_rows_of_each_device_do_not_scan_its_history(order):
+    hour = 3_600_000
+    times = {f"d{number}": range(0, 1_200 * hour, 6 * hour) for number in range(20)}
+    times |= {"rare": range(0, 1_200 * hour, 250 * hour), "brief": [500 * hour], "extreme": [-(2**63) + 1, 2**63 - 1]}
+    rows = [(time, device) for device in times for time in times[device]]
+    db = MemoryTables().create("t", "device STRING TAG", rows[:-2]).create("far", "device STRING TAG", rows)
+    for table in ("far", "t"):
+        db.requests.clear()
+        ranked = f"SELECT *, rank() OVER (PARTITION BY device ORDER BY time {order}) AS n FROM {table}"
+        devices = {row["device"] for row in db.rows[table]}
+        expected = [(time, each) for each in devices for time in sorted(times[each], reverse=order == "DESC")[:3]]
+        assert sorted(db.query(f"SELECT time, device FROM ({ranked}) WHERE n <= 3")[1]) == sorted(expected)
+    regular = [scan for scan in db.requests if isinstance(scan, RowScan) and len(scan.devices) == 20]
+    assert {sum(scan.low <= time <= scan.high for time in times["d0"]) for scan in regular} == {5}

@@ -31,6 +31,7 @@ from iotdb_cluster.tables.scans import (
 )
 from iotdb_cluster.tables.select.execute.device_selection import select_devices
 from iotdb_cluster.tables.select.execute.early_stops import SMALL_INPUT, LimitedCursor
+from iotdb_cluster.tables.select.execute.end_rows import open_scan
 from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe, WindowGrid
@@ -171,7 +172,7 @@ def open_input(
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
 
     def open_range(low: int, high: int) -> BatchCursor:
-        return reader.scan(_request(plan, devices, groups, grid, low, high))
+        return open_scan(reader, _request(plan, devices, groups, grid, low, high), plan.end_span)
 
     def open_fragment(conditions: FragmentConditions, low: int = grid.low, high: int = grid.high) -> BatchCursor | None:
         if plan.fragment is None:

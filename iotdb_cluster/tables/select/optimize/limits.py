@@ -8,7 +8,7 @@ from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.scans import FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
+from iotdb_cluster.tables.select.plan.scans import END_SPAN_S, FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
 
 TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
@@ -57,6 +57,8 @@ def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> N
         scan.rows_max = 0 if order or rows.remaining else count
     if order and key is order[0] and not rows.remaining:
         scan.limit = TimeLimit(count, newest, plan.calendar.per_second)
+    elif scan.rows_each and not scan.rows_max:
+        scan.end_span = END_SPAN_S * plan.calendar.per_second
 
 
 def _limit_groups(plan: QueryPlan, node: Aggregate, order: OrderTerm, count: int) -> None:

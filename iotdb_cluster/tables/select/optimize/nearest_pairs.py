@@ -23,7 +23,7 @@ from iotdb_cluster.tables.select.plan.nodes import (
 )
 from iotdb_cluster.tables.select.plan.passages import matched_sides, source_column
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX, NearestRows
+from iotdb_cluster.tables.select.plan.scans import END_SPAN_S, ROWS_EACH_MAX, NearestRows
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, joined_parts
 
 
@@ -67,6 +67,7 @@ def read_nearest_pairs(plan: QueryPlan) -> None:
                 plan.lookups[scan, choice.newest] = choice.field
             elif not (near_bounds or choice.field or scan.filters) and choice.rows <= ROWS_EACH_MAX:
                 scan.rows_each = -choice.rows if choice.newest else choice.rows
+                scan.end_span = END_SPAN_S * plan.calendar.per_second
                 if choice.rows == 1:  # latest values are cheaper to read than rows
                     scan.nearest = NearestRows([INT64_MAX if choice.newest else INT64_MIN], choice.newest, are_all=True)
 

@@ -8,7 +8,7 @@ from iotdb_cluster.tables.select.optimize.states import read_end_row
 from iotdb_cluster.tables.select.plan.nodes import Window
 from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inputs
 from iotdb_cluster.tables.select.plan.query import QueryPlan
-from iotdb_cluster.tables.select.plan.scans import ROWS_EACH_MAX
+from iotdb_cluster.tables.select.plan.scans import END_SPAN_S, ROWS_EACH_MAX
 from iotdb_cluster.tables.select.plan.table_rows import table_rows, without_computed_columns
 
 _RANKINGS = ("row_number", "rank", "dense_rank")
@@ -59,3 +59,4 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
         read_end_row(plan, window, rows, newest=newest)
     elif rows.keeps_whole_devices:
         scan.rows_each = -highest if newest else highest
+        scan.end_span = END_SPAN_S * plan.calendar.per_second

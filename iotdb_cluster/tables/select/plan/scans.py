@@ -22,6 +22,7 @@ from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.value_tests import RowFilter
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
+END_SPAN_S = 86_400
 ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
 
 
@@ -134,6 +135,7 @@ class ScanPlan:
     device_tests: list[DevicePredicate] = field(default_factory=list)
     nearest: NearestRows | None = None
     rows_each: int = 0
+    end_span: int = 0  # if set, the length of the time range in which to look for those rows first
     rows_max: int = 0
     limit: TimeLimit | None = None
     top: TopRows | None = None
