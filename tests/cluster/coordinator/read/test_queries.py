@@ -350,6 +350,7 @@ def test_a_killed_query_ends_at_its_next_step() -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
         node = SimpleNamespace(settings=None, query_latencies=None)
+        node.world = world
         queries = QueryExecutor(world, SimpleNamespace(node=node, catalog=None))  # type: ignore[arg-type]
         entry = ActiveQuery(RunningQuery(0, 7, "q"), Session(1, "root", "UTC", "client", V0_12))
         queries._running[7] = entry
