@@ -349,8 +349,7 @@ def test_query_can_read_only_series_granted_to_the_user(text: str, read: list[st
 def test_a_killed_query_ends_at_its_next_step() -> None:
     async def main() -> None:
         world, _ = slow_world(0.001)
-        node = SimpleNamespace(settings=None, query_latencies=None)
-        node.world = world
+        node = context_of(world, settings=None, query_latencies=None)
         queries = QueryExecutor(world, SimpleNamespace(node=node, catalog=None))  # type: ignore[arg-type]
         entry = ActiveQuery(RunningQuery(0, 7, "q"), Session(1, "root", "UTC", "client", V0_12))
         queries._running[7] = entry
