@@ -442,7 +442,7 @@ class Checkpointer:
         """Flush shards and move their data out of shared files, so that each can be copied by itself."""
         await self._flush(store.seal(shards))
         for shard in shards:
-            while shard in store.shards() and (job := store.separate(shard)) is not None:
+            while store.is_readable(shard) and (job := store.separate(shard)) is not None:
                 try:
                     await self._node.world.workers.run(job.run)
                 finally:

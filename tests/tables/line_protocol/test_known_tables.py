@@ -139,8 +139,14 @@ def test_request_for_many_tables_is_written_in_steps_on_the_fast_path(
         return b"".join(b"t%d v=%d %d000000\n" % (table, table, time_ms) for table in range(5))
 
     assert outcome(trial, "many", body(1)) is None
-    with patch.object(LineRequest, "write", side_effect=AssertionError):
-        assert outcome(trial, "many", body(2)) is None
+    for partitions_max, write_count in ((1, 5), (100, 3)):
+        monkeypatch.setattr(known_lines, "PARTITIONS_PER_WRITE", partitions_max)
+        with (
+            patch.object(LineRequest, "write", side_effect=AssertionError),
+            patch.object(KnownLines, "_store", autospec=True, side_effect=KnownLines._store) as writes,
+        ):
+            assert outcome(trial, "many", body(2)) is None
+        assert writes.call_count == write_count
     assert "line 6" in str(outcome(trial, "many", body(3) + b"t2 v=? 4000000"))
     for table in range(5):
         assert SqlSession(trial)(f"SELECT time, v FROM many.t{table} ORDER BY 1") == [(n, table) for n in (1, 2, 3)]

@@ -8,7 +8,7 @@ This module loads Arrow, so `line_writer` imports it on a worker thread.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import chain, repeat
 from typing import NamedTuple
 
@@ -48,6 +48,7 @@ SERIES_KEYS_MS_MAX = 600_000  # ... and after this time, to release the keys of 
 TABLES_BYTES_MAX = 16 * MIB
 MEASUREMENTS_MAX = 16_384  # per segment
 TABLES_PER_STEP = 256  # tables that are looked up, converted or written without yielding to the event loop
+PARTITIONS_PER_WRITE = 1_024  # summed over tables; opening their shards must fit into one write timeout
 SHARED_TEXT_BYTES_MAX = 16 * KIB  # largest request that is converted with others, on the event loop
 SHARED_LOAD_MAX = WriteSize(160 * KIB, 1_000)  # limit for a combined write; each table of a request is one block
 _TABLE_BYTES, _COLUMN_BYTES = 1_000, 200
@@ -162,9 +163,9 @@ class KnownLines:
             await request.parse(convert, tables)
         if converted and segment.others and not await request.parse(all, map(are_complete, segment.others)):
             return False
-        async for batch in paced_batches(converted.items(), TABLES_PER_STEP):
+        for batch in _write_batches(converted, self._node.partition_interval):
             if request.unconfirmed is None:
-                await self._store([segment], dict(batch), request.deadline())
+                await self._store([segment], batch, request.deadline())
         return bool(converted)
 
     def _convert(
@@ -230,6 +231,27 @@ class KnownLines:
         if current.has_truncated_times and not compared:
             return True
         return with_recreated_columns(table, current, table.by_name) is not None
+
+
+def _write_batches(
+    converted: Mapping[LineConverter, ConvertedLines], interval: int
+) -> Iterator[dict[LineConverter, ConvertedLines]]:
+    """Divide tables into writes with a bounded number of tables and, unless there is one, of time partitions."""
+    batch: dict[LineConverter, ConvertedLines] = {}
+    batch_partitions = 0
+    for table, rows in converted.items():
+        partitions = 0
+        for block in rows.blocks if len(converted) > 1 else ():
+            first, last = span_of(block)
+            partitions += min(len(block), last // interval - first // interval + 1)
+        if batch and (len(batch) == TABLES_PER_STEP or batch_partitions + partitions > PARTITIONS_PER_WRITE):
+            yield batch
+            batch = {}
+            batch_partitions = 0
+        batch[table] = rows
+        batch_partitions += partitions
+    if batch:
+        yield batch
 
 
 def _failures_by_segment(
