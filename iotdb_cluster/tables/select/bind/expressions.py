@@ -571,7 +571,7 @@ def _apply_aggregate(
     value, pick = function.translate(call), function.pick(call) if function.pick else None
     if over is not None:
         return _window_column(
-            compiler, value, WindowColumn(pick or value.sql, over.partition, function.name, over.order)
+            compiler, value, WindowColumn(pick or value.sql, over.partition, function.ranks, over.order)
         )
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:

@@ -84,7 +84,7 @@ class GroupByBinder:
         return WindowColumn(
             self.resolve(call.sql) if isinstance(call.sql, Sql) else call.sql.rewritten(self.resolve),
             [self.resolve_value(key) for key in call.partition],
-            call.function,
+            call.ranks,
             [key._replace(sql=self.resolve(key.sql)) for key in call.order],
         )
 

@@ -9,6 +9,7 @@ from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.values import ConditionFacts, SqlValue, comparison_key
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import Compute, Filter, PlanNode, Window, WindowColumn
 
@@ -49,7 +50,7 @@ def _lowest_ranks(
     sql = GroupWindow(Sql("{}()", function), order_by(order)).sql(
         [comparison_key(key.sql, key.type) for key in partition]
     )
-    ranked = Window(node, {rank: WindowColumn(sql, partition, function, order)})
+    ranked = Window(node, {rank: WindowColumn(sql, partition, FUNCTIONS[function].ranks, order)})
     # DuckDB finds the rows with `row_number() = 1` without sorting.
     test = Sql("({} {} {})", ColumnRef(rank), "=" if highest == 1 else "<=", highest)
     return Filter(ranked, [Condition(test, ConditionFacts({rank: (1, highest)}))])

@@ -50,6 +50,13 @@ class Volatility(Enum):
     VOLATILE = auto()  # each call may return another value
 
 
+class Ranks(Enum):
+    """The numbers, from 1, that a ranking function gives to rows that tie."""
+
+    DISTINCT = auto()
+    EQUAL = auto()
+
+
 class Coercion(Enum):
     """How a table session converts the arguments of a function before they are checked."""
 
@@ -231,6 +238,8 @@ class TableSqlFunction:
     coercion: Coercion = Coercion.BY_PARAMETER
     has_longer_forms: bool = False  # PostgreSQL takes further arguments, which are refused as unsupported
     joins_strings: bool = False  # an aggregate whose result grows with its group
+    is_extreme: bool = False  # an aggregate that returns the least or greatest of its values
+    ranks: Ranks | None = None
     reads_previous_row: bool = False
     fills_gaps: bool = False
     expands_columns: bool = False

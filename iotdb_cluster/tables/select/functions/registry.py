@@ -14,6 +14,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
     Coercion,
     Dialects,
     Parameter,
+    Ranks,
     SqlCall,
     SqlFunctionKind,
     TableSqlFunction,
@@ -290,9 +291,11 @@ _GENERAL = (
 )
 _WINDOW = (
     _window("row_number", (), INT64, "row_number", "Position in the partition, from 1.",
-            "row_number() OVER (ORDER BY time) -> 1, 2, 3"),
-    _window("rank", (), INT64, "rank", "Rank with gaps after ties.", "rank() OVER (ORDER BY n) -> 1, 1, 3"),
-    _window("dense_rank", (), INT64, "dense_rank", "Rank without gaps.", "dense_rank() OVER (ORDER BY n) -> 1, 1, 2"),
+            "row_number() OVER (ORDER BY time) -> 1, 2, 3", ranks=Ranks.DISTINCT),
+    _window("rank", (), INT64, "rank", "Rank with gaps after ties.", "rank() OVER (ORDER BY n) -> 1, 1, 3",
+            ranks=Ranks.EQUAL),
+    _window("dense_rank", (), INT64, "dense_rank", "Rank without gaps.", "dense_rank() OVER (ORDER BY n) -> 1, 1, 2",
+            ranks=Ranks.EQUAL),
     _window("percent_rank", (), DOUBLE, "percent_rank", "(rank - 1) / (rows - 1).",
             "percent_rank() OVER (ORDER BY n) -> 0.0, 0.0, 1.0"),
     _window("cume_dist", (), DOUBLE, "cume_dist", "Fraction of the rows up to and including this row's ties.",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.select.expressions.calls import Ranks
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.tree import HOLE, LITERAL_SIZE, ColumnRef, Sql
@@ -101,7 +102,7 @@ class _Builder:
                 self._aggregate(node)
             case Window() if not node.sorted_by:
                 for name, column in node.columns.items():
-                    if column.function != "row_number":
+                    if column.ranks is not Ranks.DISTINCT:
                         raise _NoOperatorError
                     self._number(name, column.partition, column.order)
             case Select():

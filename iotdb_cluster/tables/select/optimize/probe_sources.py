@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.select.expressions.calls import Ranks
 from iotdb_cluster.tables.select.expressions.tree import Sql, joined
 from iotdb_cluster.tables.select.expressions.types import INT64
 from iotdb_cluster.tables.select.expressions.values import SqlValue
@@ -111,9 +112,9 @@ def is_repeatable(node: PlanNode) -> bool:
 
 
 def _is_unique_rank(rows: PlanNode, column: WindowColumn) -> bool:
-    if column.function == "row_number":
+    if column.ranks is Ranks.DISTINCT:
         return _identifies_rows(rows, {key.sql for key in column.partition} | {key.sql for key in column.order})
-    return column.function in ("rank", "dense_rank")
+    return column.ranks is Ranks.EQUAL
 
 
 def _identifies_rows(rows: PlanNode, keys: Collection[Sql]) -> bool:

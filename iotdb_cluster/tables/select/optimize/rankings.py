@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.tables.select.expressions.calls import Ranks
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.variables import pinned
 from iotdb_cluster.tables.select.optimize.states import read_end_row
@@ -10,8 +11,6 @@ from iotdb_cluster.tables.select.plan.passages import reached_nodes, tested_inpu
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import END_SPAN_S, ROWS_EACH_MAX
 from iotdb_cluster.tables.select.plan.table_rows import table_rows, without_computed_columns
-
-_RANKINGS = ("row_number", "rank", "dense_rank")
 
 
 def read_end_rows(plan: QueryPlan) -> None:
@@ -34,7 +33,7 @@ def highest_ranks(plan: QueryPlan) -> dict[Window, int]:
     return {
         window: max(highest, 1)
         for window, highest in ranks.items()
-        if all(column.function in _RANKINGS for column in window.columns.values())
+        if all(column.ranks is not None for column in window.columns.values())
     }
 
 
@@ -51,7 +50,7 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
 
     by = next((key for key in column.order if not is_per_device(key.sql)), None)
     # Without the time among its keys, a rank is the same for all rows of a device.
-    is_by_time = column.function == "row_number" if by is None else scan.is_time(by.name)
+    is_by_time = column.ranks is Ranks.DISTINCT if by is None else scan.is_time(by.name)
     if not is_by_time or not all(is_per_device(key.sql) for key in column.partition):
         return
     newest = by is None or by.descending

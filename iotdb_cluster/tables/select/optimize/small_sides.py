@@ -124,7 +124,7 @@ def _with_chosen_time(tested: PlanNode, column: str, symbol: str, subquery: Subq
     rows = root.input
     name = root.outputs[subquery.results[0]].name
     if isinstance(rows, Aggregate):
-        extremes = [call for call in rows.calls if call.column.name == name and call.function.name in ("min", "max")]
+        extremes = [call for call in rows.calls if call.column.name == name and call.function.is_extreme]
         name = extremes[0].call.values[0].name if extremes else ""
         rows = rows.input
     if not isinstance(rows, Filter) or (read := row_source(rows)) is None or not read.scan.is_time(name):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from iotdb_cluster.tables.select.expressions.calls import SqlAggregate
+from iotdb_cluster.tables.select.expressions.calls import Ranks, SqlAggregate
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.picks import RowPick
@@ -173,12 +173,12 @@ class Expand(UnaryNode):
 class WindowColumn(NamedTuple):
     """An expression over the rows that have the same `partition` keys as the current one.
 
-    If it is a single call, `function` is its name and `order` the sort keys of its OVER.
+    If it is a single call, `ranks` are its function's and `order` the keys of its OVER.
     """
 
     sql: Sql | RowPick
     partition: Sequence[SqlValue] = ()
-    function: str = ""
+    ranks: Ranks | None = None
     order: Sequence[OrderTerm] = ()
 
 

@@ -66,6 +66,7 @@ def _side(name: str, description: str, example: str, *table_aliases: str) -> Tab
         ignores_repeats=True,
         compares_values=True,
         result_size=chosen_size,
+        is_extreme=True,
         table_aliases=table_aliases,
     )
 
