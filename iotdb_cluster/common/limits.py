@@ -214,6 +214,7 @@ TABLET_ROWS_MAX = 1_000_000
 TABLET_COLUMNS_MAX = 5_000
 SCAN_BATCH_ROWS = 10_000  # rows of one batch between operators and between nodes
 SCAN_BATCH_BYTES = 4 * MIB  # size of a batch of long strings; bounds the cost of reading only the first rows
+SCAN_RESPONSE_BYTES_MAX = 32 * MIB  # the most that a coordinator may ask a data group for instead
 QUERY_MEMORY_BYTES = 256 * MIB  # default of query_memory_mb
 NODE_QUERY_MEMORY_BYTES = 384 * MIB  # lowest default of node_query_memory_mb; leaves a node of 1 GiB enough for writes
 SMALL_QUERY_BYTES = 4 * MIB  # only queries up to this size may use ...

@@ -36,6 +36,8 @@ class Features(NamedTuple):
     short_reads: bool  # reads carry a read index, and a scan returns its first rows as it opens
     mqtt_rules: bool  # the meta group stores MQTT rules, and nodes report their counts and rejected topics
     statement_statistics: bool  # `information_schema.statements` collects them from all nodes
+    neighbor_fragments: bool  # a table fragment can read neighboring rows
+    plain_filters: bool  # a table fragment can compare columns with constants without DuckDB
     view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
     meta_digests: bool  # a digest can be requested for the meta group
 
@@ -52,6 +54,8 @@ FEATURE_LEVELS: Final = {
     "short_reads": 7,
     "mqtt_rules": 7,
     "statement_statistics": 7,
+    "neighbor_fragments": 7,
+    "plain_filters": 7,
     "view_repairs": 7,
     "meta_digests": 7,
 }

@@ -70,11 +70,11 @@ def to_int64(array: pa.Array | pa.ChunkedArray) -> Int64Array:
 
 def labels_at(labels: pa.Array, devices: Array, counts: Int64Array) -> pa.Array:
     """Return the label of `devices[i]` `counts[i]` times, as a `LABEL_TYPE` whose dictionary has no other values."""
-    return (
-        labels.take(integer_array(devices))
-        .dictionary_encode()
-        .take(integer_array(np.arange(len(devices)).repeat(counts)))
-    )
+    encoded = labels.take(integer_array(devices)).dictionary_encode()
+    codes = from_arrow(encoded.indices, ClientType.INT32)
+    valid = None if codes.valid is None else codes.valid.repeat(counts)
+    repeated = to_arrow(Column(codes.type, np.asarray(codes.values).repeat(counts), valid), ClientType.INT32)
+    return pa.DictionaryArray.from_arrays(repeated, encoded.dictionary, safe=False)
 
 
 def string_lengths(strings: pa.Array) -> Int64Array:

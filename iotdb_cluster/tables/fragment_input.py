@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.rows import part_rows
@@ -18,6 +19,8 @@ from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_i
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
 from iotdb_cluster.tables.row_scans import column_array, key_of, source_keys
+
+SPANNING_DEVICES_MAX = 16  # more devices are read shard by shard, so that each page is decoded once
 
 
 class InputRegion(NamedTuple):
@@ -30,10 +33,14 @@ class InputRegion(NamedTuple):
 
 
 class InputSlice(NamedTuple):
-    """A batch of rows from one input region, both in storage's form and as an Arrow batch for DuckDB."""
+    """A batch of rows from one input region, both in storage's form and as an Arrow batch for DuckDB.
+
+    `indexes` are the positions of its devices in the request.
+    """
 
     region: int
     rows: DeviceRows
+    indexes: Int64Array
     batch: pa.RecordBatch
 
     def regions_after(self, regions: Sequence[InputRegion], row: int) -> list[InputRegion]:
@@ -88,13 +95,16 @@ class FragmentInput:
         ]
 
     def regions_by_shard(self) -> list[InputRegion]:
-        """Return the whole input as regions of one shard each, which no other data group has a row of."""
-        return [
-            region._replace(low=low, high=high)
-            for region in interruptible(self.regions())
-            for shard in self._shards
-            if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high))
-        ]
+        """Return the whole input as regions that no other data group has a row of: one shard, or adjacent ones."""
+        regions = []
+        for region in interruptible(self.regions()):
+            spans: Spans = []
+            for shard in self._shards:
+                if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high)):
+                    continues = spans and spans[-1][1] == low - 1 and len(region.devices) <= SPANNING_DEVICES_MAX
+                    spans.append((spans.pop()[0] if continues else low, high))
+            regions += [region._replace(low=low, high=high) for low, high in spans]
+        return regions
 
     def exceeds_cost(self, rows: int) -> bool:
         """Return whether reading the whole input may visit more than this many rows."""
@@ -117,7 +127,8 @@ class FragmentInput:
         """Yield the rows region by region; if `ordered`, by device and time within each, which is slower."""
         for number, region in interruptible(enumerate(regions)):
             for rows in self._scan(region, ordered):
-                yield InputSlice(number, rows, self._batch(region, rows))
+                indexes = self._indexes[region.part][rows.devices + region.devices.start]
+                yield InputSlice(number, rows, indexes, self._batch(region, rows, indexes))
 
     def _scan(self, region: InputRegion, ordered: bool) -> Iterator[DeviceRows]:
         part = self._parts[region.part]
@@ -139,8 +150,8 @@ class FragmentInput:
             counters=self._counters,
         )
 
-    def _batch(self, region: InputRegion, rows: DeviceRows) -> pa.RecordBatch:
-        indexes, counts = self._indexes[region.part][rows.devices + region.devices.start], np.diff(rows.starts)
+    def _batch(self, region: InputRegion, rows: DeviceRows, indexes: Int64Array) -> pa.RecordBatch:
+        counts = np.diff(rows.starts)
         columns = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
         groups = pa.py_buffer(self._groups[indexes].repeat(counts))
         arrays = [pa.Array.from_buffers(self.schema.field(0).type, len(rows), [None, groups])]

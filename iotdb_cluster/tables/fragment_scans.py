@@ -12,6 +12,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import MIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
+from iotdb_cluster.query.devices.pages import device_time_order
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DECLINED, DevicePart, Scan, Steps
 from iotdb_cluster.tables.arrays import integer_array, string_lengths, to_int64
@@ -27,7 +28,14 @@ from iotdb_cluster.tables.fragments import (
     deserialize_table,
     serialize_batches,
 )
-from iotdb_cluster.tables.row_scans import key_of, makes_rows, order_by_set, runs_by_set, source_keys
+from iotdb_cluster.tables.row_scans import (
+    BOUNDED_REQUEST_BYTES,
+    key_of,
+    makes_rows,
+    order_by_set,
+    runs_by_set,
+    source_keys,
+)
 from iotdb_cluster.tables.scans import FragmentScan
 
 LABEL_BYTES_MAX = 2 * MIB  # total size of the tags and attributes in one request
@@ -95,9 +103,13 @@ class FragmentCursor:
         devices = pa.RecordBatch.from_arrays(arrays, names=[DEVICE, *self._labels])
         spans = [spans for _, spans in self._unread]
         serialized = bytes(serialize_batches(devices.schema, [devices]))
-        request = FragmentRequest(fragment, serialized, spans, is_continued, conditions=conditions)
+        shared = [] if self._scan.edges is None else np.flatnonzero(self._scan.edges.is_shared[chunk]).tolist()
+        request = FragmentRequest(
+            fragment, serialized, spans, is_continued, conditions=conditions, shared=shared or msgspec.UNSET
+        )
         extent = min(each[0][0] for each in spans), max(each[-1][1] for each in spans)
         bytes_max = scale_to_budget(GROUPS_BYTES_MAX if fragment.is_grouped else SCAN_BATCH_BYTES)
+        bytes_max = BOUNDED_REQUEST_BYTES if self._scan.is_bounded else bytes_max
         parts, body = tuple(self._parts()), msgspec.msgpack.encode(request)
         encoded = yield Scan(parts, (extent,), bytes_max, fragment=body, shards_max=conditions.shards_max)
         if DECLINED in encoded:
@@ -105,18 +117,30 @@ class FragmentCursor:
         with Reservation("the rows of a scan", 3 * sum(map(len, encoded))):
             responses = [msgspec.msgpack.decode(data, type=FragmentResponse) for data in encoded]
             self._unread = [(np.array(indexes), times) for each in responses for indexes, times in each.unread]
+            for response in responses:
+                self._collect_edges(response)
             batches = [batch for each in responses for batch in deserialize_table(each.rows).to_batches()]
             if not batches:
                 return None
             batch = pa.concat_batches(batches) if len(batches) > 1 else batches[0]
-            batch = batch if fragment.is_grouped else _by_device_and_time(batch)
-        return batch.set_column(0, DEVICE, integer_array(leaders[to_int64(batch[DEVICE])], ClientType.INT32))
+            batch = by_device_and_time(batch) if TIME in fragment.outputs else batch
+        return renumber_devices(batch, leaders)
+
+    def _collect_edges(self, response: FragmentResponse) -> None:
+        if self._scan.edges is not None and response.edges is not None:
+            for batch in deserialize_table(response.edges).to_batches():
+                self._scan.edges.add(renumber_devices(batch, self._chunk))
 
 
-def _by_device_and_time(batch: pa.RecordBatch) -> pa.RecordBatch:
+def renumber_devices(batch: pa.RecordBatch, numbers: Int64Array) -> pa.RecordBatch:
+    """Replace each device i in the first column of a batch with `numbers[i]`."""
+    return batch.set_column(0, DEVICE, integer_array(numbers, ClientType.INT32).take(batch[DEVICE]))
+
+
+def by_device_and_time(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Sort the rows, so that a small result has the same order however the data is distributed."""
     devices, times = to_int64(batch[DEVICE]), to_int64(batch[TIME])
     steps = np.diff(devices)
     if ((steps > 0) | ((steps == 0) & (times[1:] > times[:-1]))).all():
         return batch
-    return batch.take(integer_array(np.lexsort((times, devices))))
+    return batch.take(integer_array(device_time_order(devices, times)))

@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
-from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.limits import SCAN_BATCH_BYTES, SCAN_RESPONSE_BYTES_MAX
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, device_of_rows
 from iotdb_cluster.query.devices.sets import Fleet, MatchedMeasurementSet, series_of
@@ -27,6 +27,7 @@ from iotdb_cluster.tables.views import source_types
 FIRST_DEVICES = 4_096  # devices in the first request; later requests adapt to the response size
 FIRST_DEVICES_LIMITED = 8  # the same if the scan needs only a few rows
 GROWTH = 4
+BOUNDED_REQUEST_BYTES = 4 * SCAN_RESPONSE_BYTES_MAX  # the data groups share it evenly, but one may have most rows
 FieldKey = tuple[str, str]  # a measurement and its declared type
 
 
@@ -77,6 +78,7 @@ class TableRowFetcher:
         self._span, self._rows_each = (scan.low, scan.high), scan.rows_each
         self._unread = order_by_set(scan.devices.fleet)[: None if scan.low <= scan.high else 0]
         self._chunk = FIRST_DEVICES_LIMITED if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
+        self._is_bounded = scan.is_bounded
         self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
 
@@ -101,7 +103,7 @@ class TableRowFetcher:
         fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
         runs = list(runs_by_set(fleet, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
-        bytes_max = scale_to_budget(SCAN_BATCH_BYTES)
+        bytes_max = BOUNDED_REQUEST_BYTES if self._is_bounded else scale_to_budget(SCAN_BATCH_BYTES)
         pages: list[ScanPage] = yield Scan(tuple(parts), (self._span,), bytes_max, self._rows_each)
         pieces, done, size = [], 0, 0
         for (_, _, positions), part, page in zip(runs, parts, pages, strict=True):

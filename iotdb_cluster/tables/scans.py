@@ -7,15 +7,16 @@ those of `tables.arrays`. Time bounds are inclusive, and TTLs are applied.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Protocol
 
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import Fleet
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.tables.arrays import integer_array, to_int64
@@ -60,12 +61,17 @@ class DeviceList:
         """Return for each device the position of the first one that has the same values of these labels."""
         if len(self) <= 1 or (self.table.view is None and all(tag.name in labels for tag in self.table.tags)):
             return np.arange(len(self))
-        groups: Int64Array = np.zeros(len(self), np.int64)
-        for label in labels:
-            codes = to_int64(self.labels[label].dictionary_encode(null_encoding="encode").indices)
-            _, firsts, numbers = np.unique(groups * len(self) + codes, return_index=True, return_inverse=True)
-            groups = firsts[numbers]
-        return groups
+        return label_groups((self.labels[label] for label in labels), len(self))
+
+
+def label_groups(labels: Iterable[pa.Array], count: int) -> Int64Array:
+    """Return for each of `count` positions the first one at which all arrays have the same values."""
+    groups: Int64Array = np.zeros(count, np.int64)
+    for values in labels:
+        codes = to_int64(values.dictionary_encode(null_encoding="encode").indices)
+        _, firsts, numbers = np.unique(groups * count + codes, return_index=True, return_inverse=True)
+        groups = firsts[numbers]
+    return groups
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -75,7 +81,7 @@ class RowScan:
     Tags and attributes are `arrays.LABEL_TYPE`. Name at least one column. The rows of each device ascend in time, but
     devices are in no particular order. `rows_each`, unless it is 0: only that many first rows of each device are
     needed, or last rows if it is negative; more may be returned. `rows_max`, unless it is 0: any that many rows
-    are enough.
+    are enough. If it `is_bounded`, the rows have been counted, and fit in memory together.
     """
 
     devices: DeviceList
@@ -84,6 +90,20 @@ class RowScan:
     high: int = INT64_MAX
     rows_each: int = 0
     rows_max: int = 0
+    is_bounded: bool = False
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class EdgeRows:
+    """Collects the edges of a fragment with neighbors. All rows of a device that `is_shared` are edges."""
+
+    is_shared: BoolArray
+    batches: list[pa.RecordBatch] = field(default_factory=list)
+    held: Reservation = field(default_factory=lambda: Reservation("the rows of a window function"))
+
+    def add(self, batch: pa.RecordBatch) -> None:
+        self.held.add(batch.nbytes)
+        self.batches.append(batch)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -100,6 +120,8 @@ class FragmentScan:
     low: int
     high: int
     conditions: FragmentConditions = UNCONDITIONAL
+    edges: EdgeRows | None = None
+    is_bounded: bool = False  # as for `RowScan`
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -162,6 +184,11 @@ class BatchCursor(Protocol):
 
 class TableReader(Protocol):
     """A statement's access to the tables that its user may read."""
+
+    @property
+    def partition_interval(self) -> int:
+        """The length of a time partition."""
+        ...
 
     def table(self, database: str | None, name: str) -> Table:
         """Return a table that the user may SELECT from; None is the session's database. Raises CallerError."""

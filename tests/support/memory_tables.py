@@ -9,8 +9,9 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC
 from functools import cache
-from itertools import islice
+from itertools import cycle, groupby, islice
 
+import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.columns import TextColumn, decode_blobs
@@ -26,8 +27,9 @@ from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, LatestScan
 from iotdb_cluster.tables.select.execute.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
-from iotdb_cluster.tables.select.execute.footprint import built_string_bytes
+from iotdb_cluster.tables.select.execute.neighbor_input import DeviceRuns, NeighborInput
 from iotdb_cluster.tables.select.execute.postgres import PostgresExecution, result_columns
+from iotdb_cluster.tables.select.execute.string_bytes import built_string_bytes
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.tables.value_tests import passing_rows
@@ -85,6 +87,8 @@ class Cursor:
 
 class MemoryTables:
     """The tables of a database `db`. A row is a dict by column name; `requests` logs the scans."""
+
+    partition_interval = 10**12
 
     def __init__(self):
         self.tables, self.rows, self.requests = {}, {}, []
@@ -217,7 +221,8 @@ def fragment_results(scan):
         raise FragmentDeclinedError
     fragment = scan.fragment
     rows = [
-        {"device": int(scan.groups[device])} | {name: row.get(column.name) for name, column in fragment.inputs.items()}
+        {"device": int(scan.groups[device]), "position": device}
+        | {name: row.get(column.name) for name, column in fragment.inputs.items()}
         for device, all_rows in enumerate(scan.devices.fleet.rows)
         for row in all_rows
         if scan.low <= row["time"] <= scan.high
@@ -227,6 +232,9 @@ def fragment_results(scan):
     schema = pa.schema(
         {"device": pa.int32()} | {name: ARROW_TYPES[column.type] for name, column in fragment.inputs.items()}
     )
+    if fragment.neighbors:
+        yield from neighbor_results(scan, rows, schema)
+        return
     for half in filter(None, (rows[::2], rows[1::2]) if fragment.is_grouped else (rows,)):
         table = pa.Table.from_pylist(half, schema)
         strings = Reservation("the strings that it computes", built_string_bytes(fragment, *table.to_batches()))
@@ -236,6 +244,23 @@ def fragment_results(scan):
             kept = table.take(passing_rows(fragment.row_filter, *table.to_batches()))
             assert repr(kept.select(result.column_names).to_pylist()) == repr(result.to_pylist())
         yield from result.rename_columns(fragment.schema.names).to_pylist()
+
+
+def neighbor_results(scan, rows, schema):
+    """Run a fragment with neighbor columns on runs of varying lengths, which arrive out of order."""
+    fragment = scan.fragment
+    lengths = cycle((9, 1, 2, 30, 4))
+    runs = []
+    for position, own in groupby(rows, lambda row: row["position"]):
+        while run := list(islice(own, next(lengths))):
+            runs.append(DeviceRuns(pa.RecordBatch.from_pylist(run, schema), np.array([position]), np.array([len(run)])))
+    source = NeighborInput(fragment, fragment.neighbors, np.flatnonzero(scan.edges.is_shared))
+    with closing(shared_engine("fragments").connect()) as connection:
+        batches = EngineInput(source.schema(schema), lambda: source.batches(runs[::-1], connection))
+        result = connection.table(fragment.sql, {"scanned": batches})
+    for batch in source.edges:
+        scan.edges.add(batch)
+    return result.rename_columns(fragment.schema.names).to_pylist()
 
 
 def field_partials(rows, name):

@@ -4,6 +4,7 @@ import asyncio
 import random
 import statistics
 from collections import defaultdict
+from itertools import pairwise
 from unittest.mock import patch
 
 import pytest
@@ -64,6 +65,32 @@ def full_scans(rows):
             (len({row[3] for row in rows if row[3] < 50}), max((row[0], row[3] + 1) for row in rows if row[3] < 50)[1])
         ],
         "SELECT count(*) FROM m WHERE a + 1 > 0 AND 1 = 0": [(0,)],
+        "SELECT site, median(a) FROM m GROUP BY 1 ORDER BY 1": grouped(
+            [((site,), a) for _, site, _, a, _ in rows], statistics.median
+        ),
+        "SELECT median(a) FROM m": [(statistics.median(row[3] for row in rows),)],
+        **counter_steps(rows),
+    }
+
+
+def counter_steps(rows):
+    steps = [
+        (time, site, unit, a - previous if a >= previous else a)
+        for site, unit, readings in grouped([(row[1:3], (row[0], row[3])) for row in rows if row[4] is not None], list)
+        for (_, previous), (time, a) in pairwise(readings)
+    ]
+    source = "(SELECT time, site, unit, counter_diff(a) AS step FROM m WHERE b IS NOT NULL)"
+    return {
+        "SELECT unit, increase(a) FILTER (WHERE b IS NOT NULL) FROM m GROUP BY 1 ORDER BY 1": grouped(
+            [((unit,), step) for _, _, unit, step in steps], sum
+        ),
+        f"SELECT time, sum(step), count(*), max(unit) FROM {source} WHERE step > 0 GROUP BY 1 ORDER BY 1": grouped(
+            [((time,), (unit, step)) for time, _, unit, step in steps if step > 0],
+            lambda pairs: sum(step for _, step in pairs),
+            len,
+            lambda pairs: max(pairs)[0],
+        ),
+        f"SELECT * FROM {source} WHERE step > 3 ORDER BY 1, 2, 3": sorted(row for row in steps if row[3] > 3),
     }
 
 

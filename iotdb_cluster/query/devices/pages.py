@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, RowBatch, concat_rows
+from iotdb_cluster.common.columns import Array, Int64Array, RowBatch, concat_rows
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.requests import DevicePart, Scan
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import run_starts
@@ -39,6 +40,15 @@ def first_devices(rows: DeviceRows, stop: int) -> DeviceRows | None:
     return DeviceRows(rows.devices[:count], rows.starts[: count + 1], batch.times, batch.columns)
 
 
+def device_time_order(devices: Array, times: Int64Array) -> Int64Array:
+    """Return the order of some rows by device and time. With a single key, the sort only merges their sorted runs."""
+    first = int(times.min())
+    span = int(times.max()) - first + 1
+    if span * (int(devices.max()) + 1) > INT64_MAX:
+        return np.lexsort((times, devices))
+    return np.argsort(devices.astype(np.int64) * span + (times - first), kind="stable")
+
+
 def concat_device_rows(slices: Sequence[DeviceRows], *, ordered: bool) -> DeviceRows | None:
     """Concatenate slices that share no (device, time), sorting by device and time unless they are already `ordered`."""
     if len(slices) < 2:
@@ -46,7 +56,7 @@ def concat_device_rows(slices: Sequence[DeviceRows], *, ordered: bool) -> Device
     devices = np.concatenate([device_of_rows(rows) for rows in slices])
     batch = concat_rows([batch_of(rows) for rows in slices])
     if not ordered:
-        order = np.lexsort((batch.times, devices))
+        order = device_time_order(devices, batch.times)
         devices, batch = devices[order], batch[order]
     begin = run_starts(devices)
     return DeviceRows(devices[begin], np.append(begin, len(devices)), batch.times, batch.columns)

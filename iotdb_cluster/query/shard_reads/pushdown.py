@@ -9,7 +9,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import RowBatch, concat_rows
-from iotdb_cluster.common.limits import SCAN_BATCH_BYTES, SCAN_BATCH_ROWS
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS, SCAN_RESPONSE_BYTES_MAX
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, concat_device_rows, first_devices
@@ -51,7 +51,7 @@ def open_cursor(shards: Sequence[ReadableShard], request: Scan) -> Iterator[RowB
 
 def scan_pages(shards: Sequence[ReadableShard], request: Scan, counters: ScanCounters | None = None) -> list[ScanPage]:
     """Scan the shards and return a page for each part. The pages hold whole devices, within `bytes_max` in total."""
-    pages, available = [], min(request.bytes_max, scale_to_budget(SCAN_BATCH_BYTES))
+    pages, available = [], min(request.bytes_max, scale_to_budget(SCAN_RESPONSE_BYTES_MAX))
     with Reservation("the rows of a scan") as reservation:
         for part in request.parts:
             pages.append(_read_page(shards, part, request, available, counters))

@@ -18,7 +18,7 @@ from iotdb_cluster.tables.select.expressions.variables import Late, Variable, la
 from iotdb_cluster.tables.select.generate.expressions import expression_sql
 from iotdb_cluster.tables.select.generate.fragments import fragment_of
 from iotdb_cluster.tables.select.generate.outline import outline
-from iotdb_cluster.tables.select.generate.queries import probe_sql, query_sql
+from iotdb_cluster.tables.select.generate.queries import StagedSql, probe_sql, query_sql, staged_sql
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.parse.parser import parse
@@ -47,6 +47,7 @@ class Translation:
     parameter_types: Mapping[int, Type]  # those that were inferred while the query was described
     scans: Sequence[ScanPlan]
     probes: Mapping[Probe, str]
+    staged: StagedSql | None  # replaces `sql` for large inputs
     tables: Mapping[TableName, Table]
     direct: DirectPlan | None
     operations: Sequence[str]
@@ -109,6 +110,7 @@ def _generate(
         parameter_types=workspace.rules.parameter_types,
         scans=late_tuple(_finished_scan(scan, used, workspace.statement) for scan in plan.scans()),
         probes=late_dict({probe: probe_sql(plan, probe) for probe in plan.probes}),
+        staged=staged_sql(plan),
         tables=tables,
         direct=plan.direct,
         operations=plan.operations(),

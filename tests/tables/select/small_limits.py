@@ -9,6 +9,8 @@ LIMITS = {
     "end_rows.DEVICES_MIN": 2,
     "execution.READ_AHEAD_BYTES": 2_000,
     "early_stops.FIRST_ROWS": 4,
+    "stages.BATCH_BYTES": 4_000,
+    "neighbor_edges.EDGE_BYTES_MAX": 8_000,
 }
 
 if __name__ == "__main__":

@@ -42,6 +42,7 @@ class ClusterTableReader:
         self._access = TableAccess(node, session)
         self._database = session.database
         self._now_ms = now_ms
+        self.partition_interval = node.partition_interval
 
     def table(self, database: str | None, name: str) -> Table:
         database = database or self._database

@@ -12,11 +12,11 @@ from iotdb_cluster.tables.select.plan.nodes import Compute, PlanNode, Window, Wi
 def with_added_columns(node: PlanNode, columns: Mapping[Sql, AddedColumn]) -> PlanNode:
     """Add columns, given by their SQL, to the rows of a node. Each may read those before it."""
     layer: Compute | Window | None = None
-    for sql, (column, operation, partition) in columns.items():
+    for sql, (column, operation, partition, from_neighbors) in columns.items():
         if layer is None or layer.operation != operation or not layer.columns.keys().isdisjoint(sql.columns):
             node = layer = Window(node, {}, operation) if operation else Compute(node, {})
         if isinstance(layer, Window):
-            layer.columns[column.name] = WindowColumn(sql, partition)
+            layer.columns[column.name] = WindowColumn(sql, partition, from_neighbors=from_neighbors)
         else:
             layer.columns[column.name] = sql
     return node

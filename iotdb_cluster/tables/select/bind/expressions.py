@@ -21,6 +21,7 @@ from iotdb_cluster.tables.select.expressions import operators
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall, SqlFunctionKind, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.casts import cast, type_named
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.neighbor_rows import NeighborForm
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
@@ -74,6 +75,7 @@ class AddedColumn(NamedTuple):
     column: SqlValue
     operation: str = ""
     partition: Sequence[SqlValue] = ()
+    from_neighbors: NeighborForm | None = None
 
 
 class BoundSubquery(NamedTuple):
@@ -152,11 +154,19 @@ class SqlCompiler:
     def condition(self, node: exp.Expr) -> SqlValue:
         return self.rules.condition(self.value(node), self.clause)
 
-    def as_column(self, value: SqlValue, operation: str = "", partition: Sequence[SqlValue] = ()) -> SqlValue:
+    def as_column(
+        self,
+        value: SqlValue,
+        operation: str = "",
+        partition: Sequence[SqlValue] = (),
+        from_neighbors: NeighborForm | None = None,
+    ) -> SqlValue:
         """Return a column that holds the value for each input row, or for each group."""
         columns = self.select_state.row_columns if self.rows is None else self.select_state.group_columns
         if value.sql not in columns:
-            columns[value.sql] = AddedColumn(self.workspace.new_column(value.type), operation, partition)
+            columns[value.sql] = AddedColumn(
+                self.workspace.new_column(value.type), operation, partition, from_neighbors
+            )
         return columns[value.sql].column
 
     def group_window(self, window: GroupWindow) -> Sql:
@@ -570,9 +580,9 @@ def _apply_aggregate(
         )
     value, pick = function.translate(call), function.pick(call) if function.pick else None
     if over is not None:
-        return _window_column(
-            compiler, value, WindowColumn(pick or value.sql, over.partition, function.ranks, over.order)
-        )
+        from_neighbors = function.neighbor_form(call, value.type)
+        window = WindowColumn(pick or value.sql, over.partition, function.ranks, over.order, over.frame, from_neighbors)
+        return _window_column(compiler, value, window)
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
@@ -602,8 +612,10 @@ def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: 
     values = function.check_arguments(compiler.rules.arguments(function, values))
     compiler.select_state.has_window = True
     device = workspace.device_of(joined(values))
-    step = function.translate(SqlCall(values, workspace.calendar, device=tuple(map(ColumnRef, device))))
-    column = compiler.as_column(step, "counter_diff", [column_value(key, STRING) for key in device])
+    call = SqlCall(values, workspace.calendar, device=tuple(map(ColumnRef, device)))
+    step = function.translate(call)
+    partition = [column_value(key, STRING) for key in device]
+    column = compiler.as_column(step, "counter_diff", partition, function.neighbor_form(call, step.type))
     workspace.device_keys[column.name] = device
     return column
 

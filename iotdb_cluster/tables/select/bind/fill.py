@@ -54,7 +54,7 @@ def translate_fill(
         if not value.is_constant and value.type is not None:
             raise semantic_error("FILL METHOD CONSTANT needs a literal")
         return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
-    groups = [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
+    groups = fill_groups(node, columns, workspace)
     bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
     if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
         raise semantic_error("TIME_BOUND needs a duration, such as 90m")
@@ -89,6 +89,11 @@ def translate_fill(
         )
 
     return [fill(column) for column in columns], [*map(ascending, groups), *keys]
+
+
+def fill_groups(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) -> list[SqlValue]:
+    """Return the columns of FILL_GROUP."""
+    return [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
 
 
 def _in_time_order(keys: Sequence[OrderTerm], time: SqlValue) -> list[OrderTerm]:

@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.bind.column_patterns import for_column, is_colu
 from iotdb_cluster.tables.select.bind.conditions import bound_conditions, selects_devices
 from iotdb_cluster.tables.select.bind.constants import integer_literal, position, position_literal
 from iotdb_cluster.tables.select.bind.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
-from iotdb_cluster.tables.select.bind.fill import translate_fill
+from iotdb_cluster.tables.select.bind.fill import fill_groups, translate_fill
 from iotdb_cluster.tables.select.bind.grouping import GroupByBinder, times_last
 from iotdb_cluster.tables.select.bind.grouping_sets import expand_sets
 from iotdb_cluster.tables.select.bind.row_choice import first_of_each, first_with_ties, with_volatile_columns
@@ -503,7 +503,8 @@ class SelectBinder:
         rows = Compute(rows, {column.name: value.sql for column, value in zip(unfilled, values, strict=True)})
         expressions, row_order = translate_fill(node, unfilled, row_order, replace(self._rows, clause="FILL"))
         results = [new_column(value.type) for value in values]
-        filled = {column.name: WindowColumn(sql) for column, sql in zip(results, expressions, strict=True)}
+        groups = fill_groups(node, unfilled, self._workspace)
+        filled = {column.name: WindowColumn(sql, groups) for column, sql in zip(results, expressions, strict=True)}
         names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if not value.sql.is_fixed}
         rows, order = self._order_of_filled(Window(rows, filled, f"fill {node.this.lower()}"), order, names)
         return rows, results, order, row_order

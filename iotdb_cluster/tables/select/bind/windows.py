@@ -41,11 +41,12 @@ _SIDES = ("PRECEDING", "FOLLOWING")
 
 
 class Over(NamedTuple):
-    """An OVER clause, with its partition and sort keys."""
+    """An OVER clause, with its partition and sort keys, and the row offsets of its frame if they are fixed."""
 
     sql: Sql
     partition: Sequence[SqlValue]
     order: Sequence[OrderTerm]
+    frame: tuple[int, int] | None = None
 
 
 def ordering(key: exp.Ordered, value: SqlValue) -> OrderTerm:
@@ -91,7 +92,24 @@ def over_clause(
             key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
             for key in keys
         ]
-    return Over(Sql(" OVER ({}{}{})", sql, order_by(keys), _frame(parts["spec"], keys, value, rules)), partition, keys)
+    sql = Sql(" OVER ({}{}{})", sql, order_by(keys), _frame(parts["spec"], keys, value, rules))
+    return Over(sql, partition, keys, _row_offsets(parts["spec"], value))
+
+
+def _row_offsets(frame: exp.Expr, value: Callable[[exp.Expr], SqlValue]) -> tuple[int, int] | None:
+    """Return how far a valid frame's first and last row are after the current one, if that is fixed."""
+    if frame.text("kind").upper() != "ROWS" or frame.text("exclude"):
+        return None
+    offsets = []
+    for name in ("start", "end"):
+        side = frame.text(f"{name}_side").upper()
+        if side and frame.args[name] == "UNBOUNDED":
+            return None
+        rows = value(frame.args[name]).constant if side else 0
+        if not isinstance(rows, int):
+            return None
+        offsets.append(-rows if side == "PRECEDING" else rows)
+    return offsets[0], offsets[1]
 
 
 def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Calendar) -> Sql:

@@ -34,6 +34,7 @@ from iotdb_cluster.tables.select.expressions.temporal.row_zones import (
     zone_offsets,
 )
 from iotdb_cluster.tables.select.functions.byte_codecs import BYTE_CODECS
+from iotdb_cluster.tables.select.functions.sorted_lists import sort_lists
 from iotdb_cluster.tables.select.functions.variation import VariationState
 
 _SETTINGS: dict[str, Any] = {
@@ -62,6 +63,8 @@ LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB 
 WIDE_COLUMNS = 64
 COLUMN_BLOCK_BYTES = 256 * KIB  # what an operator may allocate per column; a few rows touch little of it
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
+# The types whose values return unchanged from Arrow.
+_EXACT_TYPES = {"boolean", "smallint", "integer", "bigint", "float", "double", "decimal", "varchar", "blob", "date"}
 _FAILURE = re.compile(r"iotdb(\w{5})?: (.*)", re.DOTALL)  # from `values.failure`
 _DECIMAL_OVERFLOW = re.compile(r"^Overflow in (?:HUGEINT|\w+ of DECIMAL)|to (?:type )?DECIMAL\(38")
 _ERROR = re.compile(r"(?:([A-Za-z ]+) Error: )?(.*?)(?:\n\n.*)?", re.DOTALL)
@@ -145,6 +148,8 @@ class Engine:
         self._database.create_function(
             "zone_offset", _zone_offset, [BIGINT, VARCHAR, BIGINT], BIGINT, type=PythonUDFType.ARROW
         )
+        doubles = self._database.list_type(DOUBLE)
+        self._database.create_function("sort_doubles", _sort_doubles, [doubles], doubles, type=PythonUDFType.ARROW)
         # These cannot be given together with the spill directory.
         self._database.execute(
             f"SET allowed_configs = {_ADJUSTABLE}; SET enable_external_access = false; SET lock_configuration = true"
@@ -157,6 +162,10 @@ class Engine:
         connection = connection or EngineConnection()
         connection.attach(self, self._database.cursor())
         return connection
+
+    def connect_nested(self) -> EngineConnection:
+        """Return a further connection for the query that is running."""
+        return EngineConnection(self, self._database.cursor())
 
     def _settings(self) -> dict[str, str]:
         limits, profile = self.limits, self.profile
@@ -260,6 +269,12 @@ def _variation_index(
     return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py()))
 
 
+def _sort_doubles(lists: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Sort each list of one vector. DuckDB calls this as a SQL function."""
+    with _current_connection.get().keeping_errors():
+        return pa.chunked_array(list(map(sort_lists, lists.chunks)), lists.type)
+
+
 def _reserve_arrays(sizes: pa.ChunkedArray) -> pa.ChunkedArray:
     """Reserve memory for the arrays of one vector. DuckDB calls this as a SQL function."""
     _current_connection.get().reserve_vector(pc.sum(sizes).as_py() or 0)
@@ -338,6 +353,7 @@ class EngineConnection:
         self._vectors = Reservation("its arrays and system functions")
         self.vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
         self.python_functions: Mapping[str, PythonFunction] = {}
+        self._nested: set[EngineConnection] = set()  # at most one for each input
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
 
@@ -354,6 +370,37 @@ class EngineConnection:
     @property
     def is_closed(self) -> bool:
         return self._cursor is None
+
+    @property
+    def memory_bytes(self) -> int:
+        return self._engine.limits.memory_bytes
+
+    @contextmanager
+    def nested(self) -> Iterator[EngineConnection]:
+        """Yield a connection for a query that computes input for this one. It shares the limits and interrupts."""
+        nested = self._engine.connect_nested()
+        nested.python_functions = self.python_functions
+        nested.vector_count = self.vector_count
+        self.has_run = True
+        with self._closing:
+            self._nested.add(nested)
+        try:
+            yield nested
+        finally:
+            with self._closing:
+                self._nested.discard(nested)
+            self.is_exhausted |= nested.is_exhausted
+            nested.close()
+            nested._strings.release()
+            nested._vectors.release()
+
+    def exact_schema(self, sql: str, inputs: Mapping[str, pa.Schema]) -> pa.Schema | None:
+        """Return the Arrow schema of a query's result, or None if another query could not read it unchanged."""
+        with self._call():
+            empty = {name: EngineInput(schema, lambda: iter(())) for name, schema in inputs.items()}
+            relation = self._relation(sql, empty)
+            is_exact = all(kind.id in _EXACT_TYPES for kind in relation.types)
+            return relation.limit(0).to_arrow_table().schema if is_exact else None
 
     def start(self, sql: str, inputs: Mapping[str, EngineInput], profile: QueryProfile) -> None:
         self._engine.profile = profile
@@ -412,11 +459,16 @@ class EngineConnection:
         with self._closing:
             if self._cursor is not None:
                 self._cursor.interrupt()
+            for nested in self._nested:
+                nested.interrupt()
 
     def close(self) -> None:
         """Free the query's memory, spill files and inputs."""
         with self._closing:
             cursor, self._cursor = self._cursor, None
+            unfinished = list(self._nested)
+        for nested in unfinished:
+            nested.close()
         reader, self._reader = self._reader, None
         if reader is not None:
             reader.close()

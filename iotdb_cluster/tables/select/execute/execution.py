@@ -26,16 +26,18 @@ from iotdb_cluster.tables.select.execute.footprint import BATCH_BYTES, Footprint
 from iotdb_cluster.tables.select.execute.inputs import (
     READ_AHEAD_BYTES,
     ClusterRead,
+    DeclinedScansError,
     OpenInput,
     Read,
     Reads,
     SparseWindowsError,
     open_input,
 )
-from iotdb_cluster.tables.select.execute.opening import DeclinedScansError, InputOpener, UnknownBoundError
+from iotdb_cluster.tables.select.execute.opening import InputOpener, UnknownBoundError
 from iotdb_cluster.tables.select.execute.operators import direct_batches
 from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 from iotdb_cluster.tables.select.execute.plan_cache import planned_query
+from iotdb_cluster.tables.select.execute.stages import StageRunner
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef
 from iotdb_cluster.tables.select.expressions.types import TEXT, Type, client_type
 from iotdb_cluster.tables.select.expressions.values import SqlValue, condition
@@ -92,25 +94,28 @@ class Execution:
         if statement.analyze or not statement.explain:
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
-                self._run(_materialize(query.sql), query, inputs)
+                self._run(query, inputs, materializes=True)
             elif direct is not None and (batches := direct_batches(direct, first, self._read)) is not None:
                 self._batches = batches
                 self._connection.close()
             else:
-                self._run(query.sql, query, inputs)
+                self._run(query, inputs)
         if statement.explain:
             yield from self._explain(query, inputs)
         self.inputs = None  # only the source of the batches keeps them from here on
         return self.fetch(rows)
 
-    def _run(self, sql: str, query: Translation, inputs: Mapping[str, OpenInput]) -> None:
+    def _run(self, query: Translation, inputs: Mapping[str, OpenInput], *, materializes: bool = False) -> None:
         if self._connection.is_closed:
             raise EngineNeededError
-        footprint = Footprint(query, inputs)
-        sources = {name: opened.as_input(self._read) for name, opened in inputs.items()}
         self._connection.python_functions = query.python_functions
         self._connection.vector_count = query.vector_count
-        self._connection.start(sql, footprint.track_inputs(sources), footprint.profile())
+        footprint = Footprint(query, inputs)
+        sources = footprint.track_inputs({name: opened.as_input(self._read) for name, opened in inputs.items()})
+        sql = query.sql
+        if query.staged and self._read and not all(opened.is_complete for opened in inputs.values()):
+            sql, sources = StageRunner(inputs, self._connection, footprint, self._read).prepare(query.staged, sources)
+        self._connection.start(_materialize(sql) if materializes else sql, sources, footprint.profile())
 
     def has_buffered(self, rows: int) -> bool:
         """Return whether fetching `rows` rows needs neither DuckDB nor the cluster."""
@@ -146,7 +151,7 @@ class Execution:
     def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
         """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
 
-        Each of the three fallbacks removes its own cause, so there are at most four attempts.
+        Each fallback removes its own cause, for the query or for one of its scans.
         """
         query = self.query if self.query and fallbacks == NO_FALLBACKS else self.translation(text, fallbacks)
         time_range = self._options.time_range
@@ -170,7 +175,7 @@ class Execution:
         except UnknownBoundError:
             return (yield from self._open(text, fallbacks._replace(resolves_bounds=False)))
         except DeclinedScansError as declined:
-            return (yield from self._open(text, fallbacks._replace(unreduced=declined.names)))
+            return (yield from self._open(text, fallbacks._replace(unreduced=fallbacks.unreduced | declined.names)))
         return query, inputs
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:

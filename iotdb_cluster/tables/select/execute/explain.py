@@ -9,6 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.explain import counter_lines
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.neighbors import reach
 from iotdb_cluster.tables.select.errors import shorten
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
@@ -37,6 +38,8 @@ def explanation(
             yield f"  Devices selected: {inputs[scan.name].devices}"
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"
+        if inputs[scan.name].device_batches:
+            yield f"  Batches of devices: {inputs[scan.name].device_batches}"
     if rows is not None:
         yield from counter_lines(counters)
         yield f"Rows: {rows}"
@@ -48,7 +51,8 @@ def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:
 
 def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:
     if scan.partials is None and scan.reduction is None:
-        yield "Pushed columns: " + (", ".join(column.name for column in scan.columns.values()) or "none")
+        names = dict.fromkeys(column.name for column in scan.columns.values() if column.name)
+        yield "Pushed columns: " + (", ".join(names) or "none")
     bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
     if bounds:
         yield "Pushed time range: " + " AND ".join(bounds)
@@ -58,6 +62,11 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     tests += _spelled((test.condition for test in scan.device_tests), query)
     if tests:
         yield "Pushed device filter: " + " AND ".join(tests)
+    if scan.neighbors is not None:
+        if scan.neighbors.filters:
+            yield "Pushed row filter: " + " AND ".join(_spelled(scan.neighbors.filters, query))
+        before, after = reach(scan.neighbors.columns)
+        yield f"Pushed window{_by(scan.neighbors.partition)}: {before} preceding, {after} following"
     if scan.filters:
         yield "Pushed row filter: " + " AND ".join(_spelled(scan.filters, query))
     if scan.fragment is not None and scan.fragment.bounds:

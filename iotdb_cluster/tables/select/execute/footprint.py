@@ -7,19 +7,19 @@ on every row must be refused before it is copied.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.tables.arrays import string_lengths
-from iotdb_cluster.tables.fragments import Fragment
 from iotdb_cluster.tables.select.execute.engine import VECTOR_ROWS, EngineInput, QueryProfile
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
+from iotdb_cluster.tables.select.execute.string_bytes import string_bytes
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
 from iotdb_cluster.tables.select.plan.nodes import EXPANSION
@@ -37,7 +37,6 @@ BUFFERED_BYTES_MAX = 128 * MIB  # per vector that leaves a sort or hash table, w
 _REPEATING = (EXPANSION, "join", "subquery", "window", "fill")
 _COPYING = ("asof", "fill")
 _BUFFERING = ("sort", "aggregate", "distinct", "union", "intersect", "except")
-_STRING_TYPES = (pa.large_string(), pa.large_binary())
 
 
 @dataclass(slots=True)
@@ -71,13 +70,15 @@ class Footprint:
                 self._measure(opened, batch)
         self._reserve()
 
-    def profile(self) -> QueryProfile:
+    def profile(self, types: Sequence[ClientType] = ()) -> QueryProfile:
+        """Return the profile of the query, or of a stage whose result has these types."""
+        types = types or [kind for _, kind in self._query.columns]
         _, longest = self._sizes.per_row({name: strings.longest for name, strings in self._strings.items()})
-        is_string = [not kind.stored_type.width for _, kind in self._query.columns]
+        is_string = [not kind.stored_type.width for kind in types]
         row_bytes = 8 * len(is_string) + sum(is_string) * longest
         is_small = self._rows_max * (row_bytes + 8 * self._width) <= SMALL_DATA_BYTES
         batch_rows = min(VECTOR_ROWS if any(is_string) else BATCH_ROWS_MAX, BATCH_BYTES // row_bytes)
-        return QueryProfile(max(1, batch_rows), self._width, [kind for _, kind in self._query.columns], is_small)
+        return QueryProfile(max(1, batch_rows), self._width, types, is_small)
 
     def release(self) -> None:
         for reservation in (self._built, self._plan, self._vectors):
@@ -103,7 +104,7 @@ class Footprint:
         """Record the lengths of a batch's strings. Return whether a vector may now be larger."""
         has_grown = False
         for name, array in zip(batch.schema.names, batch.columns, strict=True):
-            longest, size = _string_bytes(array)
+            longest, size = string_bytes(array)
             if not longest:
                 continue
             strings = self._strings.setdefault(_column_name(opened, name), _StringStats())
@@ -127,25 +128,6 @@ def plan_bytes(sql: str, width: int, vector_rows: int) -> int:
     return EXPRESSION_PLAN_BYTES * len(sql) + width * (COLUMN_PLAN_BYTES + 8 * vector_rows)
 
 
-def built_string_bytes(fragment: Fragment, batch: pa.RecordBatch) -> int:
-    """Estimate the bytes of the strings that a fragment computes for one vector of a non-empty batch."""
-    if not (samples := fragment.built_bytes):
-        return 0
-    rows: int = min(batch.num_rows, VECTOR_ROWS)
-    length = max(min(longest, total // rows + 1) for longest, total in map(_string_bytes, batch.columns))
-    return rows * int(np.interp(length, list(samples), list(samples.values())))
-
-
-def _string_bytes(array: pa.Array) -> tuple[int, int]:
-    """Return the length of an array's longest string, and an upper bound of their total; zeros for other types."""
-    values = array.dictionary if isinstance(array, pa.DictionaryArray) else array
-    if values.type not in _STRING_TYPES or not len(values):
-        return 0, 0
-    lengths = string_lengths(values)
-    longest = int(lengths.max())
-    return longest, int(lengths.sum()) if values is array else longest * len(array)
-
-
 def _column_name(opened: OpenInput, sql_name: str) -> str:
     """Return the table's column from which an input column comes."""
     plan = opened.plan
@@ -155,7 +137,9 @@ def _column_name(opened: OpenInput, sql_name: str) -> str:
         definitions = {name: sql for sql, name in (plan.reduction.aggregates | plan.reduction.keys).items()}
         definition = definitions[sql_name]
         names = (definition if isinstance(definition, Sql) else definition.value).columns
-        columns = [plan.fragment.inputs[name] for name in reversed(names)]  # a FILTER comes before the value
+        sources = {column.name: column.operand for column in plan.neighbors.columns} if plan.neighbors else {}
+        read = [sources.get(name, name) for name in reversed(names)]  # a FILTER comes before the value
+        columns = [plan.fragment.inputs[name] for name in read if name in plan.fragment.inputs]
         return next((column.name for column in columns if not column.type.stored_type.width), sql_name)
     return plan.columns[sql_name].name if sql_name in plan.columns else sql_name
 

@@ -6,8 +6,10 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
+from functools import partial
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.errors import CallerError
@@ -29,7 +31,9 @@ from iotdb_cluster.tables.select.execute.engine import (
     EngineInput,
     QueryProfile,
 )
-from iotdb_cluster.tables.select.execute.footprint import BATCH_ROWS_MAX, built_string_bytes, plan_bytes
+from iotdb_cluster.tables.select.execute.footprint import BATCH_ROWS_MAX, plan_bytes
+from iotdb_cluster.tables.select.execute.neighbor_input import DeviceRuns, NeighborInput
+from iotdb_cluster.tables.select.execute.string_bytes import built_string_bytes
 from iotdb_cluster.tables.value_tests import RowFilter, passing_rows
 
 RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
@@ -84,6 +88,8 @@ class _Runs:
         request = msgspec.msgpack.decode(scan.fragment, type=FragmentRequest)
         self._fragment, self._schema = request.fragment, request.fragment.schema
         self._input = FragmentInput(shards, scan.parts, request, counters)
+        neighbors = self._fragment.neighbors or None
+        self._neighbors = None if neighbors is None else NeighborInput(self._fragment, neighbors, request.shared or ())
         self._bytes_max = max(scan.bytes_max, RESPONSE_BYTES_MIN)
         outputs = self._fragment.outputs.values()
         states = len(outputs) * sum(len(part.devices) for part in scan.parts) if self._fragment.is_grouped else 0
@@ -106,7 +112,7 @@ class _Runs:
         elif cost_max is not None and self._input.exceeds_cost(cost_max):
             self._decline()
         else:
-            self._open(self._input.regions())
+            self._open(self._input.regions() if neighbors is None else self._input.regions_by_shard())
 
     @property
     def is_finished(self) -> bool:
@@ -117,11 +123,13 @@ class _Runs:
             return DECLINED
         unread = [] if self._slice is None else self._input.encode_regions(self._unread)
         self._held.add(2 * self._held.size)
-        return msgspec.msgpack.encode(FragmentResponse(serialize_batches(self._schema, self._results), unread))
+        edges = None if self._neighbors is None else self._neighbors.serialized_edges()
+        return msgspec.msgpack.encode(FragmentResponse(serialize_batches(self._schema, self._results), unread, edges))
 
     def run(self, connection: EngineConnection) -> None:
         """Pass the next rows through the fragment, and close the connection. Raises CallerError."""
         count, size = len(self._results), self._held.size
+        edge_count = 0 if self._neighbors is None or not self._is_paged else len(self._neighbors.edges)
         try:
             fits = self._filter(self._fragment.row_filter) if self._fragment.row_filter else self._collect(connection)
         except CallerError:
@@ -131,6 +139,8 @@ class _Runs:
         finally:
             connection.close()
             self._built.release()
+        if not fits and self._neighbors is not None:
+            self._neighbors.keep_edges(edge_count)
         is_sample, self._is_sampling = self._is_sampling and self._slice is not None, False
         if is_sample and (not fits or ROWS_PER_GROUP_MIN * sum(map(len, self._results)) > SAMPLE_ROWS):
             self._decline()
@@ -145,7 +155,8 @@ class _Runs:
             self._start_paging()
 
     def _open(self, regions: list[InputRegion]) -> None:
-        self._regions, self._slices = regions, self._input.slices(regions, ordered=self._is_paged)
+        self._regions = regions
+        self._slices = self._input.slices(regions, ordered=self._is_paged or self._neighbors is not None)
         self._slice, self._offset = next(self._slices, None), 0
 
     def _decline(self) -> None:
@@ -182,8 +193,7 @@ class _Runs:
         is_small = not has_strings and width <= WIDE_COLUMNS and fragment.is_grouped
         profile = QueryProfile(min(batch_rows, VECTOR_ROWS) if has_strings else batch_rows, width, types, is_small)
         with Reservation("its columns and expressions", plan_bytes(fragment.sql, width, VECTOR_ROWS)):
-            source = EngineInput(self._input.schema, self._batches, is_large=True)
-            connection.start(fragment.sql, {INPUT: source}, profile)
+            connection.start(fragment.sql, {INPUT: self._source(connection)}, profile)
             for batch in iter(connection.next, None):
                 self._held.add(batch.get_total_buffer_size())
                 self._results.append(batch.rename_columns(self._schema.names).cast(self._schema))
@@ -195,7 +205,7 @@ class _Runs:
         """Keep the next rows that pass a filter, without DuckDB. Return False as soon as they are too many."""
         times = [name for name, column in self._fragment.inputs.items() if column.category is Category.TIME]
         names = [times[0] if name == TIME else name for name in self._schema.names]
-        for batch in self._batches():
+        for batch, _, _ in self._batches():
             if len(positions := passing_rows(alternatives, batch)):
                 kept = batch.select(names).take(integer_array(positions))
                 self._results.append(pa.RecordBatch.from_arrays(kept.columns, schema=self._schema))
@@ -211,16 +221,22 @@ class _Runs:
         # A filter streams its result, so `_batches` ends its input in time.
         return self._fragment.is_grouped and self._run_rows > 1 and self._held.size > 2 * self._bytes_max
 
-    def _batches(self) -> Iterator[pa.RecordBatch]:
+    def _source(self, connection: EngineConnection) -> EngineInput:
+        if self._neighbors is None:
+            return EngineInput(self._input.schema, lambda: (runs.rows for runs in self._batches()), is_large=True)
+        batches = partial(self._neighbors.batches, self._batches(), connection)
+        return EngineInput(self._neighbors.schema(self._input.schema), batches, is_large=True)
+
+    def _batches(self) -> Iterator[DeviceRuns]:
         missing = self._run_rows
         while missing and not self.is_finished and (piece := self._slice) is not None:
             count = min(missing, len(piece.rows) - self._offset)
             if self._is_paged:
                 count = min(count, max(1, len(piece.rows) * self._bytes_max // piece.batch.get_total_buffer_size()))
-            batch = piece.batch.slice(self._offset, count)
-            self._built.resize(max(self._built.size, built_string_bytes(self._fragment, batch)))
+            runs = DeviceRuns(piece.batch, piece.indexes, np.diff(piece.rows.starts)).slice(self._offset, count)
+            self._built.resize(max(self._built.size, built_string_bytes(self._fragment, runs.rows)))
             missing, self._offset = missing - count, self._offset + count
             self._last_row = piece, self._offset - 1
-            yield batch
+            yield runs
             if self._offset == len(piece.rows):
                 self._slice, self._offset = next(self._slices, None), 0

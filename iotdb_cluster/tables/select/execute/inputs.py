@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -12,11 +12,12 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.statistics.states import run_starts
-from iotdb_cluster.tables.arrays import LABEL_TYPE, integer_array, labels_at, to_int64
+from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.fragments import DEVICE, TIME, FragmentConditions
 from iotdb_cluster.tables.scans import (
     AggregateScan,
@@ -29,11 +30,13 @@ from iotdb_cluster.tables.scans import (
     TableReader,
     TableScan,
 )
+from iotdb_cluster.tables.select.execute.device_batches import RenumberedCursor, device_sizes
 from iotdb_cluster.tables.select.execute.device_selection import select_devices
 from iotdb_cluster.tables.select.execute.early_stops import SMALL_INPUT, LimitedCursor
 from iotdb_cluster.tables.select.execute.end_rows import open_scan
 from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.select.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
+from iotdb_cluster.tables.select.execute.neighbor_edges import NeighborCursor, plan_edge_batches
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
@@ -69,6 +72,44 @@ class SparseWindowsError(Exception):
     """An aggregation's windows are too many for its rows, or cannot be listed, so it must run without states."""
 
 
+class DeclinedScansError(Exception):
+    """The rows of the scans `names` do not suit a fragment that aggregates them or reads their neighbors."""
+
+    def __init__(self, names: frozenset[str]) -> None:
+        super().__init__(names)
+        self.names = names
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceParts:
+    """Reads a scan for some of its devices at a time."""
+
+    plan: ScanPlan
+    reader: TableReader
+    devices: DeviceList
+    groups: Int64Array
+    grid: WindowGrid
+
+    def rows(self) -> Steps[Int64Array]:
+        """Return about how many rows the scan has for each device."""
+        grid = self.grid
+        rows, _ = yield from device_sizes(self.reader, self.devices, grid.low, grid.high)
+        if self.plan.partials is None:
+            return rows
+        return np.minimum(rows, grid.bins.count(grid.low, grid.high) if grid.bins else 1)
+
+    def open(self, positions: Int64Array, fits: bool) -> BatchCursor:
+        """Read whole groups of devices. If they are known to be few enough that it `fits`, one request may do."""
+        grid = self.grid
+        groups = positions.searchsorted(self.groups[positions])
+        request = _request(self.plan, self.devices.take(positions), groups, grid, grid.low, grid.high)
+        fields = (column for column in self.plan.columns.values() if column.name not in self.devices.labels)
+        if isinstance(request, FragmentScan | RowScan) and all(column.type.stored_type.width for column in fields):
+            request = replace(request, is_bounded=fits)
+        cursor = self.reader.scan(request)
+        return cursor if isinstance(request, RowScan) else RenumberedCursor(cursor, positions)
+
+
 @dataclass(eq=False, slots=True)
 class OpenInput:
     """An open scan that supplies batches to DuckDB. `devices` and `rows` count what it read, for EXPLAIN ANALYZE."""
@@ -82,6 +123,8 @@ class OpenInput:
     is_complete: bool = False  # `ahead` has all batches
     rows: int = 0
     conditional: BatchCursor | None = None  # used for the first read instead of `open`, and may be declined
+    parts: DeviceParts | None = None
+    device_batches: int = 0
     _cursor: BatchCursor | None = None  # continues after `ahead`
     _held: Reservation = field(default_factory=lambda: Reservation("the first rows of a table"))
 
@@ -105,15 +148,23 @@ class OpenInput:
         self.ahead.clear()
         self._held.release()
 
+    def restart(self) -> None:
+        """Forget the rows that were read ahead, because the scan will be read in `parts`."""
+        self.discard()
+        self._cursor = None
+        self.rows = 0
+
+    def batches_of(self, cursor: BatchCursor, read: Read) -> Iterator[pa.RecordBatch]:
+        while (batch := read(ClusterRead(self._next(cursor)))) is not None:
+            yield batch
+
     def as_input(self, read: Read | None) -> EngineInput:
         def batches() -> Iterator[pa.RecordBatch]:
             cursor, self._cursor = self._cursor, None
             if self.is_complete or cursor is not None:
                 yield from self.ahead
             if not self.is_complete and read is not None:
-                cursor = cursor or self.open()
-                while (batch := read(ClusterRead(self._next(cursor)))) is not None:
-                    yield batch
+                yield from self.batches_of(cursor or self.open(), read)
 
         return EngineInput(self.schema, batches, is_large=not self.is_complete)
 
@@ -157,6 +208,7 @@ def open_input(
     tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
     tested = [label for test in plan.device_tests for label in test.labels.values()]
     tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
+    tested += plan.neighbors.partition if plan.neighbors else ()
     wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
     devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
     labels = {name: column for name, column in columns.items() if column in devices.labels}
@@ -170,14 +222,25 @@ def open_input(
         plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
+    edge_cursor = None
+    if plan.fragment is not None and plan.fragment.neighbors and not is_empty:
+        whole = FragmentScan(devices, plan.fragment, groups, grid.low, grid.high)
+        if (batches := (yield ClusterRead(plan_edge_batches(reader, whole, plan.fragment.neighbors)))) is None:
+            raise DeclinedScansError(frozenset([plan.name]))
+        edge_cursor = partial(NeighborCursor, reader, plan.fragment.neighbors, batches, connection)
+
+    def open_request(request: TableScan) -> BatchCursor:
+        if edge_cursor is not None and isinstance(request, FragmentScan):
+            return edge_cursor(request)
+        return open_scan(reader, request, plan.end_span)
 
     def open_range(low: int, high: int) -> BatchCursor:
-        return open_scan(reader, _request(plan, devices, groups, grid, low, high), plan.end_span)
+        return open_request(_request(plan, devices, groups, grid, low, high))
 
     def open_fragment(conditions: FragmentConditions, low: int = grid.low, high: int = grid.high) -> BatchCursor | None:
         if plan.fragment is None:
             return None
-        return reader.scan(FragmentScan(devices, plan.fragment, groups, low, high, conditions))
+        return open_request(FragmentScan(devices, plan.fragment, groups, low, high, conditions))
 
     def open_cursor() -> BatchCursor:
         if plan.limit is None:
@@ -196,6 +259,7 @@ def open_input(
     if partials is not None and partials.label:
         _add_window_labels(opened, partials.label, grid)
     opened.is_complete = is_empty
+    opened.parts = DeviceParts(plan, reader, devices, groups, grid)
     if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
@@ -249,7 +313,7 @@ def _build_input(
     def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
         arrays = [batch.column(column) for column in columns.values()]
         if labels and is_repeated:
-            positions = to_int64(batch[DEVICE])
+            positions = np.asarray(from_arrow(batch[DEVICE], ClientType.INT32).values)
             starts = run_starts(positions)
             runs = positions[starts], np.diff(starts, append=len(positions))
             arrays += [labels_at(values, *runs) for values in labels.values()]

@@ -13,7 +13,13 @@ from iotdb_cluster.tables.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.select.execute.concurrency import concurrently, interleave
 from iotdb_cluster.tables.select.execute.engine import EngineConnection
 from iotdb_cluster.tables.select.execute.footprint import Footprint
-from iotdb_cluster.tables.select.execute.inputs import ClusterRead, OpenInput, Reads, SparseWindowsError
+from iotdb_cluster.tables.select.execute.inputs import (
+    ClusterRead,
+    DeclinedScansError,
+    OpenInput,
+    Reads,
+    SparseWindowsError,
+)
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import INSTANTS, TIMESTAMP
 from iotdb_cluster.tables.select.plan.probes import PROBED_VALUES_MAX, Probe
@@ -22,14 +28,6 @@ from iotdb_cluster.tables.select.planner import Translation
 
 PROBED_LABEL_BYTES_MAX = MIB  # longer values do not narrow a scan
 LATEST_READ_AHEAD_FACTOR = 8  # for the latest values that a probe reads, which are one row for each device
-
-
-class DeclinedScansError(Exception):
-    """The data groups declined to aggregate the rows of the scans `names`."""
-
-    def __init__(self, names: frozenset[str]) -> None:
-        super().__init__(names)
-        self.names = names
 
 
 class UnknownBoundError(Exception):

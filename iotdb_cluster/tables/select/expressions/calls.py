@@ -12,6 +12,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.neighbor_rows import NeighborForm, NeighborRows
 from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.expressions.result_sizes import SizeEstimate, copied_size
 from iotdb_cluster.tables.select.expressions.times import Calendar
@@ -21,6 +22,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DOUBLE,
     POSTGRES_STRINGS,
+    SQL_TYPES,
     Type,
     common_type,
     type_name,
@@ -107,6 +109,7 @@ class SqlCall:
     descending: bool = False
     window: Callable[[GroupWindow], Sql] = GroupWindow.sql
     device: tuple[Sql, ...] = ()
+    neighbors: NeighborRows | None = None  # replaces `window` if the rows are read in the stored order
 
     @property
     def sql(self) -> list[Sql]:
@@ -118,6 +121,10 @@ class SqlCall:
         DuckDB's own FILTER needs memory quadratic in the number of aggregates.
         """
         return Sql("CASE WHEN {} THEN {} END", self.filter, argument) if self.filter else argument
+
+    def filtered(self, value: SqlValue) -> SqlValue:
+        """Return a value that is null in the rows that FILTER excludes."""
+        return computed_value(self.apply_filter(value.sql), value.type) if self.filter else value
 
     def apply(self, function: str, *arguments: Sql) -> Sql:
         """Return a call of one of DuckDB's aggregate or window functions with the modifiers of this call."""
@@ -146,6 +153,10 @@ class SqlCall:
 
 class Partials(Protocol):
     """The columns that the data groups compute for each part of a group. Each method returns a column."""
+
+    def key(self, value: SqlValue) -> Sql:
+        """Divide the parts further, by the values of an expression."""
+        ...
 
     def aggregate(self, sql: Sql | RowPick, kind: Type) -> Sql:
         """Request an aggregate over the rows of each part."""
@@ -224,6 +235,9 @@ class TableSqlFunction:
     accepts: tuple[str, ...] = ()  # of "IGNORE NULLS", "WITHIN GROUP", and the arguments "*", "ROW" and "JSON ROW"
     split: Callable[[SqlCall, Partials], Sql] | None = None
     from_states: Callable[[SqlCall, States], Sql | RowPick | None] | None = None
+    from_neighbors: Callable[[SqlCall, NeighborRows], Sql] | None = None  # its window function without a sort
+    from_counts: Callable[[SqlCall, Partials], Sql] | None = None  # a `split` with a part for each distinct value
+    in_memory: Callable[[SqlCall], Sql | None] | None = None  # a faster aggregate for groups that need not spill
     ignores_repeats: bool = False  # an aggregate whose result depends only on the distinct values
     keeps_nulls: bool = False  # an aggregate that does not skip them
     compares_values: bool = False  # its arguments must have an order
@@ -283,6 +297,12 @@ class TableSqlFunction:
         if self.returns is not None:
             return computed_value(sql, self.returns)
         return computed_value(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
+
+    def neighbor_form(self, call: SqlCall, kind: Type) -> NeighborForm | None:
+        """Return how a call with this result type is computed from neighboring rows, if it can be."""
+        if (build := self.from_neighbors) is None or kind is None:
+            return None
+        return lambda rows: Sql("(CAST({} AS {}))", build(call, rows), SQL_TYPES[kind])
 
     def _sql(self, call: SqlCall) -> Sql:
         if self.pick is not None:

@@ -56,6 +56,7 @@ from iotdb_cluster.tables.select.functions.aggregates.sums import SUMS
 from iotdb_cluster.tables.select.functions.arrays import ARRAY_FUNCTIONS
 from iotdb_cluster.tables.select.functions.binary import BINARY_FUNCTIONS
 from iotdb_cluster.tables.select.functions.java_format import SPECIFIER_BYTES_MAX, format_sql
+from iotdb_cluster.tables.select.functions.moving import offset_value
 from iotdb_cluster.tables.select.functions.records import functions_by_name, with_traits
 from iotdb_cluster.tables.select.functions.strings import (
     STRING_FUNCTIONS,
@@ -302,9 +303,10 @@ _WINDOW = (
             "cume_dist() OVER (ORDER BY n) -> 0.667, 0.667, 1.0"),
     _window("ntile", (_integer("buckets"),), INT64, "ntile", "Bucket of the row, from 1.",
             "ntile(2) OVER (ORDER BY time) -> 1, 1, 2"),
-    _of_row("lag", _OFFSET, None, _offset("lag"), "x in an earlier row.", "lag(n) OVER (ORDER BY time) -> null, 4, 4"),
+    _of_row("lag", _OFFSET, None, _offset("lag"), "x in an earlier row.", "lag(n) OVER (ORDER BY time) -> null, 4, 4",
+            from_neighbors=partial(offset_value, -1)),
     _of_row("lead", _OFFSET, None, _offset("lead"), "x in a later row.",
-            "lead(n, 1, 0) OVER (ORDER BY time) -> 4, 10, 0"),
+            "lead(n, 1, 0) OVER (ORDER BY time) -> 4, 10, 0", from_neighbors=partial(offset_value, 1)),
     _of_row("first_value", (X,), None, "first_value", "x in the first row of the frame.",
             "first_value(n) OVER (ORDER BY time) -> 4, 4, 4"),
     _of_row("last_value", (X,), None, "last_value", "x in the last row of the frame.",

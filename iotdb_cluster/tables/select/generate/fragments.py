@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.tables.catalog import Category, TableColumn
-from iotdb_cluster.tables.fragments import DEVICE, INPUT, TIME, Fragment
+from iotdb_cluster.tables.fragments import DEVICE, INPUT, ROW, TIME, Fragment, Neighbors
 from iotdb_cluster.tables.select.expressions.ordering import order_by
 from iotdb_cluster.tables.select.expressions.tree import joined
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
@@ -16,7 +16,7 @@ from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.generate.string_sizes import StringSizes
 from iotdb_cluster.tables.select.parse.literals import QueryText
 from iotdb_cluster.tables.select.plan.nodes import expressions_of
-from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.scans import NeighborPlan, ScanPlan
 
 SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 
@@ -24,15 +24,17 @@ SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Late[Fragment] | None:
     """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
     reduction = scan.reduction
-    if reduction is None and scan.top is None and not scan.filters:
+    if reduction is None and scan.top is None and not scan.filters and not scan.is_unordered:
         return None
     writer = ExpressionWriter(defers=True)
     test = joined(scan.filters, " AND ")
     body = f"FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
     if reduction is None:
         fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
-        sql, outputs = f"SELECT {', '.join((DEVICE, scan.time, *fields))} {body}", {TIME: TIMESTAMP, **fields}
-        read = [scan.time, *fields, *test.columns]
+        time = [] if scan.is_unordered and fields and scan.time not in used else [scan.time]
+        sql = f"SELECT {', '.join((DEVICE, *time, *fields))} {body}"
+        outputs = {TIME: TIMESTAMP, **fields} if time else fields
+        read = [*time, *fields, *test.columns]
         if scan.top is not None:
             order = order_by(scan.top.order)
             sql += f"{writer.expression(order)} LIMIT {scan.top.rows}"
@@ -46,6 +48,9 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         read = [
             name for each in (*reduction.keys, *expressions_of(reduction.aggregates), test) for name in each.columns
         ]
+    neighbors: Late[Neighbors] | UnsetType = UNSET
+    if scan.neighbors is not None:
+        neighbors, read = _neighbors(scan, scan.neighbors, read, writer)
     inputs = {name: scan.columns[name] for name in read}
     bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
     strings, sizes = (
@@ -66,4 +71,23 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         built if any(built.values()) else {},
         has_keys,
         UNSET if scan.row_filter is None else scan.row_filter,
+        neighbors,
     )
+
+
+def _neighbors(
+    scan: ScanPlan, plan: NeighborPlan, read: Sequence[str], writer: ExpressionWriter
+) -> tuple[Late[Neighbors], list[str]]:
+    """Return the neighbor columns that a fragment reads, and all columns of the table that it then needs."""
+    columns = [column for column in plan.columns if column.name in read]
+    test = joined(plan.filters, " AND ")
+    sql = ""
+    if test or plan.operands:
+        operands = "".join(f", {writer.expression(value)} AS {name}" for value, name in plan.operands.items())
+        sql = f"SELECT {ROW}{operands} FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
+    types = {name: scan.columns[name].type for name in plan.operands.values()}
+    sources = (name for column in columns for name in (column.operand, column.among) if name)
+    needed = *read, scan.time, *sources, *test.columns, *joined(plan.operands).columns
+    computed = {*types, *(column.name for column in columns)}
+    neighbors = derive(Neighbors, columns, plan.partition, scan.time, writer.finish(sql), types)
+    return neighbors, [name for name in needed if name not in computed]

@@ -43,6 +43,9 @@ def outline(plan: QueryPlan) -> Iterator[str]:
             text = f"{verb} CTE {shared.setdefault(node.name, len(shared) + 1)}"
         else:
             text = ", ".join(node.operations()) or _PLAIN_NODES[type(node)]
+        if node in plan.stages:
+            labels = next(iter(plan.stages[node].divisions[0].values()))
+            text += f" (in batches by {', '.join(dict.fromkeys(labels))})"
         yield f"{'  ' * depth}{role}{text}"
         roots = list(dict.fromkeys(each.root for each in plan.subqueries.of(node) if each.root not in listed))
         listed.update(roots)

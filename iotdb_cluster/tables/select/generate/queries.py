@@ -17,7 +17,7 @@ from iotdb_cluster.tables.select.expressions.values import (
     SqlValue,
     comparison_key,
 )
-from iotdb_cluster.tables.select.expressions.variables import Late
+from iotdb_cluster.tables.select.expressions.variables import Late, derive, late_dict
 from iotdb_cluster.tables.select.generate.expressions import ExpressionWriter
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -40,9 +40,11 @@ from iotdb_cluster.tables.select.plan.nodes import (
     Values,
     Window,
     With,
+    expressions_of,
 )
 from iotdb_cluster.tables.select.plan.probes import PROBED, PROBED_VALUES_MAX, Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.stages import Stage
 from iotdb_cluster.tables.select.plan.subqueries import Subquery
 
 
@@ -54,9 +56,38 @@ class QuerySql(NamedTuple):
     vector_count: int
 
 
-def query_sql(plan: QueryPlan) -> QuerySql:
-    """Return the SQL of a plan, which reads each scan by its name. Raises CallerError if it is too long."""
-    writer = _Writer()
+class StageSql(NamedTuple):
+    """The query of a stage for any input, and a perhaps faster one for an input that fits in memory."""
+
+    general: str
+    in_memory: str
+
+
+class StagedSql(NamedTuple):
+    """A `main` query that reads each of the `stages` by its name."""
+
+    main: str
+    stages: Mapping[Stage, StageSql]
+
+    def with_stages(self, stages: Sequence[Stage]) -> str:
+        """Return the main query with the definitions of those stages that are not its inputs."""
+        definitions = ", ".join(f"{each.name} AS NOT MATERIALIZED ({self.stages[each].general})" for each in stages)
+        return f"(WITH {definitions} SELECT * FROM {self.main})" if stages else self.main
+
+
+def staged_sql(plan: QueryPlan) -> Late[StagedSql] | None:
+    """Return the SQL of a plan in stages, if it has any."""
+    stages = {}
+    for root, stage in plan.stages.items():
+        select = f"SELECT {', '.join(stage.columns) or 'true'} FROM "
+        writers = _Writer(), _Writer(in_memory=True)
+        stages[stage] = derive(StageSql, *(writer.finish(select + writer.relation(root)) for writer in writers))
+    return derive(StagedSql, query_sql(plan, plan.stages).text, late_dict(stages)) if stages else None
+
+
+def query_sql(plan: QueryPlan, stages: Mapping[PlanNode, Stage] | None = None) -> QuerySql:
+    """Return the SQL of a plan, which reads each scan and stage by its name. Raises CallerError if it is too long."""
+    writer = _Writer(stages)
     sql = writer.relation(plan.root)
     if plan.converts_results:
         sql = f"(SELECT {writer.expression(joined(plan.results))} FROM {sql})"
@@ -90,13 +121,17 @@ def _probe_query(probe: Probe, values: str) -> str:
 class _Writer(ExpressionWriter):
     """Writes the SQL of nodes. The method for each kind of node returns a relation that can follow FROM."""
 
-    def __init__(self) -> None:
+    def __init__(self, stages: Mapping[PlanNode, Stage] | None = None, *, in_memory: bool = False) -> None:
         super().__init__(defers=True)
+        self._stages = stages or {}
+        self._in_memory = in_memory
         self._renamings: Sequence[Mapping[Sql, Sql]] = ()  # of the subqueries that enclose the current node
         self._numbers = count()
         self._expression_chars = 0
 
     def relation(self, node: PlanNode) -> str:
+        if node in self._stages:
+            return self._stages[node].name
         sql: str = _WRITERS[type(node)](self, node)
         if len(sql) > SQL_CHARS_MAX:
             raise too_complex()
@@ -128,7 +163,7 @@ class _Writer(ExpressionWriter):
     def _clauses(self, node: PlanNode) -> str:
         """Return the FROM and WHERE clauses that give the rows of a node."""
         conditions: list[str] = []
-        while isinstance(node, Filter):
+        while isinstance(node, Filter) and node not in self._stages:
             conditions[:0] = [self.expression(condition.sql) for condition in node.conditions]
             node = node.input
         return f"FROM {self.relation(node)}" + (f" WHERE {' AND '.join(conditions)}" if conditions else "")
@@ -188,12 +223,16 @@ class _Writer(ExpressionWriter):
         """Return a query for the groups of one grouping set."""
         keys = {name: sql for name, sql in node.key_sql.items() if name in grouped}
         numerics = {name: comparison_key(sql, NUMERIC) for name, sql in keys.items() if node.keys[name].type is NUMERIC}
-        clauses = self._with_group_windows(clauses, node.windows, list((keys | numerics).values()))
+        columns = node.columns | _in_memory_aggregates(node) if self._in_memory else node.columns
+        if not {name for sql in expressions_of(columns.values()) for name in sql.columns}.isdisjoint(
+            node.windows.values()
+        ):
+            clauses = self._with_group_windows(clauses, node.windows, list((keys | numerics).values()))
         if keys and node.step is not AggregateStep.NONE:
             terms = joined(numerics.get(name, number) for number, name in enumerate(keys, 1))
             clauses += f" GROUP BY {self.expression(terms)}"
             keys |= {name: Sql("min({})", keys[name]) for name in numerics}
-        sql = self.select_with_picks([self._list(keys)] if keys else [], node.columns, clauses)
+        sql = self.select_with_picks([self._list(keys)] if keys else [], columns, clauses)
         for name, arguments in node.masks.items():
             mask = sum((key not in grouped) << bit for bit, key in enumerate(reversed(arguments)))
             sql = f"SELECT *, {mask} AS {name} FROM ({sql})"
@@ -305,6 +344,15 @@ _WRITERS: Mapping[type, Callable[[_Writer, Any], str]] = {
     Window: _Writer.window,
     With: _Writer.with_clause,
 }
+
+
+def _in_memory_aggregates(node: Aggregate) -> dict[str, Sql]:
+    """Return the aggregates that have a faster form for groups that need not spill."""
+    return {
+        each.column.name: sql
+        for each in node.calls
+        if node.step is AggregateStep.ALL and each.function.in_memory and (sql := each.function.in_memory(each.call))
+    }
 
 
 def _distinct_clause(values: Sequence[SqlValue]) -> Sql:

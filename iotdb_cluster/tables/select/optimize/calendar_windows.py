@@ -6,10 +6,11 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.variables import assume
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, Window
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, Select, Window
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.table_rows import table_rows
 
+SOURCE_CHARS_MAX = 200  # the search repeats the expression of the time
 ROUNDED_SECONDS_MAX = 100_000
 ROUNDED_WINDOWS_MAX = 1_000
 
@@ -27,15 +28,20 @@ def unroll_calendar_windows(plan: QueryPlan) -> None:
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.ALL:
             continue
         source = node.input
-        while isinstance(source, Compute | Filter | Window):
+        while isinstance(source, Compute | Filter | Select | Window):
             source = source.input
         if (rows := table_rows(source)) is not None:
+            scan = rows.scan
+            parts = {part for sql in node.key_sql.values() for part in sql.walk()}
             faster = {
                 label: Sql(
                     "({})",
-                    bins.unrolled_sql(*assume(_rounded, bins, rows.scan.late("low"), rows.scan.late("high"), plan.now)),
+                    bins.unrolled_sql(
+                        *assume(_rounded, bins, scan.late("low"), scan.late("high"), plan.now),
+                        scan.is_time(bins.source.name),
+                    ),
                 )
                 for label, bins in windows.items()
-                if rows.scan.is_time(bins.source.name)
+                if label in parts and bins.source.size <= SOURCE_CHARS_MAX and bins.source.is_portable
             }
             node.key_sql = {name: sql.replaced(faster) for name, sql in node.key_sql.items()}

@@ -60,7 +60,7 @@ class _NoOperatorError(Exception):
 def filter_without_engine(plan: QueryPlan) -> None:
     """Let the data groups apply a filter without DuckDB, if it only compares columns with constants."""
     for scan in plan.scans():
-        if scan.reduction is None and scan.top is None:
+        if scan.reduction is None and scan.top is None and scan.neighbors is None:
             scan.row_filter = row_filter([condition.sql for condition in scan.filters])
 
 
@@ -72,6 +72,8 @@ def bypass_engine(plan: QueryPlan) -> None:
     source = chain.pop()
     scan = source.scan if isinstance(source, TableRead) else None
     if not (isinstance(source, SingleRow) if scan is None else scan.is_stored and scan.reduction is None):
+        return
+    if scan is not None and scan.neighbors is not None:  # the engine computes the edges
         return
     builder = _Builder(plan, scan)
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
@@ -63,6 +64,21 @@ def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     node.step = AggregateStep.MERGE
 
 
+def push_rewritten(
+    plan: QueryPlan, node: Aggregate, rows: TableRows, key_sql: Mapping[str, Sql], calls: Sequence[SqlAggregate]
+) -> None:
+    """Split an aggregation, if possible, given equivalent keys and calls that read only the columns of a table."""
+    rewritten = Aggregate(TableRead(rows.scan), node.keys, node.sets, calls)
+    rewritten.key_sql = dict(key_sql)
+    push_reduction(plan, rewritten, rows)
+    if rewritten.step is AggregateStep.MERGE:
+        node.input = rewritten.input
+        node.key_sql = rewritten.key_sql
+        node.columns = rewritten.columns
+        node.windows = rewritten.windows
+        node.step = rewritten.step
+
+
 class _Splitter:
     """The `Partials` of one fragment. `windows` maps window functions over each group's parts to their columns."""
 
@@ -72,7 +88,6 @@ class _Splitter:
         self._names = names
 
     def key(self, value: SqlValue) -> Sql:
-        """Group the rows by an expression, and return its column."""
         if value.sql not in self.reduction.keys:
             self.reduction.keys[value.sql] = self._new_column(value.type)
         return ColumnRef(self.reduction.keys[value.sql])

@@ -22,11 +22,14 @@ from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_bef
 from iotdb_cluster.tables.select.optimize.limits import push_limits
 from iotdb_cluster.tables.select.optimize.lookups import join_lookups
 from iotdb_cluster.tables.select.optimize.nearest_pairs import read_nearest_pairs
+from iotdb_cluster.tables.select.optimize.neighbors import push_neighbors
 from iotdb_cluster.tables.select.optimize.rankings import read_end_rows
 from iotdb_cluster.tables.select.optimize.reductions import aggregate_in_fragments
 from iotdb_cluster.tables.select.optimize.small_sides import probe_small_sides
+from iotdb_cluster.tables.select.optimize.stages import run_by_devices
 from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
 from iotdb_cluster.tables.select.optimize.time_bounds import resolve_time_bounds
+from iotdb_cluster.tables.select.optimize.value_counts import count_values
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 
 Rule: TypeAlias = Callable[[QueryPlan], None]
@@ -45,12 +48,21 @@ RULES: tuple[Rule, ...] = (
     aggregate_from_states,
     unroll_calendar_windows,
     aggregate_in_fragments,
+    count_values,
     aggregate_before_joins,
     push_limits,
     join_lookups,
     read_nearest_pairs,
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
+    push_neighbors,  # removes windows, which have kept conditions and probes from the scan
+    run_by_devices,
     filter_without_engine,
     bypass_engine,
 )
+
+
+def rules_for(neighbor_fragments: bool, plain_filters: bool) -> tuple[Rule, ...]:
+    """Return the rules whose fragments a cluster with these features can run."""
+    is_supported: dict[Rule, bool] = {push_neighbors: neighbor_fragments, filter_without_engine: plain_filters}
+    return tuple(rule for rule in RULES if is_supported.get(rule, True))

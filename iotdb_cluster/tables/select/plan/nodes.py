@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.select.expressions.calls import Ranks, SqlAggregate
 from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.neighbor_rows import NeighborForm
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
@@ -173,13 +174,16 @@ class Expand(UnaryNode):
 class WindowColumn(NamedTuple):
     """An expression over the rows that have the same `partition` keys as the current one.
 
-    If it is a single call, `ranks` are its function's and `order` the keys of its OVER.
+    If it is a single call, `ranks` are its function's and `order` the keys of its OVER. `frame` has the offsets
+    of its first and last row, if they are fixed.
     """
 
     sql: Sql | RowPick
     partition: Sequence[SqlValue] = ()
     ranks: Ranks | None = None
     order: Sequence[OrderTerm] = ()
+    frame: tuple[int, int] | None = None
+    from_neighbors: NeighborForm | None = None
 
 
 @dataclass(eq=False, slots=True)

@@ -10,10 +10,11 @@ from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.tables.select.expressions.variables import Late
-from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead
+from iotdb_cluster.tables.select.plan.nodes import PlanNode, SharedRead, TableRead, subtree
 from iotdb_cluster.tables.select.plan.operators import DirectPlan
 from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
+from iotdb_cluster.tables.select.plan.stages import Stage
 from iotdb_cluster.tables.select.plan.subqueries import Subqueries
 
 
@@ -21,7 +22,7 @@ class Fallbacks(NamedTuple):
     """What an earlier attempt to run a query found unsuitable for the data."""
 
     uses_states: bool = True
-    unreduced: frozenset[str] = frozenset()  # the scans whose fragments must not aggregate
+    unreduced: frozenset[str] = frozenset()  # the scans whose fragments must neither aggregate nor read neighbors
     resolves_bounds: bool = True  # whether probes may be exact
 
 
@@ -49,6 +50,7 @@ class QueryPlan:
     direct: Late[DirectPlan] | None = None
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
     lookups: dict[tuple[ScanPlan, bool], str] = field(default_factory=dict)
+    stages: dict[PlanNode, Stage] = field(default_factory=dict)  # by their roots
 
     def top_down(self) -> Iterator[PlanNode]:
         """Yield all nodes, each before those whose columns it reads. The caller may change the current node."""
@@ -71,6 +73,13 @@ class QueryPlan:
     def used_columns(self) -> set[str]:
         """Return the names of the columns that the coordinator's expressions read."""
         return {name for node in self.top_down() for sql in node.expressions() for name in sql.columns}
+
+    def columns_read_above(self, root: PlanNode) -> set[str]:
+        """Return the columns that the other nodes of the same query or subquery read."""
+        for top in (self.root, *(each.root for node in self.top_down() for each in self.subqueries.of(node))):
+            if root in (nodes := set(subtree(top))):
+                break
+        return {name for node in nodes.difference(subtree(root)) for sql in node.expressions() for name in sql.columns}
 
     def is_correlated(self, root: PlanNode) -> bool:
         """Return whether a part of the plan reads columns of an enclosing query, or of the left side of a join."""

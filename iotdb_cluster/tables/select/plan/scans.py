@@ -12,7 +12,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.fragments import Fragment
+from iotdb_cluster.tables.fragments import Fragment, NeighborColumn
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.temporal.bins import Bins
@@ -47,6 +47,19 @@ class Reduction:
     aggregates: dict[Sql | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
     sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
+
+
+@dataclass(slots=True)
+class NeighborPlan:
+    """The `columns` that a fragment reads from neighboring rows with the same `partition` labels.
+
+    Only rows that pass `filters` take part. `operands` maps the expressions that they read to column names.
+    """
+
+    filters: list[Condition]
+    partition: list[str] = field(default_factory=list)
+    operands: dict[Sql, str] = field(default_factory=dict)
+    columns: list[NeighborColumn] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +136,7 @@ class ScanPlan:
 
     `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
     `device_tests` other conditions on them. For `rows_each` and `rows_max`, see `scans.RowScan`.
-    `fragment` is built last, from `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
+    `fragment` is built last, from `neighbors`, `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
     """
 
     number: int
@@ -143,6 +156,8 @@ class ScanPlan:
     filters: list[Condition] = field(default_factory=list)
     row_filter: Late[RowFilter] | None = None  # equals `filters`, if the fragment does nothing else
     partials: StateScanPlan | None = None
+    is_unordered: bool = False  # the rows may come in storage's order, which is cheaper for many
+    neighbors: NeighborPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
     compute_rows: Callable[[Sequence[str]], pa.Table] | None = None  # returns columns of a PostgreSQL system table
@@ -161,6 +176,17 @@ class ScanPlan:
     def returns_plain_rows(self) -> bool:
         """Whether it returns stored rows, and neither aggregates nor limits them."""
         return self.is_stored and not (self.partials or self.reduction or self.rows_each or self.limit or self.top)
+
+    @property
+    def is_divisible(self) -> bool:
+        """Whether it is cheap to read a few devices at a time, and gives the same rows."""
+        is_limited = self.rows_each or self.rows_max or self.limit or self.top or (self.partials and self.partials.ends)
+        return self.is_stored and not (is_limited or self.nearest or self.neighbors or self.reduction)
+
+    @property
+    def returns_all_rows(self) -> bool:
+        """Whether it returns each stored row that passes its conditions."""
+        return self.is_divisible and self.partials is None
 
     @property
     def time(self) -> str:

@@ -9,7 +9,7 @@ from itertools import pairwise
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.select.expressions.temporal.units import (
     DAY_US,
     SECOND_US,
@@ -149,8 +149,8 @@ class Bins:
         elapsed = floor_mod(Sql("(epoch_us({}) - {})", calendar.local(time), bigint(self.origin)), self.span_us)
         return calendar.from_micros(Sql("({} - {})", calendar.to_micros(time), elapsed))
 
-    def unrolled_sql(self, low: int, high: int, now: int) -> Sql:
-        """Return faster SQL for the labels of calendar windows, if `source` is a column within a range.
+    def unrolled_sql(self, low: int, high: int, now: int, is_within: bool = True) -> Sql:
+        """Return faster SQL for the labels of calendar windows, if `source` mostly or certainly `is_within` a range.
 
         Converting to local time costs far more than aggregating. In the last years of the range, the SQL instead
         searches a few periods, in each of which the windows are regular.
@@ -162,6 +162,8 @@ class Bins:
             return general
         if not self.keeps_offset and self.count(first, last) > UNROLLED_WINDOWS_MAX:
             return general
+        if not is_within:
+            low, high = INT64_MIN, INT64_MAX
         periods = (
             [(low, Sql("NULL"))] * (first > low)
             + self._periods(first, last)

@@ -20,6 +20,7 @@ from iotdb_cluster.tables.select.expressions.result_sizes import no_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import FLOATS, INT64, NUMERIC
 from iotdb_cluster.tables.select.expressions.values import comparison_key
+from iotdb_cluster.tables.select.functions.moving import moving_aggregate
 
 
 def _count_if(call: SqlCall) -> Sql:
@@ -52,7 +53,7 @@ def _mode(call: SqlCall) -> Sql:
 COUNT = aggregate_function(
     "count", (X,), INT64, _count, "Number of values; `count(*)` counts rows.", "count(s) -> 2",
     split=partial(_split_count, _count), from_states=lambda call, states: states.count(call.values[0]),
-    accepts=("*", "ROW"), result_size=no_size)
+    accepts=("*", "ROW"), result_size=no_size, from_neighbors=partial(moving_aggregate, "count"))
 COUNTS = (
     COUNT,
     aggregate_function(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.select.expressions.calls import (
@@ -22,6 +22,7 @@ from iotdb_cluster.tables.select.expressions.result_sizes import chosen_size
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import BOOLEAN, FLOATS
 from iotdb_cluster.tables.select.expressions.values import SqlValue, widen
+from iotdb_cluster.tables.select.functions.moving import moving_aggregate
 
 
 def _split(side: str, call: SqlCall, partials: Partials) -> Sql:
@@ -53,7 +54,7 @@ def _extreme_from_states(call: SqlCall, states: States) -> Sql | None:
     return _farthest(call, lowest, highest) if lowest and highest else None
 
 
-def _side(name: str, description: str, example: str, *table_aliases: str) -> TableSqlFunction:
+def _side(name: Literal["min", "max"], description: str, example: str, *table_aliases: str) -> TableSqlFunction:
     return aggregate_function(
         name,
         (X,),
@@ -63,6 +64,7 @@ def _side(name: str, description: str, example: str, *table_aliases: str) -> Tab
         example,
         split=partial(_split, name),
         from_states=partial(_from_states, name),
+        from_neighbors=partial(moving_aggregate, name),
         ignores_repeats=True,
         compares_values=True,
         result_size=chosen_size,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from decimal import Decimal
 from functools import partial
 from typing import Any
@@ -12,18 +13,21 @@ from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.calls import (
     Dialects,
     Parameter,
+    Partials,
     SqlCall,
     aggregate_function,
     internal_aggregate,
 )
 from iotdb_cluster.tables.select.expressions.group_windows import WHOLE_PARTITION, GroupWindow
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import scale_interval
-from iotdb_cluster.tables.select.expressions.tree import Sql, joined
+from iotdb_cluster.tables.select.expressions.tree import EMPTY, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     AS_NUMBER,
     DOUBLE,
     DURATION,
     FLOATS,
+    INT32,
+    INT64,
     INTEGERS,
     INTERVAL,
     NUMBERS,
@@ -78,17 +82,48 @@ def _moving(function: str, fraction: Sql, call: SqlCall) -> Sql:
     )
 
 
-def _discrete(fraction: Sql, call: SqlCall) -> Sql:
-    if call.over:
-        return _moving("quantile_disc", fraction, call)
-    value, rank, count = _ranked(call)
-    return Sql(
-        "min(CASE WHEN {rank} = greatest(1, ceil({fraction} * {count})) THEN {value} END)", rank, fraction, count, value
+def _value_at(rank: Sql, call: SqlCall) -> Sql:
+    """Return the value with a rank, from 1, by collecting the group's values in a list."""
+    kind = call.values[0].type
+    values = call.apply("list", *call.sql)
+    if call.descending:
+        rank = Sql("{} + 1 - ({})", call.apply("count", *call.sql), rank)
+    values = Sql("sort_doubles(CAST({} AS DOUBLE[]))" if kind in (*FLOATS, INT32) else "list_sort({})", values)
+    index = Sql("CASE WHEN {} > 0 THEN CAST({} AS BIGINT) END", call.apply("count", *call.sql), rank)
+    return Sql("CAST(list_extract({}, {}) AS {})", values, index, SQL_TYPES[kind])
+
+
+def _in_memory(build: Callable[..., Sql], call: SqlCall) -> Sql | None:
+    is_plain = len(call.values) == 1 and not call.distinct and call.values[0].type in (*AS_NUMBER, TIMESTAMP)
+    return build(call, in_memory=True) if is_plain else None
+
+
+def _from_counts(build: Callable[[SqlCall], Sql], call: SqlCall, partials: Partials) -> Sql:
+    """Return the percentile of the distinct values, each weighted by its number of rows."""
+    value = call.filtered(call.values[0])
+    weight = SqlValue(partials.aggregate(Sql("count(*)"), INT64), INT64)
+    return build(
+        replace(call, values=[SqlValue(partials.key(value), value.type), weight], filter=EMPTY, window=partials.window)
     )
 
 
-def _continuous(fraction: Sql, call: SqlCall) -> Sql:
+def _discrete(fraction: Sql, call: SqlCall, in_memory: bool = False) -> Sql:
+    if in_memory:
+        return _value_at(Sql("greatest(1, ceil({} * {}))", fraction, call.apply("count", *call.sql)), call)
+    if call.over:
+        return _moving("quantile_disc", fraction, call)
+    value, rank, count = _ranked(call)
+    wanted = Sql("greatest(1, ceil({} * {}))", fraction, count)
+    weight = call.sql[1] if len(call.values) > 1 else 1
+    return Sql("min(CASE WHEN {rank} >= {wanted} AND {rank} - {} < {wanted} THEN {} END)", rank, wanted, weight, value)
+
+
+def _continuous(fraction: Sql, call: SqlCall, in_memory: bool = False) -> Sql:
     kind = call.values[0].type
+    if in_memory:
+        position = Sql("({} * ({} - 1))", fraction, call.apply("count", *call.sql))
+        low, high = (_value_at(Sql("{}({}) + 1", side, position), call) for side in ("floor", "ceil"))
+        return _between(low, high, position, call)
     if call.over:
         sql = _moving("quantile_cont", fraction, call)
         return sql if kind in (*FLOATS, INTERVAL) else Sql("CAST(floor({}) AS {})", sql, SQL_TYPES[kind])
@@ -98,6 +133,12 @@ def _continuous(fraction: Sql, call: SqlCall) -> Sql:
         Sql("{first}(CASE WHEN {rank} > {side}({position}) THEN {value} END)", first, rank, side, position, value)
         for side in ("floor", "ceil")
     )
+    return _between(low, high, Sql("max({})", position), call)
+
+
+def _between(low: Sql, high: Sql, position: Sql, call: SqlCall) -> Sql:
+    """Interpolate between two values by the fractional part of a position."""
+    kind = call.values[0].type
     if kind is INTERVAL:
         step = scale_interval(SqlValue(Sql("(b - a)"), INTERVAL), "*", SqlValue(Sql("f"), DOUBLE), call.calendar).sql
     else:
@@ -105,7 +146,7 @@ def _continuous(fraction: Sql, call: SqlCall) -> Sql:
     if kind in FLOATS and call.calendar.conventions.interpolates_infinity:
         step = Sql("if(isinf(a), b, {})", step)
     result = Sql("CASE WHEN f = 0 THEN a ELSE CAST(a + {} AS {}) END", step, SQL_TYPES[kind])
-    return bind(result, a=low, b=high, f=Sql("max({}) % 1", position))
+    return bind(result, a=low, b=high, f=Sql("{} % 1", position))
 
 
 def _percentiles(
@@ -121,7 +162,12 @@ def _percentiles(
         if not 0 <= float(fraction) <= 1:
             raise semantic_error(f"the fraction of a percentile must be between 0 and 1, not {fraction}", "22003")
         sql = partial(build, constant(float(fraction), DOUBLE).sql)
-        return apply(internal_aggregate("percentile", kind, sql), widen(arguments[0], kind or STRING), *arguments[1:])
+        function = replace(
+            internal_aggregate("percentile", kind, sql),
+            in_memory=partial(_in_memory, sql),
+            from_counts=partial(_from_counts, sql),
+        )
+        return apply(function, widen(arguments[0], kind or STRING), *arguments[1:])
 
     if isinstance(fractions.type, ArrayType) and fractions.constant:
         return computed_value(Sql("[{}]", joined(percentile(each).sql for each in fractions.constant)), ArrayType(kind))

@@ -5,6 +5,8 @@ Between nodes, a sum of integers is two doubles: its rounded value and the remai
 
 from __future__ import annotations
 
+from functools import partial
+
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.tables.select.expressions.calls import (
     NUMBER,
@@ -16,6 +18,7 @@ from iotdb_cluster.tables.select.expressions.calls import (
 from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DOUBLE, INT64, INTEGERS
 from iotdb_cluster.tables.select.expressions.values import widen
+from iotdb_cluster.tables.select.functions.moving import moving_aggregate, moving_average
 
 
 def _sum(call: SqlCall) -> Sql:
@@ -66,10 +69,12 @@ def _avg_from_states(call: SqlCall, states: States) -> Sql | None:
 
 # fmt: off
 AVG = aggregate_function(
-    "avg", (NUMBER,), DOUBLE, _avg, "Arithmetic mean.", "avg(n) -> 6.0", split=_split_avg, from_states=_avg_from_states)
+    "avg", (NUMBER,), DOUBLE, _avg, "Arithmetic mean.", "avg(n) -> 6.0", split=_split_avg, from_states=_avg_from_states,
+    from_neighbors=moving_average)
 SUMS = (
     aggregate_function(
-        "sum", (NUMBER,), DOUBLE, _sum, "Sum.", "sum(n) -> 18.0", split=_split_sum, from_states=_sum_from_states),
+        "sum", (NUMBER,), DOUBLE, _sum, "Sum.", "sum(n) -> 18.0", split=_split_sum, from_states=_sum_from_states,
+        from_neighbors=partial(moving_aggregate, "sum")),
     AVG,
 )
 # fmt: on

@@ -1,0 +1,122 @@
+"""The rule that lets the data groups compute counters and short windows in the stored order."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TypeAlias
+
+from iotdb_cluster.tables.select.expressions.calls import SqlAggregate
+from iotdb_cluster.tables.select.expressions.neighbor_rows import NeedsSortError
+from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
+from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
+from iotdb_cluster.tables.select.expressions.tree import Sql
+from iotdb_cluster.tables.select.optimize.neighbor_columns import CallNeighbors, NeighborScan
+from iotdb_cluster.tables.select.optimize.reductions import push_rewritten
+from iotdb_cluster.tables.select.plan.nodes import (
+    Aggregate,
+    AggregateStep,
+    Compute,
+    Filter,
+    PlanNode,
+    Select,
+    TableRead,
+    Window,
+)
+from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.table_rows import TableRows
+
+CHAIN_NODES_MAX = 16
+_RowNode: TypeAlias = Compute | Filter | Select | Window
+
+
+def push_neighbors(plan: QueryPlan) -> None:
+    """Move functions of a few neighboring rows into a fragment, with the aggregation or the filter above them."""
+    for node in plan.top_down():
+        with suppress(NeedsSortError):  # nothing has been changed
+            if isinstance(node, Aggregate) and node.step is AggregateStep.ALL:
+                _push_aggregate(plan, node)
+            elif isinstance(node, Filter) and node.conditions:
+                _push_filter(plan, node)
+
+
+def _push_aggregate(plan: QueryPlan, node: Aggregate) -> None:
+    source = _inline_chain(plan, node.input, any(call.function.is_per_device for call in node.calls))
+    calls = [_inline_call(plan, source, node, call) for call in node.calls]
+    key_sql = {name: source.inline(sql) for name, sql in node.key_sql.items()}
+    push_rewritten(plan, node, TableRows(source.scan, ()), key_sql, calls)
+
+
+def _push_filter(plan: QueryPlan, node: Filter) -> None:
+    source = _inline_chain(plan, node)
+    node.input = Compute(TableRead(source.scan), source.definitions)
+    node.conditions = []
+    for name in source.definitions.keys() - plan.columns_read_above(node):
+        del source.definitions[name]
+
+
+def _inline_chain(plan: QueryPlan, node: PlanNode, has_readings: bool = False) -> NeighborScan:
+    """Merge the operators from a node down to its table into one scan. They must include a window, or feed readings."""
+    chain: list[_RowNode] = []
+    while isinstance(node, Compute | Filter | Window) or (isinstance(node, Select) and not node.operations()):
+        chain.append(node)
+        node = node.input
+    if len(chain) > CHAIN_NODES_MAX or not (has_readings or any(isinstance(each, Window) for each in chain)):
+        raise NeedsSortError
+    if not isinstance(node, TableRead) or not node.scan.returns_all_rows or node.scan.name in plan.fallbacks.unreduced:
+        raise NeedsSortError
+    name = node.scan.name
+    if any(name in probe.inputs or (name == probe.target and probe.finds_nearest) for probe in plan.probes):
+        raise NeedsSortError  # these probes rely on the scan's own rows
+    source = NeighborScan(node.scan, plan.names)
+    for step in reversed(chain):
+        if isinstance(step, Filter):
+            conditions = source.scan.filters if source.neighbors.columns else source.neighbors.filters
+            conditions += [replace(condition, sql=source.inline(condition.sql)) for condition in step.conditions]
+        elif isinstance(step, Select):
+            source.definitions |= {name: source.inline(value.sql) for name, value in step.outputs.items()}
+        elif isinstance(step, Compute):
+            source.definitions |= {name: source.inline(sql) for name, sql in step.columns.items()}
+        else:
+            _inline_window(source, step)
+    return source
+
+
+def _inline_window(source: NeighborScan, node: Window) -> None:
+    for name, column in node.columns.items():
+        if column.from_neighbors is None:
+            raise NeedsSortError
+        source.partition_by([key.sql for key in column.partition])
+        sql = column.from_neighbors(CallNeighbors(source, column.order, column.frame))
+        source.definitions[name] = source.inline(sql)
+
+
+def _inline_call(plan: QueryPlan, source: NeighborScan, node: Aggregate, aggregate: SqlAggregate) -> SqlAggregate:
+    function = aggregate.function
+    call = aggregate.call
+    values = list(map(source.inline_value, call.values))
+    call = replace(call, values=values, filter=source.inline(call.filter), order=source.inline(call.order))
+    if not function.is_per_device:
+        pick = aggregate.pick and aggregate.pick.rewritten(source.inline)
+        return replace(aggregate, call=call, sql=source.inline(aggregate.sql), pick=pick)
+    source.partition_by(call.device)
+    call = replace(call, neighbors=CallNeighbors(source, periods=_periods(plan.time_keys, source, node)))
+    sql = function.translate(replace(call, values=function.check_arguments(values))).sql
+    return replace(aggregate, call=call, sql=sql)
+
+
+def _periods(time_keys: TimeKeys, source: NeighborScan, node: Aggregate) -> Sequence[Sql]:
+    """Return the group keys that vary within a device. Each group must be one stretch of the device's rows."""
+    periods = []
+    for name, key in node.keys.items():
+        if not source.scan.is_per_device(sql := source.inline(node.key_sql[name])):
+            time = time_keys.dates.get(key.sql)
+            bins = time_keys.bins.get(key.sql)
+            # A shorter window of the wall clock recurs when the clock goes back.
+            if bins is not None and (bins.keeps_offset or not bins.span_us % DAY_US):
+                time = bins.source
+            if time is None or not source.is_time(time) or node.has_subtotals:
+                raise NeedsSortError
+            periods.append(sql)
+    return periods
