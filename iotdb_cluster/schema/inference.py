@@ -95,6 +95,11 @@ def common_type(types: set[ClientType]) -> ClientType:
     return ClientType.DOUBLE if types <= _NUMBER_TYPES else ClientType.TEXT
 
 
+def whole_number_type(*, is_identifier: bool) -> ClientType:
+    """Return the type of a new table column with whole numbers, which later files and collectors can write too."""
+    return ClientType.INT64 if is_identifier else ClientType.DOUBLE
+
+
 def _not_a_number(text: str) -> CallerError:
     return CallerError(Status.STORAGE_ENGINE_ERROR, f'For input string: "{text}"')
 

@@ -17,7 +17,7 @@ from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.table_tags import detect_tags
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, tag_columns
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.schema.inference import common_type
+from iotdb_cluster.schema.inference import common_type, whole_number_type
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
 
 ColumnsByName: TypeAlias = Mapping[str, TableColumn]  # by name; empty if the table does not exist
@@ -207,7 +207,7 @@ def _value_columns(plans: Sequence[ImportPlan], split: Collection[str]) -> Itera
         data_type = common_type(data_types)
         if data_type in (ClientType.INT32, ClientType.INT64) and name not in exact:
             # Whole numbers so far say nothing about the next file, or about the collector that continues the history.
-            data_type = ClientType.INT64 if is_identifier_name(name) else ClientType.DOUBLE
+            data_type = whole_number_type(is_identifier=is_identifier_name(name))
         yield (
             TableColumn(name, ClientType.STRING, Category.ATTRIBUTE)
             if name in attributes
