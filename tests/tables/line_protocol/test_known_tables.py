@@ -9,6 +9,7 @@ import pytest
 from iotdb_cluster.cluster.coordinator.tables import known_lines
 from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
 from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.tables.line_protocol import fast_path, series_keys
@@ -143,7 +144,9 @@ def test_request_for_many_tables_is_written_in_steps_on_the_fast_path(
         monkeypatch.setattr(known_lines, "PARTITIONS_PER_WRITE", partitions_max)
         with (
             patch.object(LineRequest, "write", side_effect=AssertionError),
-            patch.object(KnownLines, "_store", autospec=True, side_effect=KnownLines._store) as writes,
+            patch.object(
+                WriteService, "write_table_rows", autospec=True, side_effect=WriteService.write_table_rows
+            ) as writes,
         ):
             assert outcome(trial, "many", body(2)) is None
         assert writes.call_count == write_count
