@@ -62,6 +62,10 @@ def integer_array(values: Array, kind: ClientType = ClientType.INT64) -> pa.Arra
     return pa.Array.from_buffers(ARROW_TYPES[kind], len(values), [None, cells], 0)
 
 
+def boolean_array(flags: BoolArray) -> pa.Array:
+    return pa.Array.from_buffers(pa.bool_(), len(flags), [None, _pack_bits(flags)], 0)
+
+
 def to_int64(array: pa.Array | pa.ChunkedArray) -> Int64Array:
     """Return the values of an array of integers without nulls."""
     kind = ClientType.INT32 if isinstance(array, pa.Int32Array) else ClientType.INT64  # Arrow's cast is slow to call

@@ -13,6 +13,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.select.execute.inputs import OpenInput
 from iotdb_cluster.tables.select.execute.options import TableQueryOptions
 from iotdb_cluster.tables.select.generate import queries
+from iotdb_cluster.tables.select.optimize.neighbors import push_neighbors
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.planner import translate
 from tests.support.memory_tables import MemoryTables
@@ -188,6 +189,9 @@ def in_dialects(db, text):
 
 
 def rows_read(run, text, rules=RULES):
+    rules = tuple(
+        rule for rule in rules if rule is not push_neighbors
+    )  # its fragments return fewer rows than they read
     _, lines = run(f"EXPLAIN ANALYZE {text}", rules=rules)
     return [int(line.removeprefix("  Rows read: ")) for (line,) in lines if "Rows read" in line]
 

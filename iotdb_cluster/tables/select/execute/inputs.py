@@ -222,17 +222,8 @@ def open_input(
         plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
-    edge_cursor = None
-    if plan.fragment is not None and plan.fragment.neighbors and not is_empty:
-        whole = FragmentScan(devices, plan.fragment, groups, grid.low, grid.high)
-        if (batches := (yield ClusterRead(plan_edge_batches(reader, whole, plan.fragment.neighbors)))) is None:
-            raise DeclinedScansError(frozenset([plan.name]))
-        edge_cursor = partial(NeighborCursor, reader, plan.fragment.neighbors, batches, connection)
-
-    def open_request(request: TableScan) -> BatchCursor:
-        if edge_cursor is not None and isinstance(request, FragmentScan):
-            return edge_cursor(request)
-        return open_scan(reader, request, plan.end_span)
+    parts = DeviceParts(plan, reader, devices, groups, grid)
+    open_request = reader.scan if is_empty else (yield from _request_opener(parts, connection))
 
     def open_range(low: int, high: int) -> BatchCursor:
         return open_request(_request(plan, devices, groups, grid, low, high))
@@ -259,10 +250,21 @@ def open_input(
     if partials is not None and partials.label:
         _add_window_labels(opened, partials.label, grid)
     opened.is_complete = is_empty
-    opened.parts = DeviceParts(plan, reader, devices, groups, grid)
+    opened.parts = parts
     if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
+
+
+def _request_opener(parts: DeviceParts, connection: EngineConnection) -> Reads[Callable[[Any], BatchCursor]]:
+    """Return the function that opens a cursor for a request of a scan. Raises DeclinedScansError."""
+    plan = parts.plan
+    if plan.fragment is None or not (neighbors := plan.fragment.neighbors):
+        return lambda request: open_scan(parts.reader, request, plan.end_span)
+    whole = FragmentScan(parts.devices, plan.fragment, parts.groups, parts.grid.low, parts.grid.high)
+    if (batches := (yield ClusterRead(plan_edge_batches(parts.reader, whole, neighbors)))) is None:
+        raise DeclinedScansError(frozenset([plan.name]))
+    return partial(NeighborCursor, parts.reader, neighbors, batches, connection)
 
 
 def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:

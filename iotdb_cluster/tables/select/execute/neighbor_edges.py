@@ -43,7 +43,8 @@ def plan_edge_batches(reader: TableReader, scan: FragmentScan, neighbors: Neighb
     """Divide the devices of a scan so that the edges of a batch fit in memory. Return None if one key's do not."""
     keys = scan.devices.groups(neighbors.partition)
     is_shared = np.bincount(keys)[keys] > 1
-    types = [column.type for column in (*scan.fragment.stored_inputs.values(), *neighbors.columns)]
+    types = [column.type for column in scan.fragment.stored_inputs.values()]
+    types += [column.type for column in neighbors.columns]
     row_bytes = 8 * (1 + len(neighbors.operands)) + sum(kind.stored_type.width or STRING_BYTES for kind in types)
     rows_max = scale_to_budget(EDGE_BYTES_MAX) // row_bytes
     rows_per_run = sum(2 * sum(reach(columns)) for columns in neighbors.by_rows().values())

@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
-from iotdb_cluster.tables.arrays import ARROW_TYPES, integer_array, to_int64
+from iotdb_cluster.tables.arrays import ARROW_TYPES, boolean_array, integer_array, to_int64
 from iotdb_cluster.tables.fragments import INPUT, ROW, Fragment, Neighbors, serialize_batches
 from iotdb_cluster.tables.neighbors import find_edges, with_neighbors
 from iotdb_cluster.tables.select.execute.engine import EngineConnection, EngineInput
@@ -100,14 +100,14 @@ class NeighborInput:
         edges = np.flatnonzero(is_edge)
         arrays = [
             integer_array(runs.devices[starts.searchsorted(edges, "right") - 1], ClientType.INT32),
-            integer_array(is_pending[edges], ClientType.BOOLEAN),
+            boolean_array(is_pending[edges]),
             *rows.select(self._edge_schema.names[2:]).take(integer_array(edges)).columns,
         ]
         self.edges.append(pa.RecordBatch.from_arrays(arrays, schema=self._edge_schema))
         self._held.add(self.edges[-1].get_total_buffer_size())
         rows = with_neighbors(rows, self._neighbors)
         # A batch would be filtered through a list of rows, whereas an array is copied in stretches.
-        is_inner = integer_array(~is_pending, ClientType.BOOLEAN)
+        is_inner = boolean_array(~is_pending)
         return pa.RecordBatch.from_arrays([array.filter(is_inner) for array in rows.columns], schema=rows.schema)
 
 

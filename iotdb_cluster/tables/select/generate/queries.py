@@ -223,7 +223,7 @@ class _Writer(ExpressionWriter):
         """Return a query for the groups of one grouping set."""
         keys = {name: sql for name, sql in node.key_sql.items() if name in grouped}
         numerics = {name: comparison_key(sql, NUMERIC) for name, sql in keys.items() if node.keys[name].type is NUMERIC}
-        columns = node.columns | _in_memory_aggregates(node) if self._in_memory else node.columns
+        columns = {**node.columns, **_in_memory_aggregates(node)} if self._in_memory else node.columns
         if not {name for sql in expressions_of(columns.values()) for name in sql.columns}.isdisjoint(
             node.windows.values()
         ):

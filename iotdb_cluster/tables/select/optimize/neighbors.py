@@ -19,7 +19,6 @@ from iotdb_cluster.tables.select.plan.nodes import (
     AggregateStep,
     Compute,
     Filter,
-    PlanNode,
     Select,
     TableRead,
     Window,
@@ -42,7 +41,7 @@ def push_neighbors(plan: QueryPlan) -> None:
 
 
 def _push_aggregate(plan: QueryPlan, node: Aggregate) -> None:
-    source = _inline_chain(plan, node.input, any(call.function.is_per_device for call in node.calls))
+    source = _inline_chain(plan, node)
     calls = [_inline_call(plan, source, node, call) for call in node.calls]
     key_sql = {name: source.inline(sql) for name, sql in node.key_sql.items()}
     push_rewritten(plan, node, TableRows(source.scan, ()), key_sql, calls)
@@ -56,8 +55,10 @@ def _push_filter(plan: QueryPlan, node: Filter) -> None:
         del source.definitions[name]
 
 
-def _inline_chain(plan: QueryPlan, node: PlanNode, has_readings: bool = False) -> NeighborScan:
+def _inline_chain(plan: QueryPlan, top: Aggregate | Filter) -> NeighborScan:
     """Merge the operators from a node down to its table into one scan. They must include a window, or feed readings."""
+    has_readings = isinstance(top, Aggregate) and any(call.function.is_per_device for call in top.calls)
+    node = top.input if isinstance(top, Aggregate) else top
     chain: list[_RowNode] = []
     while isinstance(node, Compute | Filter | Window) or (isinstance(node, Select) and not node.operations()):
         chain.append(node)
@@ -66,9 +67,10 @@ def _inline_chain(plan: QueryPlan, node: PlanNode, has_readings: bool = False) -
         raise NeedsSortError
     if not isinstance(node, TableRead) or not node.scan.returns_all_rows or node.scan.name in plan.fallbacks.unreduced:
         raise NeedsSortError
-    name = node.scan.name
-    if any(name in probe.inputs or (name == probe.target and probe.finds_nearest) for probe in plan.probes):
-        raise NeedsSortError  # these probes rely on the scan's own rows
+    for probe, query in plan.probes.items():
+        reads_part = node.scan.name in probe.inputs and top not in plan.subqueries.walk(query)
+        if reads_part or (probe.finds_nearest and probe.target == node.scan.name):
+            raise NeedsSortError  # the probe relies on the scan's own rows
     source = NeighborScan(node.scan, plan.names)
     for step in reversed(chain):
         if isinstance(step, Filter):

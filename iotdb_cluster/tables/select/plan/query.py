@@ -79,7 +79,11 @@ class QueryPlan:
         for top in (self.root, *(each.root for node in self.top_down() for each in self.subqueries.of(node))):
             if root in (nodes := set(subtree(top))):
                 break
-        return {name for node in nodes.difference(subtree(root)) for sql in node.expressions() for name in sql.columns}
+        nodes.difference_update(subtree(root))
+        # A subquery that has become a join reads more columns than its reference lists.
+        roots = [each.root for node in nodes for each in self.subqueries.of(node) if not each.renamings]
+        nodes.update(node for each in roots for node in self.subqueries.walk(each))
+        return {name for node in nodes for sql in node.expressions() for name in sql.columns}
 
     def is_correlated(self, root: PlanNode) -> bool:
         """Return whether a part of the plan reads columns of an enclosing query, or of the left side of a join."""
