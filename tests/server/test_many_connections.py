@@ -47,6 +47,9 @@ class Node:
             start_mqtt(world.network, self.settings, self.memory.buffers, node, budget),
         )
 
+    def mqtt_rule(self, _topic: str) -> None:
+        return None
+
     async def login(self, *_: str) -> UserAccount:
         return UserAccount()
 
