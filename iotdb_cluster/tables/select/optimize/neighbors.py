@@ -19,11 +19,14 @@ from iotdb_cluster.tables.select.plan.nodes import (
     AggregateStep,
     Compute,
     Filter,
+    PlanNode,
     Select,
     TableRead,
     Window,
 )
+from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.query import QueryPlan
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows
 
 CHAIN_NODES_MAX = 16
@@ -45,14 +48,31 @@ def _push_aggregate(plan: QueryPlan, node: Aggregate) -> None:
     calls = [_inline_call(plan, source, node, call) for call in node.calls]
     key_sql = {name: source.inline(sql) for name, sql in node.key_sql.items()}
     push_rewritten(plan, node, TableRows(source.scan, ()), key_sql, calls)
+    if node.step is AggregateStep.MERGE:
+        _drop_probes_below(plan, node, source.scan)
 
 
 def _push_filter(plan: QueryPlan, node: Filter) -> None:
     source = _inline_chain(plan, node)
     node.input = Compute(TableRead(source.scan), source.definitions)
     node.conditions = []
+    _drop_probes_below(plan, node, source.scan)
     for name in source.definitions.keys() - plan.columns_read_above(node):
         del source.definitions[name]
+
+
+def _probes_below(plan: QueryPlan, top: PlanNode, scan: ScanPlan) -> list[Probe]:
+    """Return the probes that read the rows of a scan before they reach a node. A pushed scan no longer has those."""
+    return [
+        probe
+        for probe, query in plan.probes.items()
+        if scan.name in probe.inputs and top not in plan.subqueries.walk(query)
+    ]
+
+
+def _drop_probes_below(plan: QueryPlan, top: PlanNode, scan: ScanPlan) -> None:
+    for probe in _probes_below(plan, top, scan):
+        del plan.probes[probe]
 
 
 def _inline_chain(plan: QueryPlan, top: Aggregate | Filter) -> NeighborScan:
@@ -67,10 +87,9 @@ def _inline_chain(plan: QueryPlan, top: Aggregate | Filter) -> NeighborScan:
         raise NeedsSortError
     if not isinstance(node, TableRead) or not node.scan.returns_all_rows or node.scan.name in plan.fallbacks.unreduced:
         raise NeedsSortError
-    for probe, query in plan.probes.items():
-        reads_part = node.scan.name in probe.inputs and top not in plan.subqueries.walk(query)
-        if reads_part or (probe.finds_nearest and probe.target == node.scan.name):
-            raise NeedsSortError  # the probe relies on the scan's own rows
+    is_looked_up = any(probe.finds_nearest and probe.target == node.scan.name for probe in plan.probes)
+    if is_looked_up or any(probe.is_exact or probe.finds_nearest for probe in _probes_below(plan, top, node.scan)):
+        raise NeedsSortError
     source = NeighborScan(node.scan, plan.names)
     for step in reversed(chain):
         if isinstance(step, Filter):

@@ -54,12 +54,21 @@ def run_by_devices(plan: QueryPlan) -> None:
         divisions = _useful_divisions(node, keys[node])
         if divisions and _is_independent(plan, root := _widened(node, parents, keys)):
             inputs = frozenset(each.scan.name for each in plan.subqueries.walk(root) if isinstance(each, TableRead))
-            columns = sorted(defined_columns(root) & plan.columns_read_above(root))
+            columns = sorted({*defined_columns(root), *_partial_columns(root)} & plan.columns_read_above(root))
             plan.stages[root] = Stage(f"stage{len(plan.stages)}", inputs, columns, divisions)
             if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
                 rows.scan.is_unordered = rows.scan.returns_all_rows and all(map(_ignores_order, node.calls))
         elif not isinstance(node, Recursion):
             pending += node.inputs()
+
+
+def _partial_columns(root: PlanNode) -> Iterator[str]:
+    """Yield the columns in which the scans of a subtree return partial aggregates."""
+    for scan in (node.scan for node in subtree(root) if isinstance(node, TableRead)):
+        if scan.partials is not None:
+            yield from (*scan.partials.columns, scan.partials.label)
+        if scan.reduction is not None:
+            yield from scan.reduction.types
 
 
 def _sorts(node: PlanNode) -> bool:
