@@ -35,7 +35,7 @@ _SINGLE_ROWS = {"next": ("forward", 1), "first": ("absolute", 1), "prior": ("bac
 
 
 def parse_commands(text: str) -> list[SessionCommand]:
-    """Parse all statements of a message. There is at least one, which may be empty. Raises PostgresError."""
+    """Parse the statements of a message: at least one, which may be empty. Raises PostgresError or LexicalError."""
     parsed = []
     for tokens in split_statements(text):
         parsed.append(_command(tokens))

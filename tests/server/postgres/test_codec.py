@@ -17,10 +17,11 @@ from hypothesis import strategies as st
 from psycopg.adapt import Transformer
 from psycopg.pq import Format
 
+from iotdb_cluster.common.postgres.errors import LexicalError
 from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.server.postgres import messages
-from iotdb_cluster.server.postgres.errors import PostgresError
+from iotdb_cluster.server.postgres.errors import PostgresError, state_of
 from iotdb_cluster.server.postgres.formats.rows import data_rows
 from iotdb_cluster.server.postgres.formats.text import text_values
 from iotdb_cluster.server.postgres.parameters import bind_parameters
@@ -117,6 +118,6 @@ def test_mutated_input_is_decoded_or_gets_a_client_error() -> None:
         try:
             decode()
             outcomes["accepted"] += 1
-        except PostgresError as error:
-            outcomes[error.state] += 1
+        except (LexicalError, PostgresError) as error:
+            outcomes[state_of(error)] += 1
     assert {"accepted", "08P01", "22021", "22P03", "42601"} <= outcomes.keys()
