@@ -14,9 +14,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
-from iotdb_cluster.cluster.coordinator.tables.writer import with_recreated_columns
+from iotdb_cluster.cluster.coordinator.tables.writer import is_write_outdated
 from iotdb_cluster.cluster.coordinator.write.joined_calls import rows_by_member
 from iotdb_cluster.cluster.coordinator.write.lanes import Lanes, WriteSize
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
@@ -31,7 +30,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.rpc.ingest.caches import ComputedCache
 from iotdb_cluster.runtime.turns import next_turn, paced_batches
-from iotdb_cluster.tables.catalog import Database, Table
+from iotdb_cluster.tables.catalog import Database
 from iotdb_cluster.tables.line_protocol.fast_path import ConvertedLines, LineConverter
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules
 from iotdb_cluster.tables.line_protocol.series_keys import (
@@ -202,7 +201,7 @@ class KnownLines:
                 failures[failure.origin].append(failure)
             for cached_table, rows in tables.items():
                 table_failures, failures = failures[: len(rows.blocks)], failures[len(rows.blocks) :]
-                is_outdated = self._is_outdated(cached_table.table, compared)
+                is_outdated = is_write_outdated(self._node, cached_table.table, needs_exact_times=not compared)
                 by_segment = (
                     _failures_by_segment([segment.tables[cached_table] for segment in segments], rows, table_failures)
                     if any(table_failures)
@@ -216,21 +215,6 @@ class KnownLines:
                         request.record(np.array(lines[cached_table].indexes) + first_line, by_segment[number])
                     else:
                         request.has_stored = True
-
-    def _is_outdated(self, table: Table, compared: bool) -> bool:
-        """Return whether the table's definition has changed in a way that invalidates a write in progress.
-
-        That is the case if the table was dropped, was marked as having truncated timestamps, or had a column recreated.
-        """
-        try:
-            current = current_definition(self._node, table)
-        except CallerError:
-            return True
-        if current is table or current.name != table.name:  # after a rename, the lines would go to a second table
-            return False
-        if current.has_truncated_times and not compared:
-            return True
-        return with_recreated_columns(table, current, table.by_name) is not None
 
 
 def _write_batches(

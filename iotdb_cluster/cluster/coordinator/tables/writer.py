@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, current_definition
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Shape, span_of
 from iotdb_cluster.common.cache import Cache
@@ -189,6 +190,22 @@ class TableWriter:
             incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
             return OutcomeUnknown(incomplete) if is_transient(error) else error
         return None
+
+
+def is_write_outdated(node: NodeContext, table: Table, *, needs_exact_times: bool = False) -> bool:
+    """Return whether a write has to be repeated, because its table was dropped or had a column recreated.
+
+    A write that `needs_exact_times` is also outdated once the table is marked as having truncated timestamps.
+    """
+    try:
+        current = current_definition(node, table)
+    except CallerError:
+        return True
+    if current is table or current.name != table.name:  # after a rename, the rows would go to a second table
+        return False
+    if current.has_truncated_times and needs_exact_times:
+        return True
+    return with_recreated_columns(table, current, table.by_name) is not None
 
 
 def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str]) -> Table | None:

@@ -9,9 +9,9 @@ from typing import TypeAlias
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, current_definition
+from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.cluster.coordinator.tables.line_catalog import creation_error
-from iotdb_cluster.cluster.coordinator.tables.writer import TableWriter, with_recreated_columns
+from iotdb_cluster.cluster.coordinator.tables.writer import TableWriter, is_write_outdated
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -79,7 +79,7 @@ class RuleWriter:
                 if converted.table is None or not converted.rows:
                     return converted.errors
                 await self._store(converted.table, converted, deadline)
-                if not self._is_replaced(converted.table):
+                if not is_write_outdated(self._node, converted.table):
                     return converted.errors
         except CallerError as error:
             return [error.with_traceback(None)] * len(messages)
@@ -153,16 +153,6 @@ class RuleWriter:
         # A burst's times of arrival run ahead of the clock. Slowing its sender down keeps them close to it.
         if packed.last_arrival and (lead_ns := packed.last_arrival * unit_ns - world.clock.wall_ns()) > 0:
             await asyncio.sleep(min(lead_ns / 1e9, CLOCK_WAIT_S_MAX))
-
-    def _is_replaced(self, table: Table) -> bool:
-        """Return whether the table was dropped, or had a column recreated, so that a write has to be repeated."""
-        try:
-            current = current_definition(self._node, table)
-        except CallerError:
-            return True
-        if current is table or current.name != table.name:  # after a rename, the rows would go to a second table
-            return False
-        return with_recreated_columns(table, current, table.by_name) is not None
 
 
 def _record_failure(errors: Errors, rows: Sequence[MessageRow], error: CallerError) -> None:
