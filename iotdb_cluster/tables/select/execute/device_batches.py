@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.fragment_scans import renumber_devices
 from iotdb_cluster.tables.fragments import DEVICE
@@ -56,7 +57,7 @@ def device_sizes(reader: TableReader, devices: DeviceList, low: int, high: int) 
 def batch_devices(keys: Int64Array, sizes: Array, size_max: int) -> list[DeviceBatch]:
     """Group devices by ascending ranges of their keys. Only a batch with a single key can exceed `size_max`."""
     order = keys.argsort(kind="stable")
-    starts = np.append(np.flatnonzero(np.diff(keys[order], prepend=-1)), len(keys))
+    starts = np.append(run_starts(keys[order]), len(keys))
     totals = np.append(0, sizes[order].cumsum())[starts]
     batches = []
     end = 0

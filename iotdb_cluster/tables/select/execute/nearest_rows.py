@@ -20,7 +20,7 @@ from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.tables.arrays import ARROW_TYPES, array_of, integer_array, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import DEVICE
-from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, TableReader
+from iotdb_cluster.tables.scans import AggregateScan, BatchCursor, DeviceList, LatestScan, TableReader, label_groups
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe
 from iotdb_cluster.tables.select.plan.scans import NearestRows, ScanPlan
 
@@ -56,12 +56,11 @@ def lookup_groups(plan: ScanPlan, nearest: NearestRows, devices: DeviceList) -> 
     if not nearest.are_all:
         return None
     times = np.array(nearest.times, np.int64)
-    keys: Int64Array = np.zeros(len(times) + len(devices), np.int64)  # those of the lookups, then of the devices
-    for label, wanted in nearest.labels:
-        values = pa.concat_arrays([array_of(wanted, ClientType.STRING), devices.labels[label]])
-        codes = to_int64(values.dictionary_encode(null_encoding="encode").indices)
-        keys = np.unique(keys * len(keys) + codes, return_inverse=True)[1]
-    keys, device_keys = np.split(keys, [len(times)])
+    labels = (
+        pa.concat_arrays([array_of(wanted, ClientType.STRING), devices.labels[label]])
+        for label, wanted in nearest.labels
+    )
+    keys, device_keys = np.split(label_groups(labels, len(times) + len(devices)), [len(times)])
     can_match = np.isin(keys, device_keys) & (times >= plan.low if nearest.newest else times <= plan.high)
     keys_by_time: dict[int, set[int]] = {}
     for time, key in zip(times[can_match].clip(plan.low, plan.high).tolist(), keys[can_match].tolist(), strict=True):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate
 from iotdb_cluster.tables.select.expressions.tree import Sql
+from iotdb_cluster.tables.select.optimize.probe_sources import scans_of
 from iotdb_cluster.tables.select.plan.conditions import Condition
 from iotdb_cluster.tables.select.plan.nodes import (
     Aggregate,
@@ -53,9 +54,8 @@ def run_by_devices(plan: QueryPlan) -> None:
         node = pending.pop()
         divisions = _useful_divisions(node, keys[node])
         if divisions and _is_independent(plan, root := _widened(node, parents, keys)):
-            inputs = frozenset(each.scan.name for each in plan.subqueries.walk(root) if isinstance(each, TableRead))
             columns = sorted({*defined_columns(root), *_partial_columns(root)} & plan.columns_read_above(root))
-            plan.stages[root] = Stage(f"stage{len(plan.stages)}", inputs, columns, divisions)
+            plan.stages[root] = Stage(f"stage{len(plan.stages)}", scans_of(plan, root), columns, divisions)
             if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
                 rows.scan.is_unordered = rows.scan.returns_all_rows and all(map(_ignores_order, node.calls))
         elif not isinstance(node, Recursion):

@@ -11,15 +11,15 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler, call_function
 from iotdb_cluster.tables.select.errors import unsupported
+from iotdb_cluster.tables.select.expressions.arrays import output_text
 from iotdb_cluster.tables.select.expressions.calls import Parameter, SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.result_sizes import (
     STRING_GROWTH_BYTES_MAX,
     concatenated_size,
     expanded_size,
 )
-from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.tree import Sql
-from iotdb_cluster.tables.select.expressions.types import BLOB, BOOLEAN, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
+from iotdb_cluster.tables.select.expressions.types import BLOB, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure
 from iotdb_cluster.tables.select.functions.records import postgres_functions
 from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
@@ -31,12 +31,6 @@ from iotdb_cluster.tables.select.postgres.patterns import matching_substring
 from iotdb_cluster.tables.select.postgres.rules import converts_implicitly, no_operator
 
 _BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
-
-
-def _printed(rules: TypeRules, value: SqlValue) -> SqlValue:
-    """Return a value as a client would see it, which differs from its cast to text only for booleans."""
-    text = rules.cast(value, STRING)
-    return computed_value(Sql("left({}, 1)", text), STRING) if value.type is BOOLEAN else text
 
 
 def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
@@ -64,11 +58,11 @@ def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlVa
 
 
 def _concat(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    return _join(compiler, [_printed(compiler.rules, value) for value in compiler.arguments(node)])
+    return _join(compiler, [output_text(value, compiler.rules.cast) for value in compiler.arguments(node)])
 
 
 def _concat_ws(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    strings = [_printed(compiler.rules, value) for value in compiler.arguments(node)]
+    strings = [output_text(value, compiler.rules.cast) for value in compiler.arguments(node)]
     return call_function(compiler, FUNCTIONS["concat_ws"], strings)
 
 
