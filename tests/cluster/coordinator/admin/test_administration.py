@@ -15,10 +15,11 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE
-from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
+from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE, SCAN_BATCH_ROWS
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.processes import Processes
 
+CURSOR_ROWS = 4 * SCAN_BATCH_ROWS  # a scan that ends with its first batch needs no cursor
 pytestmark = pytest.mark.slow(seconds=19)
 
 WAIT_S = 30
@@ -146,7 +147,7 @@ def test_connection_timeout_and_client_limit_are_reloadable(cluster: Processes, 
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-def fill(connection: ServerConnection, device: str, count: int = 3_000) -> None:
+def fill(connection: ServerConnection, device: str, count: int) -> None:
     times = np.arange(count, dtype=">i8").tobytes()
     request = client().TSInsertTabletReq(connection.session, device, ["s"], times, times, [2], count)
     status = connection.call("insertTablet", request)
@@ -176,7 +177,7 @@ def open_query(connection: ServerConnection, text: str) -> RemoteResultSet:
 def test_queries_of_all_nodes_can_be_listed_and_killed_through_any_node(
     cluster: Processes, nodes: list[ServerConnection]
 ) -> None:
-    fill(nodes[0], "root.ended.d")
+    fill(nodes[0], "root.ended.d", CURSOR_ROWS)
     opened = [open_query(connection, "SELECT s FROM root.ended.d") for connection in nodes]
     listed = rows(nodes[1], "SHOW QUERY PROCESSLIST")
     assert [row[2] for row in listed] == [b"SELECT s FROM root.ended.d"] * 3
@@ -205,10 +206,11 @@ def test_queries_of_all_nodes_can_be_listed_and_killed_through_any_node(
 def test_ending_a_session_closes_its_cursors_on_every_node(
     cluster: Processes, nodes: list[ServerConnection], end: str
 ) -> None:
-    fill(nodes[0], "root.gone.d", 300)
+    fill(nodes[0], "root.gone.d", CURSOR_ROWS)
     other = connect(cluster, 2)
     open_query(other, "SELECT s FROM root.gone.d")
     assert len(rows(nodes[2], "SHOW QUERY PROCESSLIST")) == 1
+    assert open_cursors(cluster) == 1
     other.close() if end == "closes the session" else other.abandon()
     until(lambda: not rows(nodes[2], "SHOW QUERY PROCESSLIST"))
     until(lambda: open_cursors(cluster) == 0)
