@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.gossip import Gossip
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.probation import FORGOTTEN_MS, Probation
-from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose
+from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose, explains_delay
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 
 logger = logging.getLogger(__name__)
@@ -30,6 +30,7 @@ class Episode(NamedTuple):
     number: int
     causes: str
     began_ms: float
+    had_slow_cpu: bool = False
 
 
 class Health:
@@ -55,6 +56,10 @@ class Health:
     def is_suspect(self, node: int) -> bool:
         """Return whether a node is sick, or has been slow for too short a time to tell."""
         return node in self._scores
+
+    def had_slow_cpu(self, node: int) -> bool:
+        """Return whether a node's event loop was late in its latest sickness, which its own load can cause."""
+        return node in self._episodes and self._episodes[node].had_slow_cpu
 
     def symptoms(self) -> list[Symptom]:
         """Return what is slow about the sick nodes."""
@@ -117,12 +122,14 @@ class Health:
 
     def _record_sickness(self, node: int, penalty_ms: float, now_ms: float) -> None:
         symptoms = [symptom for symptom in self.diagnosis.symptoms if node in (symptom.node, symptom.peer)]
-        if node not in self._penalties_ms:
+        if node not in self._penalties_ms or node not in self._episodes:
             causes = ", ".join(sorted({symptom.cause for symptom in symptoms})) or Cause.LINK
             logger.warning("node %d is much slower than the others (%s): see `nodetool status`", node, causes)
             last = self._episodes.get(node)
             earlier = last.number if last is not None and now_ms - last.began_ms < FORGOTTEN_MS else 0
             self._episodes[node] = Episode(earlier + 1, causes, now_ms)
+        if node in self._vitals and explains_delay(self._vitals[node].lag_ms, penalty_ms):
+            self._episodes[node] = self._episodes[node]._replace(had_slow_cpu=True)
         self._penalties_ms[node] = penalty_ms
         self._symptoms[node] = symptoms
 

@@ -39,7 +39,8 @@ STEADY_MS = 10_000
 RETRY_MS = 60_000
 LAG_ENTRIES_MAX = 64  # entries that a header may lack; it must fetch them before it can lead
 # A node can be slow just because it leads. Unless its penalty is severe, it therefore passes over members that were
-# sick themselves within this time, so that leadership does not go round in circles.
+# sick themselves within this time, so that leadership does not go round in circles. An overloaded cluster makes any
+# leader severely slow, so a node with a slow CPU always passes over the members that are on probation for the same.
 RELAPSE_MS = 60_000
 SEVERE_MS = 250
 
@@ -51,6 +52,7 @@ class MemberHealth(Protocol):
 
     def penalty_ms(self, node: int) -> float | None: ...
     def is_suspect(self, node: int) -> bool: ...
+    def had_slow_cpu(self, node: int) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -133,6 +135,8 @@ class Leadership:
         health = self._health
         own_ms, other_ms = health.penalty_ms(self._node), health.penalty_ms(node)
         if not own_ms or other_ms is None or SLOW_FACTOR * other_ms > own_ms:
+            return False
+        if health.had_slow_cpu(self._node) and health.had_slow_cpu(node) and health.probation.is_running(node, now):
             return False
         return own_ms >= SEVERE_MS or not health.probation.is_running(node, now, RELAPSE_MS)
 

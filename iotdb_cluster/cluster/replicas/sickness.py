@@ -53,6 +53,11 @@ def is_slow(duration_ms: float, usual_ms: float) -> bool:
     return duration_ms >= max(SLOW_FACTOR * usual_ms, usual_ms + SLOW_MARGIN_MS)
 
 
+def explains_delay(lag_ms: float, delay_ms: float) -> bool:
+    """Return whether the lag of a node's event loop accounts for the delay of its responses."""
+    return SLOW_FACTOR * lag_ms >= delay_ms
+
+
 def diagnose(members: Sequence[int], vitals: Mapping[int, NodeVitals]) -> Diagnosis:
     """Compare the recent vitals of the members. A member that no other reaches is down, which is not a sickness."""
     live = [node for node in members if any(node != other and node not in row.cut for other, row in vitals.items())]
@@ -106,7 +111,7 @@ def _link_symptoms(
             continue
         delay_ms = sorted(slow.values())[(len(slow) - 1) // 2]
         lag_ms = vitals[node].lag_ms if node in vitals else 0
-        cause = Cause.CPU if SLOW_FACTOR * lag_ms >= delay_ms else Cause.NETWORK
+        cause = Cause.CPU if explains_delay(lag_ms, delay_ms) else Cause.NETWORK
         symptoms.append(Symptom(node, cause, delay_ms, usual_ms))
     return symptoms
 

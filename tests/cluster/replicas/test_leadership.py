@@ -31,6 +31,9 @@ class Healthy:
     def is_suspect(self, _: int) -> bool:
         return False
 
+    def had_slow_cpu(self, _: int) -> bool:
+        return False
+
 
 class Balancers:
     """Runs leader balancing on a test cluster in which node k is the header of the k-th group."""

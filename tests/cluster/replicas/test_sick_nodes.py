@@ -178,6 +178,23 @@ def test_leadership_returns_later_after_each_relapse() -> None:
         assert 60_000 < absences_ms[1] < 75_000
 
 
+def test_leadership_does_not_circle_in_a_cluster_that_overloads_any_leader() -> None:
+    with Observed(6, election_timeout_ms=2_000) as trial:  # so that only transfers change the leader
+        throttles: dict[int, asyncio.Task[None]] = {}
+        leaders = [trial.leader(0)]
+        for _ in range(56):  # ends before the first probation does
+            leader = next((number for number, led in trial.terms().items() if 0 in dict(led)), 0)
+            if leader not in throttles:
+                while throttles:
+                    throttles.popitem()[1].cancel()
+                if leader:
+                    throttles[leader] = trial.throttle(leader, 430)
+            if leader not in (0, leaders[-1]):
+                leaders.append(leader)
+            trial.simulation.run_until(500)
+        assert sorted(leaders) == [1, 2, 3]
+
+
 def test_a_fault_that_comes_and_goes_is_also_reported_between_its_episodes() -> None:
     def warnings() -> list[str]:
         return [text for text in trial.send_command(2, "status")["warnings"] if text.startswith(address(1))]
