@@ -102,6 +102,10 @@ class ClusterNode:
         """The current settings, which LOAD CONFIGURATION changes in place."""
         return self._settings
 
+    def patience_ms(self, timeout_ms: float) -> float:
+        """Extend a short timeout by the time that a few round trips to other nodes take. Any thread may call this."""
+        return self.context.calls.patience_ms(timeout_ms) if self.serving else timeout_ms
+
     async def unready_reason(self) -> str:
         """Return why reads and writes would fail now, or an empty string."""
         return await unready_reason(self.context) if self.serving else "the node is starting or stopping"

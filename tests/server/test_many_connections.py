@@ -47,6 +47,9 @@ class Node:
             start_mqtt(world.network, self.settings, self.memory.buffers, node, budget),
         )
 
+    def patience_ms(self, timeout_ms: float) -> float:
+        return timeout_ms
+
     def mqtt_rule(self, _topic: str) -> None:
         return None
 

@@ -86,6 +86,10 @@ class WebNode(OverviewSource, Protocol):
     @property
     def memory(self) -> NodeMemory: ...
 
+    def patience_ms(self, timeout_ms: float) -> float:
+        """Extend a short timeout by the time that a few round trips to other nodes take. Any thread may call this."""
+        ...
+
     async def unready_reason(self) -> str: ...
 
 
@@ -116,7 +120,8 @@ class _Site:
         self.application = web.Application(middlewares=[_error_middleware])
         self.application.on_response_prepare.append(self.connections.prepare_response)
         router = self.application.router
-        router.add_get("/ready", ReadinessProbe(lambda: node_loop.run(node.unready_reason())).respond)
+        readiness = ReadinessProbe(lambda: node_loop.run(node.unready_reason()), node.patience_ms)
+        router.add_get("/ready", readiness.respond)
         add_influx_api(router, self)
         if is_influx:
             add_influx_probes(router, self)

@@ -9,40 +9,54 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 
 from iotdb_cluster.cluster.operations.readiness import READY_MS_MAX
-from iotdb_cluster.runtime.tasks import shielded
 
 logger = logging.getLogger(__name__)
 
 RESPONSE_MS_MAX = READY_MS_MAX + 1_000
+TIMER_MARGIN_S = 0.05  # on a local network, a request sees its check time out
 REUSE_S = 0.25  # the route needs no password, so requests must not cause unbounded traffic between nodes
 
 
 class ReadinessProbe:
-    """Serves `/ready` with one check at a time. `unready_reason` returns "" if the node is ready."""
+    """Serves `/ready` with one check at a time. `unready_reason` returns "" if the node is ready.
 
-    def __init__(self, unready_reason: Callable[[], Awaitable[str]]) -> None:
+    `patience_ms` extends a timeout if the cluster is slow. A check may then outlast a request, which gets the result of
+    the previous check. A load balancer would otherwise remove busy nodes, and overload the others.
+    """
+
+    def __init__(self, unready_reason: Callable[[], Awaitable[str]], patience_ms: Callable[[float], float]) -> None:
         self._unready_reason = unready_reason
+        self._patience_ms = patience_ms
         self._check: asyncio.Task[None] | None = None
         self._checked_s = 0.0
-        self._reason = ""
+        self._reason: str | None = None  # before the first check has ended
 
     async def respond(self, _: web.Request) -> web.Response:
         loop = asyncio.get_running_loop()
         if self._check is None or (self._check.done() and loop.time() - self._checked_s > REUSE_S):
             self._check = loop.create_task(self._run_check())
-        await shielded(self._check)
-        if self._reason:
-            return web.json_response({"ready": False, "reason": self._reason}, status=503)
+        await asyncio.wait([self._check], timeout=RESPONSE_MS_MAX / 1000 + TIMER_MARGIN_S)
+        if self._check.done():
+            self._check.result()
+        reason = _late(RESPONSE_MS_MAX) if self._reason is None else self._reason
+        if reason:
+            return web.json_response({"ready": False, "reason": reason}, status=503)
         return web.json_response({"ready": True})
 
     async def _run_check(self) -> None:
+        timeout_ms = self._patience_ms(RESPONSE_MS_MAX)
         try:
-            async with asyncio.timeout(RESPONSE_MS_MAX / 1000):
+            async with asyncio.timeout(timeout_ms / 1000):
                 reason = await self._unready_reason()
         except TimeoutError:
-            reason = f"the node did not respond within {RESPONSE_MS_MAX} ms"
+            reason = _late(timeout_ms)
         except RuntimeError:  # its loop is closed
             reason = "the node has stopped"
-        if reason != self._reason:
+        if reason != (self._reason or ""):
             logger.info("/ready %s", f"fails: {reason}" if reason else "succeeds again")
-        self._reason, self._checked_s = reason, asyncio.get_running_loop().time()
+        self._reason = reason
+        self._checked_s = asyncio.get_running_loop().time()
+
+
+def _late(timeout_ms: float) -> str:
+    return f"the node did not respond within {timeout_ms:.0f} ms"

@@ -43,6 +43,9 @@ class Node:
         self.handler = SimpleNamespace(login=self._login)
         self.clients: Any = self
 
+    def patience_ms(self, timeout_ms: float) -> float:
+        return timeout_ms
+
     def next_id(self, _: str) -> int:
         return 1
 
