@@ -78,8 +78,10 @@ class BudgetAccount:
 
     def fits(self, total: int) -> bool:
         """Return whether the account may hold `total` bytes now. This is cheap enough for every insert."""
+        if total > self.limit():
+            return False
         if total <= self._approved_bytes:
-            return total <= self.limit()
+            return True
         allowed = self.guaranteed_bytes
         if total > allowed:
             allowed = min(self.allowed_bytes, total + APPROVED_AHEAD_BYTES)

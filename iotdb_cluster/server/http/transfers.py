@@ -72,7 +72,9 @@ class TransferBudget:
             self._shrink(transfer, size)
             return
         is_large = size > WEB_SMALL_BODY_BYTES
-        while not self.fits(transfer, size) and self._overdrafts.setdefault(is_large, transfer) is not transfer:
+        while self._overdrafts.get(is_large) is not transfer and not self.fits(transfer, size):
+            if self._overdrafts.setdefault(is_large, transfer) is transfer:
+                break
             self._log.reached(_KEY, "transfers wait for memory", transfer.client)
             self._waiting += 1
             if self._timer is None:
