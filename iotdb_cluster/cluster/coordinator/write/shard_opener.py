@@ -241,9 +241,12 @@ class ShardOpener:
             async with calls[owner]:
                 responses = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
                 outcomes.update(zip([shard for shard, _ in members], responses, strict=True))
-                await asyncio.gather(
-                    *(propose_separately(shard) for shard, _ in members if _may_retry(outcomes[shard]))
-                )
+                refused = [shard for shard, _ in members if _may_retry(outcomes[shard])]
+                if deadline.passed:  # thousands of attempts that can only fail would delay other requests
+                    timeout = CallerError(Status.TIME_OUT, "timed out while opening time partitions: try again")
+                    outcomes.update(dict.fromkeys(refused, timeout))
+                else:
+                    await asyncio.gather(*map(propose_separately, refused))
 
         if len(shards) == 1:
             await propose_separately(shards[0])
