@@ -51,6 +51,7 @@ class TransferBuffers:
         self._paused: dict[Evictable, _Pause] = {}
         self._overdraft: Evictable | None = None
         self._served_s = 0.0  # when an upload that overdrew the account was last served
+        self._fitted_bytes = 0  # the latest total of the transfers that the account could hold
         self._timer: asyncio.TimerHandle | None = None
         self.used_bytes = 0  # of the transfers
         self._request_bytes = 0
@@ -173,7 +174,17 @@ class TransferBuffers:
         exempt_bytes = 0 if exempt is None else self._size_of(exempt)
         if exempt_bytes > self.soft_bytes and not account.fits(exempt_bytes) and account.borrowable_bytes < 0:
             return exempt
-        return None if account.fits_briefly(self.used_bytes - exempt_bytes) else oldest
+        return None if self._tolerates(self.used_bytes - exempt_bytes) else oldest
+
+    def _tolerates(self, total: int) -> bool:
+        """Return whether the transfers may hold `total` bytes until they complete or stall.
+
+        The account's share can shrink below what it has already given out. Transfers are then closed only if they keep
+        growing, since the valid ones cannot yet be told from those that will stall.
+        """
+        guaranteed = self._account.guaranteed_bytes
+        self._fitted_bytes = total if self._account.fits_briefly(total) else min(self._fitted_bytes, total)
+        return total <= max(self._fitted_bytes, guaranteed) + guaranteed
 
     def _check_later(self) -> None:
         if self._timer is None:

@@ -85,6 +85,23 @@ def test_stalled_uploads_do_not_starve_valid_ones() -> None:
     run_virtual(main)
 
 
+def test_admitted_uploads_are_not_closed_before_they_stall_when_the_process_grows() -> None:
+    async def main() -> None:
+        port = Port()
+        valid = Upload(port, 9 * MIB)
+        stalled = [Upload(port, 12 * MIB, stalls=True) for _ in range(12)]
+        await asyncio.sleep(0.02)
+        port.memory.buffers.ceiling_bytes = -50 * MIB
+        port.memory.root.expire_approvals()
+        await asyncio.sleep(1)
+        assert "closed" not in {upload.outcome for upload in (valid, *stalled)}
+        await asyncio.sleep(30)
+        assert valid.outcome == "served"
+        assert "closed" in {upload.outcome for upload in stalled}
+
+    run_virtual(main)
+
+
 def test_a_port_gets_the_memory_of_the_stalled_clients_of_another() -> None:
     async def main() -> None:
         port = Port()
