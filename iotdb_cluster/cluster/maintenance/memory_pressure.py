@@ -17,7 +17,7 @@ CHECK_EVERY_MS = 100
 CHECK_AGAIN_MS = 5  # while caches are being shrunk, which is done in steps
 # An account gives way when the resident memory is this many margins below the limit. Queries are cancelled at 1.
 CACHE_MARGINS = 1.5
-BUFFER_MARGINS = 1.25
+BUFFER_MARGINS = 1.5  # buffers still displace caches, whose memory counts as room for them
 MEMTABLE_MARGINS = 0.75
 SHRINK_BUDGET_SHARE = 15 / 16  # the rest absorbs the growth between two checks
 CACHE_GROWTH_MAX = 8  # growing caches get a multiple of their size for each GiB of the node, up to this
