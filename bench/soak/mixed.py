@@ -29,6 +29,7 @@ from bench.harness.launcher import FAILURES, SHIPPED_SETTINGS
 from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import MIB_PER_MB, memory_mb, open_files
+from bench.harness.thrift import RequestFailed
 from bench.soak import mixed_clients as clients
 from bench.soak import mixed_ports
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
@@ -191,6 +192,8 @@ class MixedSoak:
         for member, pid in zip(self._cluster.members, self._pids, strict=True):
             values = metrics(member)
             accounts = accounts_of(values)
+            if not accounts:
+                raise RequestFailed(f"node {member.number} did not report its metrics in time")
             self._check_accounts(member, accounts)
             nodes.append(
                 {
