@@ -137,6 +137,38 @@ class ListLiveDevices:
     enough: int | None
 
 
+# --- SHOW and COUNT, limited to what the user may read ----------------------------------------------------------------
+# A pattern is a `schema.Glob`. Without `exact` it is a 0.12 prefix, which also matches everything below it.
+@dataclass(frozen=True, slots=True)
+class DescribeSeries:
+    """Requests the full declarations of the matching series. Response: (Series, SeriesInfo) pairs, sorted by path."""
+
+    pattern: str
+    choice: SeriesFilter = NO_FILTER
+    limit: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CountSeries:
+    """Requests the number of matching series, grouped by their ancestor at `level` (root is 0).
+
+    Response: a sorted dict from ancestor path to count. Without a level it is {"": total}, or None for a prefix that
+    does not exist. In a prefix, only a bare `*` is a wildcard.
+    """
+
+    pattern: str
+    exact: bool
+    choice: SeriesFilter = NO_FILTER
+    level: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class IsTag:
+    """Tests whether any series has a tag with this key. Response: a bool."""
+
+    key: str
+
+
 @dataclass(frozen=True, slots=True)
 class DeviceInfo:
     """A device as SHOW DEVICES lists it."""
@@ -150,10 +182,44 @@ class DeviceInfo:
 
 @dataclass(frozen=True, slots=True)
 class MatchDevices:
-    """Requests the devices at or below a prefix pattern. Response: list[DeviceInfo], sorted by path."""
+    """Requests the matching devices whose path contains `named`. Response: list[DeviceInfo], sorted by path."""
 
     pattern: str
+    exact: bool
+    named: str = ""
     limit: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CountDevices:
+    """Requests the number of matching devices. Response: an int. In a prefix, only a bare `*` is a wildcard."""
+
+    pattern: str
+    exact: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MatchChildren:
+    """Requests the children of the nodes that a pattern matches at its own depth.
+
+    Response: sorted (path, node type) pairs. The types are TIMESERIES, DEVICE, INTERNAL, DATABASE and SG INTERNAL.
+    """
+
+    pattern: str
+    exact: bool
+    limit: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CountNodes:
+    """Requests the number of nodes at `level` (root is 0) that match. A glob also counts the ancestors of its matches.
+
+    Response: an int, or None for a prefix that does not exist.
+    """
+
+    pattern: str
+    exact: bool
+    level: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,117 +232,11 @@ class DatabaseInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class ListStorageGroups:
-    """Requests the databases at or below a prefix pattern. Response: list[DatabaseInfo], sorted by path."""
-
-    pattern: str
-
-
-@dataclass(frozen=True, slots=True)
-class MatchChildren:
-    """Requests the children of the nodes that a pattern matches at its own depth. Response: their sorted paths."""
-
-    pattern: str
-
-
-@dataclass(frozen=True, slots=True)
-class CountSeries:
-    """Requests the number of series at or below a prefix pattern, in which only a bare `*` is a wildcard.
-
-    Response: an int, or None if the path before the first `*` does not exist.
-    """
-
-    pattern: str
-
-
-@dataclass(frozen=True, slots=True)
-class CountSeriesByLevel:
-    """Requests series counts below a prefix pattern, grouped by their ancestor at `level` (root is level 0).
-
-    Response: a sorted list of (ancestor path, count).
-    """
-
-    pattern: str
-    level: int
-
-
-@dataclass(frozen=True, slots=True)
-class CountNodes:
-    """Requests the number of nodes at `level` (root is 0) under a prefix pattern. Response: -1 if it has no node."""
-
-    pattern: str
-    level: int
-
-
-@dataclass(frozen=True, slots=True)
-class IsTag:
-    """Tests whether any series has a tag with this key. Response: a bool."""
-
-    key: str
-
-
-# --- schema, by exact patterns (`schema.Glob`), limited to what the user may read -------------------------------------
-@dataclass(frozen=True, slots=True)
-class DescribeSeries:
-    """Requests the full declarations of the matching series. Response: (Series, SeriesInfo) pairs, sorted by path."""
-
-    pattern: str
-    choice: SeriesFilter = NO_FILTER
-    limit: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class CountSelected:
-    """Requests the number of matching series, grouped by their ancestor at `level`.
-
-    Response: a dict from ancestor path to count, or {"": total} without a level.
-    """
-
-    pattern: str
-    choice: SeriesFilter = NO_FILTER
-    level: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class SelectDevices:
-    """Requests the matching devices whose path contains `named`. Response: list[DeviceInfo], sorted by path."""
-
-    pattern: str
-    named: str = ""
-    limit: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class CountSelectedDevices:
-    """Requests the number of devices that match a pattern. Response: an int."""
-
-    pattern: str
-
-
-@dataclass(frozen=True, slots=True)
-class SelectNodes:
-    """Requests the schema nodes that match a pattern.
-
-    Response: (path, node type) pairs. The types are TIMESERIES, DEVICE, INTERNAL, DATABASE and SG INTERNAL.
-    """
-
-    pattern: str
-    limit: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class CountSelectedNodes:
-    """Requests the number of nodes at `level` (root is 0) that match or have a matching descendant."""
-
-    pattern: str
-    level: int
-
-
-@dataclass(frozen=True, slots=True)
 class ListDatabases:
-    """Requests the databases whose own path matches a pattern. Response: their sorted paths."""
+    """Requests the databases whose own path matches. Response: list[DatabaseInfo], sorted by path."""
 
     pattern: str
+    exact: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -540,19 +500,13 @@ Request: TypeAlias = (
     | MatchSets
     | ListTableDevices
     | ListLiveDevices
-    | MatchDevices
-    | ListStorageGroups
-    | MatchChildren
-    | CountSeries
-    | CountSeriesByLevel
-    | CountNodes
-    | IsTag
     | DescribeSeries
-    | CountSelected
-    | SelectDevices
-    | CountSelectedDevices
-    | SelectNodes
-    | CountSelectedNodes
+    | CountSeries
+    | IsTag
+    | MatchDevices
+    | CountDevices
+    | MatchChildren
+    | CountNodes
     | ListDatabases
     | ListTtls
     | DescribeCluster

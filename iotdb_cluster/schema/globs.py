@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.limits import PATH_CHARS_MAX, PATH_NODES_MAX
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 
 ANY = "*"
@@ -84,3 +85,27 @@ class Glob:
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
         """Return whether the pattern can match a path at or below this prefix, such as a database or a device."""
         return self._state(prefix_nodes) != 0
+
+
+def prefix_globs(prefix: PathPattern) -> list[str]:
+    """Return disjoint globs that together match the same paths as a 0.12 prefix.
+
+    The prefix must come from SQL, in which an unquoted node can have a star only at its end.
+    """
+    if any(is_glob_node(node) and not prefix.is_wildcard(node) for node in prefix.nodes):
+        return []  # no name ends with a star
+    return [prefix.text, *filter(None, [_extended(prefix, ANY_DEPTH, 1)])]
+
+
+def glob_at_level(prefix: PathPattern, level: int) -> str | None:
+    """Return the glob for the nodes of a level (root is 0) that a 0.12 prefix matches, or None if there can be none."""
+    missing = level + 1 - len(prefix.nodes)
+    return None if missing < 0 else _extended(prefix, ANY, missing)
+
+
+def _extended(prefix: PathPattern, node: str, count: int) -> str | None:
+    """Append a node `count` times, or return None if that exceeds the limits of a path."""
+    if len(prefix.nodes) + count > PATH_NODES_MAX:
+        return None
+    text = prefix.text + f".{node}" * count
+    return text if len(text) <= PATH_CHARS_MAX else None

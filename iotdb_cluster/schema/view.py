@@ -7,15 +7,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 
-from iotdb_cluster.common.limits import PATH_NODES_MAX, TABLE_ATTRIBUTE_BYTES_MAX
+from iotdb_cluster.common.limits import TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.schema.checkpoint import encode_schema
 from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, DeviceIndexPage
 from iotdb_cluster.schema.device_patterns import (
     ANY_NODE,
     DevicePattern,
-    Nodes,
     glob_nodes,
-    prefix_nodes,
     split_prefix_pattern,
     split_series_pattern,
 )
@@ -25,7 +23,7 @@ from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 from iotdb_cluster.schema.selection import SchemaSelection
 from iotdb_cluster.schema.series import Series
 from iotdb_cluster.schema.series_declaration import Pairs
-from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter
+from iotdb_cluster.schema.series_filter import NO_FILTER, SeriesFilter
 from iotdb_cluster.schema.series_scan import SchemaSeriesScan, SelectedSet
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
@@ -100,18 +98,6 @@ class SchemaView:
     def has_tag(self, key: str) -> bool:
         """Return whether any series has a tag with this key."""
         return key in self._tag_keys
-
-    def existing_depth(self, nodes: Sequence[str]) -> int:
-        """Return the length of the longest prefix of these nodes that is a node of the tree."""
-        for length, name in enumerate(nodes):
-            if length < len(self._nodes):
-                exists = name == self._nodes[length]
-            else:
-                parent = join_path(nodes[:length])
-                exists = name in self.measurements(parent).items or self._index.has_children(f"{parent}.{name}")
-            if not exists:
-                return length
-        return len(nodes)
 
     # --- devices of tables, whose attributes are those of one measurement ---------------------------------------------
 
@@ -219,10 +205,6 @@ class SchemaView:
         for path, declaration, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern))):
             yield declaration.to_series(path, by_alias)
 
-    def count(self, pattern: PathPattern) -> int:
-        """Return the number of matching series."""
-        return sum(scan.count() for scan in self._scans(pattern))
-
     def paths_matched_by_alias(self, pattern: PathPattern) -> list[str]:
         """Return the real paths of the series that match by their alias. The last node must not be a wildcard."""
         (scan,) = self._scans(PathPattern(pattern.nodes, False, pattern.prefix_stars))
@@ -260,43 +242,6 @@ class SchemaView:
         lows, highs = zip(*(devices.bounds() for devices in scanned), strict=True)
         end = self._index.span_end(max(low, min(lows)), STEP_PAGES)
         return end if end is not None and end < max(highs) else None
-
-    def count_by_level(self, pattern: PathPattern, level: int) -> dict[str, int]:
-        """Return for each path of `level` + 1 nodes (root is level 0) the number of matching series at and below it."""
-        counts: Counter[str] = Counter()
-        for scan in self._scans(pattern):
-            counts.update(scan.count_by_level(level))
-        return dict(sorted(counts.items()))
-
-    def devices(self, pattern: PathPattern, *, limit: int | None = None) -> list[str]:
-        """Return the devices whose paths match."""
-        pages = self._index.scan(DevicePattern.of(prefix_nodes(pattern), pattern.below))
-        paths = chain.from_iterable(page.paths for page in pages)
-        return list(islice(paths, limit))
-
-    def child_paths(self, pattern: PathPattern) -> list[str]:
-        """Return the nodes directly below those that the pattern matches exactly."""
-        return self.nodes_at_level(PathPattern(pattern.nodes, True, pattern.prefix_stars), len(pattern.nodes))
-
-    def nodes_at_level(self, pattern: PathPattern, level: int) -> list[str]:
-        """Return the nodes of a level (root is 0) at and below what the pattern matches.
-
-        The nodes of the database's own path count even if it has no series.
-        """
-        missing = level + 1 - len(pattern.nodes)
-        if missing < 0 or not pattern.touches(self._nodes):
-            return []
-        if level < len(self._nodes):
-            return [join_path(self._nodes[: level + 1])]
-        if missing and not pattern.below:
-            return []
-        nodes: Nodes = (*prefix_nodes(pattern), *[ANY_NODE] * min(missing, PATH_NODES_MAX))
-        return [
-            path
-            for path, _ in SchemaSelection(
-                self._path, self._index, nodes, SeriesFilter(aliases=AliasMatching.NONE)
-            ).nodes()
-        ]
 
 
 class TreeSnapshot(SchemaView):

@@ -173,7 +173,11 @@ class NaiveDatabase:
         devices = [path for path in sorted(matches) if wanted.matches(split_path(path))]
         return [query_requests.DeviceInfo(path, matches[path]) for path in devices][: request.limit]
 
-    def on_ListStorageGroups(self, request: query_requests.ListStorageGroups) -> Any:
+    def on_CountDevices(self, request: query_requests.CountDevices) -> Any:
+        wanted = PathPattern.parse(request.pattern, prefix_stars=False)
+        return sum(wanted.matches(split_path(device)) for device in {info.device for info in self.series.values()})
+
+    def on_ListDatabases(self, request: query_requests.ListDatabases) -> Any:
         wanted = PathPattern.parse(request.pattern)
         matches = [path for path in sorted(self.groups) if wanted.matches(split_path(path))]
         return [query_requests.DatabaseInfo(path, self.groups[path], list(self.groups).index(path)) for path in matches]
@@ -185,21 +189,23 @@ class NaiveDatabase:
     def on_MatchChildren(self, request: query_requests.MatchChildren) -> Any:
         wanted = PathPattern.parse(request.pattern)
         length = len(wanted.nodes)
-        return sorted(".".join(node) for node in self.nodes() if len(node) == length + 1 and wanted.matches(node))
+        return sorted((".".join(node), "") for node in self.nodes() if len(node) == length + 1 and wanted.matches(node))
 
     def on_CountSeries(self, request: query_requests.CountSeries) -> Any:
+        if request.level is not None:
+            return self.count_by_level(request.pattern, request.level)
         wanted = PathPattern.parse(request.pattern, prefix_stars=False)
         nodes = wanted.nodes[: wanted.nodes.index("*")] if "*" in wanted.nodes else wanted.nodes
         if nodes not in self.nodes():
             return None
-        return sum(wanted.matches(split_path(path)) for path in self.series)
+        return {"": sum(wanted.matches(split_path(path)) for path in self.series)}
 
-    def on_CountSeriesByLevel(self, request: query_requests.CountSeriesByLevel) -> Any:
+    def count_by_level(self, pattern: str, level: int) -> dict[str, int]:
         counts: dict[str, int] = {}
-        for info in self.match(request.pattern):
-            prefix = ".".join(split_path(info.path)[: request.level + 1])
+        for info in self.match(pattern):
+            prefix = ".".join(split_path(info.path)[: level + 1])
             counts[prefix] = counts.get(prefix, 0) + 1
-        return sorted(counts.items())
+        return dict(sorted(counts.items()))
 
     def on_CountNodes(self, request: query_requests.CountNodes) -> Any:
         wanted = PathPattern.parse(request.pattern)

@@ -14,6 +14,7 @@ from msgspec import to_builtins
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.value_types import DataType, Encoding
+from iotdb_cluster.compat import prefix_reads
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.schema import (
@@ -41,6 +42,7 @@ PATTERNS = st.builds(
     st.booleans(),
     st.booleans(),
 )
+PREFIXES = PATTERNS.map(str)
 KINDS = st.sampled_from(list(DataType))
 
 
@@ -99,7 +101,6 @@ class TreeMachine(RuleBasedStateMachine):
     def match(self, pattern: PathPattern, contains: bool, limit: int | None) -> None:
         expected = sorted(path for path in self.model if pattern.matches(split_path(path)))
         assert [series.path for series in self.tree.match(pattern)] == expected
-        assert self.tree.count(pattern) == len(expected)
         assert [series.path for series in self.tree.match(pattern, limit=limit)] == expected[:limit]
         values = {path: self.model[path].tags.get("x", "") for path in expected}
         tagged = self.tree.select(Glob.parse("root.**"), SeriesFilter(("x", "b"), contains))
@@ -107,27 +108,32 @@ class TreeMachine(RuleBasedStateMachine):
             path for path, value in values.items() if value == "b" or (contains and "b" in value)
         ]
 
-    @rule(pattern=PATTERNS, level=st.integers(0, 7))
-    def levels(self, pattern: PathPattern, level: int) -> None:
+    @rule(text=PREFIXES, level=st.integers(0, 7))
+    def counts(self, text: str, level: int) -> None:
+        pattern = PathPattern.parse(text, prefix_stars=False)
         matching = [split_path(path) for path in self.model if pattern.matches(split_path(path))]
+        assert prefix_reads.PrefixCount(text).run(self.tree, "")[0] == len(matching)
         counts = Counter(".".join(nodes[: level + 1]) for nodes in matching if len(nodes) > level)
-        assert self.tree.count_by_level(pattern, level) == counts
+        assert prefix_reads.PrefixCountByLevel(text, level).run(self.tree, "") == counts
+
+    @rule(text=PREFIXES, level=st.integers(0, 7))
+    def levels(self, text: str, level: int) -> None:
         every = {split_path(path)[:end] for path in self.model for end in range(1, 9)} | {
             split_path(DATABASE)[:end] for end in range(1, 4)
         }
-        assert self.tree.nodes_at_level(PathPattern(pattern.nodes), level) == sorted(
-            ".".join(nodes) for nodes in every if len(nodes) == level + 1 and PathPattern(pattern.nodes).matches(nodes)
+        assert prefix_reads.PrefixNodes(text, level).run(self.tree, "")[0] == sorted(
+            ".".join(nodes) for nodes in every if len(nodes) == level + 1 and PathPattern.parse(text).matches(nodes)
         )
-        exact = PathPattern(pattern.nodes, below=False)
+        exact = PathPattern.exact(text)
         children = {nodes for nodes in every if len(nodes) > 1 and exact.matches(nodes[:-1])}
-        assert self.tree.child_paths(PathPattern(pattern.nodes)) == sorted({".".join(nodes) for nodes in children})
+        assert prefix_reads.PrefixChildren(text).run(self.tree, "") == sorted({".".join(nodes) for nodes in children})
 
-    @rule(pattern=PATTERNS)
-    def devices(self, pattern: PathPattern) -> None:
+    @rule(text=PREFIXES)
+    def devices(self, text: str) -> None:
         devices = {split_path(path)[:-1] for path in self.model}
-        expected = sorted(".".join(device) for device in devices if pattern.matches(device))
-        assert self.tree.devices(pattern) == expected
-        assert self.tree.devices(pattern, limit=2) == expected[:2]
+        expected = sorted(".".join(device) for device in devices if PathPattern.parse(text).matches(device))
+        assert prefix_reads.PrefixDevices(text).run(self.tree, "") == expected
+        assert prefix_reads.PrefixDevices(text, 2).run(self.tree, "") == expected[:2]
 
     @rule(path=PATHS)
     def lookup(self, path: str) -> None:
@@ -137,7 +143,7 @@ class TreeMachine(RuleBasedStateMachine):
         assert self.tree.resolve(".".join(device), [name, "nothing"]) == [result, None]
         nodes = split_path(path)
         reached = max([sum(1 for _ in _common(nodes, split_path(other))) for other in (*self.model, DATABASE)])
-        assert self.tree.existing_depth(nodes) == reached
+        assert prefix_reads.PrefixCount(path).existing_depth(self.tree) == reached
 
     @invariant()
     def size(self) -> None:
@@ -259,7 +265,7 @@ def test_series_can_be_looked_up_by_alias(turbine: SchemaTree) -> None:
         ("root.turbine.d1.s1", True),
         ("root.turbine.d2.s1", True),
     ]
-    assert turbine.count(PathPattern.parse("root.turbine.*.temperature")) == 2
+    assert prefix_reads.PrefixCount("root.turbine.*.temperature").run(turbine, "")[0] == 2
     assert [series.by_alias for series in turbine.match(PathPattern.parse("root.turbine"))] == [False] * 3
     (ensured,) = turbine.ensure_series([SeriesSpec.default("root.turbine.d1.status", DataType.TEXT)])
     assert isinstance(ensured, Series)

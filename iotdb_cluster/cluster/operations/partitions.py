@@ -7,7 +7,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import READ_SCHEMA, ReadSchema
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import DatabaseRecord, MetaState
-from iotdb_cluster.query.metadata.schema_reads import PrefixDevices
+from iotdb_cluster.query.metadata.schema_reads import ListDevices
+from iotdb_cluster.schema import NO_FILTER, PathPattern, parent_path
+from iotdb_cluster.schema.globs import prefix_globs
 
 SCHEMA_TIMEOUT_MS = 3_000
 
@@ -34,24 +36,29 @@ async def shards_of(node: NodeContext, database: DatabaseRecord, path: str, part
     directory = ShardDirectory(database.path, state.slot_map, partitions, None)
     if state.slot_map.is_pinned(database.path):
         return directory.all().shards
-    devices, shards = await _devices(node, database, PrefixDevices(path, 2))
+    devices: list[str] = []
+    shards = None
+    for glob in prefix_globs(PathPattern.parse(path)):
+        matches, shards = await _devices(node, database, glob)
+        devices += matches
     if shards is None:
         return directory.all().shards
     directory = directory._replace(shard_map=shards)
     if not devices:  # it may be a series
-        devices, _ = await _devices(node, database, PrefixDevices(path.rpartition(".")[0], 1))
-        devices = [device for device in devices if device == path.rpartition(".")[0]]
+        parent = parent_path(path)
+        matches, _ = await _devices(node, database, parent)
+        devices = [device for device in matches if device == parent]
     if len(devices) == 1 and path != database.path:
         return directory.routes(lambda: devices)[0].shards
     return directory.all().shards
 
 
-async def _devices(
-    node: NodeContext, database: DatabaseRecord, read: PrefixDevices
-) -> tuple[list[str], ShardMap | None]:
+async def _devices(node: NodeContext, database: DatabaseRecord, glob: str) -> tuple[list[str], ShardMap | None]:
+    """Return up to two devices that match a glob, and the shards of their database."""
+    read = ListDevices(glob, NO_FILTER, 2)
     slot = node.meta.state.slot_map.schema_slot_of(database.path)
     owner, epoch = node.meta.state.owner_of_slot(slot)
     items = [(database.id, database.path, slot, epoch)]
     request = ReadSchema.of(owner.id, "strong", items, read)
     (response,) = await node.send_to_leader(owner.id, READ_SCHEMA, request, node.patient_deadline(SCHEMA_TIMEOUT_MS))
-    return read.decode(response.value), response.shards
+    return [path for path, _, _ in read.decode(response.value)], response.shards

@@ -7,6 +7,8 @@ Class and field names are sent between nodes.
 
 from __future__ import annotations
 
+import heapq
+from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby, islice
 from operator import itemgetter
@@ -172,6 +174,13 @@ class _GlobRead(SchemaRead[R], frozen=True):
         return tree.selection(Glob.parse(self.pattern), self.choice)
 
 
+class MergeableRead(_GlobRead[R], frozen=True):
+    """A read whose results for several databases, or for disjoint globs, can be merged into one."""
+
+    def merge(self, results: Sequence[R]) -> R:
+        raise NotImplementedError
+
+
 class ListSeries(_GlobRead[SeriesTable], frozen=True):
     """Lists the matching series compactly.
 
@@ -198,13 +207,16 @@ class ListDevices(_GlobRead[list[tuple[str, bool, str | None]]], frozen=True):
         return self.selection(tree).devices(self.limit)
 
 
-class ListNodes(_GlobRead[list[tuple[str, str]]], frozen=True):
+class ListNodes(MergeableRead[list[tuple[str, str]]], frozen=True):
     """Lists the matching nodes below the database as (path, node type)."""
 
     limit: int | None = None
 
     def run(self, tree: SchemaView, version: str) -> list[tuple[str, str]]:
         return self.selection(tree).nodes(self.limit)
+
+    def merge(self, results: Sequence[list[tuple[str, str]]]) -> list[tuple[str, str]]:
+        return list(islice(heapq.merge(*results), self.limit))
 
 
 class CoveringPatterns(_GlobRead[list[tuple[str, ...]]], frozen=True):
@@ -214,14 +226,17 @@ class CoveringPatterns(_GlobRead[list[tuple[str, ...]]], frozen=True):
         return covering_patterns(tree, Glob.parse(self.pattern), self.choice)
 
 
-class SeriesCount(_GlobRead[int], frozen=True):
+class SeriesCount(MergeableRead[int], frozen=True):
     """Counts the matching series."""
 
     def run(self, tree: SchemaView, version: str) -> int:
         return self.selection(tree).count()
 
+    def merge(self, results: Sequence[int]) -> int:
+        return sum(results)
 
-class SeriesCountByLevel(_GlobRead[dict[str, int]], frozen=True):
+
+class SeriesCountByLevel(MergeableRead[dict[str, int]], frozen=True):
     """Counts the matching series by their ancestor at `level`."""
 
     level: int
@@ -229,12 +244,21 @@ class SeriesCountByLevel(_GlobRead[dict[str, int]], frozen=True):
     def run(self, tree: SchemaView, version: str) -> dict[str, int]:
         return self.selection(tree).count_by_level(self.level)
 
+    def merge(self, results: Sequence[dict[str, int]]) -> dict[str, int]:
+        totals: Counter[str] = Counter()
+        for counts in results:
+            totals.update(counts)
+        return {path: totals[path] for path in sorted(totals)}
 
-class DeviceCount(_GlobRead[int], frozen=True):
+
+class DeviceCount(MergeableRead[int], frozen=True):
     """Counts the matching devices."""
 
     def run(self, tree: SchemaView, version: str) -> int:
         return self.selection(tree).count_devices()
+
+    def merge(self, results: Sequence[int]) -> int:
+        return sum(results)
 
 
 class NodeCount(_GlobRead[int], frozen=True):
@@ -246,82 +270,26 @@ class NodeCount(_GlobRead[int], frozen=True):
         return self.selection(tree).count_nodes(self.level)
 
 
-# --- by one 0.12 prefix, which treats aliases and missing paths differently from any glob -----------------------------
+# --- by one 0.12 prefix -----------------------------------------------------------------------------------------------
 
 
-class _PrefixRead(SchemaRead[R], frozen=True):
+class PrefixAliases(SchemaRead[list[str]], frozen=True):
+    """Lists the real paths of the series that match a prefix by their alias.
+
+    No glob can find them, because in 0.12 an inner node hides an alias of the same name.
+    """
+
     pattern: str
-    prefix_stars: ClassVar[bool] = True
 
     @property
     def scope(self) -> Sequence[str]:
         return (self.pattern,)
 
     def parse(self, pattern: str) -> PathPattern:
-        return PathPattern.parse(pattern, prefix_stars=self.prefix_stars)
-
-    @property
-    def prefix(self) -> PathPattern:
-        return self.parse(self.pattern)
-
-    def depth(self, tree: SchemaView) -> int:
-        """Return how many of the pattern's path nodes before its first wildcard exist in the schema."""
-        return tree.existing_depth(self.prefix.literal_prefix)
-
-    def exists(self, depths: Sequence[int]) -> bool:
-        """Return whether the path before the first wildcard exists, given the `depth` of each database."""
-        return len(self.prefix.nodes) <= 1 or max(depths, default=0) >= len(self.prefix.literal_prefix)
-
-
-class PrefixDevices(_PrefixRead[list[str]], frozen=True):
-    """Lists the devices at or below a prefix."""
-
-    limit: int | None = None
+        return PathPattern.parse(pattern)
 
     def run(self, tree: SchemaView, version: str) -> list[str]:
-        return tree.devices(self.prefix, limit=self.limit)
-
-
-class PrefixChildren(_PrefixRead[list[str]], frozen=True):
-    """Lists the paths of the children of the nodes that a prefix matches."""
-
-    def run(self, tree: SchemaView, version: str) -> list[str]:
-        return tree.child_paths(self.prefix)
-
-
-class PrefixAliases(_PrefixRead[list[str]], frozen=True):
-    """Lists the real paths of the series that match a prefix by their alias."""
-
-    def run(self, tree: SchemaView, version: str) -> list[str]:
-        return tree.paths_matched_by_alias(self.prefix)
-
-
-class PrefixNodes(_PrefixRead[tuple[list[str], int]], frozen=True):
-    """Lists the nodes at a level under a prefix. The result is (paths, how many nodes of the prefix exist)."""
-
-    level: int
-
-    def run(self, tree: SchemaView, version: str) -> tuple[list[str], int]:
-        return tree.nodes_at_level(self.prefix, self.level), self.depth(tree)
-
-
-class PrefixCount(_PrefixRead[tuple[int, int]], frozen=True):
-    """Counts the series under a prefix. The result is (count, how many nodes of the prefix exist)."""
-
-    prefix_stars: ClassVar[bool] = False
-
-    def run(self, tree: SchemaView, version: str) -> tuple[int, int]:
-        return tree.count(self.prefix), self.depth(tree)
-
-
-class PrefixCountByLevel(_PrefixRead[dict[str, int]], frozen=True):
-    """Counts the series under a prefix by their ancestor at `level`."""
-
-    level: int
-    prefix_stars: ClassVar[bool] = False
-
-    def run(self, tree: SchemaView, version: str) -> dict[str, int]:
-        return tree.count_by_level(self.prefix, self.level)
+        return tree.paths_matched_by_alias(self.parse(self.pattern))
 
 
 TreeSchemaRead: TypeAlias = (
@@ -336,10 +304,5 @@ TreeSchemaRead: TypeAlias = (
     | SeriesCountByLevel
     | DeviceCount
     | NodeCount
-    | PrefixDevices
-    | PrefixChildren
     | PrefixAliases
-    | PrefixNodes
-    | PrefixCount
-    | PrefixCountByLevel
 )

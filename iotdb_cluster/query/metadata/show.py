@@ -1,7 +1,6 @@
 """Plans SHOW and COUNT statements.
 
-Each statement builds its rows once, and the dialect names the columns. Only the schema lookup depends on the client:
-prefix patterns and exact patterns are separate requests.
+Each statement builds its rows once. The dialect names the columns, and decides whether a pattern is a glob or a prefix.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from iotdb_cluster.query.devices.series_reads import read_points, read_states
 from iotdb_cluster.query.functions.registry import list_functions
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
 from iotdb_cluster.query.requests import ClusterInfo, DatabaseInfo, DeviceInfo, SeriesInfo, Steps
-from iotdb_cluster.schema import SeriesSpec, split_path
+from iotdb_cluster.schema import ROOT, SeriesSpec, path_does_not_exist, split_path
 from iotdb_cluster.schema.javatext import java_map_json, java_map_order
 from iotdb_cluster.sql.ast import show as st
 from iotdb_cluster.sql.ast.statements import Statement
@@ -166,14 +165,10 @@ def _series_counts(statement: st.CountTimeseries, context: QueryContext) -> Step
             return {"": len(active)}
         paths = (split_path(info.path) for _, info in active)
         return Counter(".".join(nodes[: level + 1]) for nodes in paths if len(nodes) > level)
-    if context.dialect.exact_patterns:
-        return dict((yield requests.CountSelected(path, statement.choice, level)))
-    if level is not None:
-        return dict((yield requests.CountSeriesByLevel(path, level)))
-    count = yield requests.CountSeries(path)
-    if count is None:
-        raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{path}] does not exist")
-    return {"": count}
+    counts = yield requests.CountSeries(path, context.dialect.exact_patterns, statement.choice, level)
+    if counts is None:
+        raise path_does_not_exist(path)
+    return dict(counts)
 
 
 # --- devices and nodes ------------------------------------------------------------------------------------------------
@@ -185,11 +180,8 @@ def _active_devices(path: str, times: Intervals) -> Steps[set[str]]:
 
 def _show_devices(statement: st.ShowDevices, context: QueryContext) -> Steps[QueryPlan]:
     limit = _page_end(statement) if statement.times is None and statement.template is None else None
-    devices: list[DeviceInfo]
-    if context.dialect.exact_patterns:
-        devices = yield requests.SelectDevices(statement.path, statement.named, limit)
-    else:
-        devices = yield requests.MatchDevices(statement.path, limit)
+    request = requests.MatchDevices(statement.path, context.dialect.exact_patterns, statement.named, limit)
+    devices: list[DeviceInfo] = yield request
     if statement.times is not None:
         active = yield from _active_devices(statement.path, statement.times)
         devices = [device for device in devices if device.path in active]
@@ -215,64 +207,48 @@ def _has_template(device: DeviceInfo, template_filter: str) -> bool:
 def _count_devices(statement: st.CountDevices, context: QueryContext) -> Steps[QueryPlan]:
     if statement.times is not None:
         count = len((yield from _active_devices(statement.path, statement.times)))
-    elif context.dialect.exact_patterns:
-        count = yield requests.CountSelectedDevices(statement.path)
-    elif any(len(node) > 1 and node.endswith("*") for node in split_path(statement.path)):
-        count = 0  # in a prefix pattern of COUNT, `d*` is not a wildcard
     else:
-        count = len((yield requests.MatchDevices(statement.path)))
+        count = yield requests.CountDevices(statement.path, context.dialect.exact_patterns)
     return _result(statement, context, "count devices", [(count,)])
 
 
-def _children(path: str, context: QueryContext, limit: int | None = None) -> Steps[list[tuple[str, str]]]:
-    """Return the sorted paths of the child nodes, each with its kind if the dialect shows that."""
-    if context.dialect.exact_patterns:
-        return list((yield requests.SelectNodes(f"{path}.*", limit)))
-    return [(child, "") for child in (yield requests.MatchChildren(path))]
-
-
 def _show_child_paths(statement: st.ShowChildPaths, context: QueryContext) -> Steps[QueryPlan]:
-    children = yield from _children(statement.path, context, _page_end(statement))
+    children = yield requests.MatchChildren(statement.path, context.dialect.exact_patterns, _page_end(statement))
     rows = [(_display_path(context, path), kind) for path, kind in _page(children, statement)]
     return _result(statement, context, "child paths", rows)
 
 
 def _show_child_nodes(statement: st.ShowChildNodes, context: QueryContext) -> Steps[QueryPlan]:
-    names = [split_path(path)[-1] for path, _ in (yield from _children(statement.path, context))]
+    children = yield requests.MatchChildren(statement.path, context.dialect.exact_patterns)
+    names = [split_path(path)[-1] for path, _ in children]
     if not context.dialect.exact_patterns:
         names = sorted(set(names))
     return _result(statement, context, "child nodes", [(_display_path(context, name),) for name in names])
 
 
 def _count_nodes(statement: st.CountNodes, context: QueryContext) -> Steps[QueryPlan]:
-    request = requests.CountSelectedNodes if context.dialect.exact_patterns else requests.CountNodes
-    count = yield request(statement.path, statement.level)
-    if count < 0:
+    count = yield requests.CountNodes(statement.path, context.dialect.exact_patterns, statement.level)
+    if count is None:
         *parent, child = split_path(statement.path)
         raise CallerError(Status.METADATA_ERROR, f"{'.'.join(parent) or child} does not have the child node {child}")
     return _result(statement, context, "count nodes", [(count,)])
 
 
 # --- databases --------------------------------------------------------------------------------------------------------
-def _databases(path: str, context: QueryContext) -> Steps[list[str]]:
-    if context.dialect.exact_patterns:
-        return list((yield requests.ListDatabases(path)))
-    return [database.path for database in (yield requests.ListStorageGroups(path))]
-
-
 def _show_databases(statement: st.ShowStorageGroups, context: QueryContext) -> Steps[QueryPlan]:
-    paths = yield from _databases(statement.path, context)
+    databases = yield requests.ListDatabases(statement.path, context.dialect.exact_patterns)
     name = "database details" if statement.details else "databases"
     settings: tuple[int, ...] = ()
     if len(context.dialect.columns_of(name)) > 1:  # describing the cluster contacts every node
         cluster: ClusterInfo = yield requests.DescribeCluster()
         settings = (cluster.replication, cluster.replication, 0, cluster.interval, *[len(cluster.groups)] * 6)
-    return _result(statement, context, name, [(_display_path(context, path), *settings) for path in paths])
+    rows = [(_display_path(context, database.path), *settings) for database in databases]
+    return _result(statement, context, name, rows)
 
 
 def _count_databases(statement: st.CountStorageGroups, context: QueryContext) -> Steps[QueryPlan]:
-    paths = yield from _databases(statement.path, context)
-    return _result(statement, context, "count databases", [(len(paths),)])
+    databases = yield requests.ListDatabases(statement.path, context.dialect.exact_patterns)
+    return _result(statement, context, "count databases", [(len(databases),)])
 
 
 def _ttl_text(ttl_ms: int | None) -> str:
@@ -286,8 +262,8 @@ def _show_ttl(statement: st.ShowTtl, context: QueryContext) -> Steps[QueryPlan]:
             statement, context, "ttl", [(_display_path(context, path), _ttl_text(ttl)) for path, ttl in ttls]
         )
     databases: list[DatabaseInfo] = []
-    for path in statement.paths or ("root",):
-        databases += yield requests.ListStorageGroups(path)
+    for path in statement.paths or (ROOT,):
+        databases += yield requests.ListDatabases(path, exact=False)
     by_path = {database.path: database.ttl_ms for database in databases}
     paths = _level_order(databases) if statement.paths is None else by_path
     return _result(statement, context, "ttl", [(path, by_path[path]) for path in paths])

@@ -125,7 +125,7 @@ def _first_device(query: Query, context: QueryContext, matched: FleetMatch) -> S
     if len(matched.fleet):
         return matched.fleet.devices[0]
     for prefix in () if context.dialect.exact_patterns else query.from_:
-        if devices := (yield MatchDevices(prefix, 1)):
+        if devices := (yield MatchDevices(prefix, exact=False, limit=1)):
             return str(devices[0].path)
     return None
 

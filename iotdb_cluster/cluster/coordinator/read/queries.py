@@ -56,7 +56,7 @@ from iotdb_cluster.runtime.offload import (
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, World
-from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
 from iotdb_cluster.sql.times import too_deep
 
@@ -346,7 +346,8 @@ class QueryExecutor:
         start: Callable[[QueryStepRunner], Awaitable[T]],
     ) -> tuple[QueryStepRunner, T]:
         session, node = entry.session, self._services.node
-        reader = session.user if session.dialect.exact_patterns else ""
+        # A query of 0.12 is denied if it matches unreadable series, so its matches must include them.
+        reader = "" if isinstance(statement, Query | Explain) and not session.dialect.exact_patterns else session.user
         reads = StatementReads(self._services, deadline, entry.info.start_ms, session.client, reader, entry.indexes)
         if entry.indexes is not None:  # another attempt must see the change that ended this one
             entry.indexes = ReadIndexes(node)
@@ -483,7 +484,7 @@ class QueryStepRunner:
                 ended, value = throw() if submit is None else await submit(throw)
                 continue
             await self._check_privileges(self._privileges.result_paths(request, response))
-            if isinstance(request, ListQueries) and not self.reads.has_exact_patterns:  # omit this query
+            if isinstance(request, ListQueries) and not self.query.session.dialect.exact_patterns:  # omit this query
                 response = [query for query in response if query.id != self.query.info.id]
             items = sum(map(len, response.values())) if isinstance(request, Latest) else _item_count(response)
             cost = UNBOUNDED_COST if isinstance(request, HEAVY_REQUESTS) else max(text_cost, items / INLINE_ITEMS_MAX)

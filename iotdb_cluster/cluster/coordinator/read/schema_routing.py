@@ -1,12 +1,11 @@
-"""Divides schema requests by database, and merges their results. Glob requests omit what the user may not read."""
+"""Divides schema requests by database, and merges their results. Listings omit what the user may not read."""
 
 from __future__ import annotations
 
-import heapq
 from collections import Counter
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Sequence, Sized
 from operator import attrgetter
+from typing import TypeVar
 
 from msgspec import structs
 
@@ -18,11 +17,24 @@ from iotdb_cluster.query.devices.sets import DatabaseSets, Fleet, fleet_of
 from iotdb_cluster.query.metadata import schema_reads
 from iotdb_cluster.query.requests import DatabaseInfo, DeviceInfo, SeriesInfo
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
-from iotdb_cluster.schema import NO_FILTER, ROOT, AliasMatching, Glob, Series, SeriesFilter, join_path, split_path
+from iotdb_cluster.schema import (
+    NO_FILTER,
+    ROOT,
+    AliasMatching,
+    Glob,
+    PathPattern,
+    Series,
+    SeriesFilter,
+    join_path,
+    split_path,
+)
+from iotdb_cluster.schema.globs import glob_at_level, is_glob_node, prefix_globs
 
 DEVICES_INLINE_MAX = 30_000  # devices of measurement sets that are merged on the event loop, in about 2 ms
 SET_WEIGHT = 300  # the cost of a set or a TTL rule, in devices
 _PATH = attrgetter("path")
+
+R = TypeVar("R")
 
 
 def _describer(routing: RoutingContext, database: DatabaseRef) -> Callable[[Series], SeriesInfo]:
@@ -62,12 +74,42 @@ async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> Fl
     return await routing.compute(lambda: fleet_of(databases), cost=size / DEVICES_INLINE_MAX)
 
 
-# --- SHOW and COUNT by glob -------------------------------------------------------------------------------------------
+# --- SHOW and COUNT ---------------------------------------------------------------------------------------------------
 
 
-def _visible(routing: RoutingContext, choice: SeriesFilter = NO_FILTER) -> SeriesFilter:
-    """Return the filter for SHOW and COUNT, which selects the readable series and also matches aliases."""
-    return structs.replace(choice, aliases=AliasMatching.ALL, readable=routing.readable(schema=True))
+def _visible(routing: RoutingContext, choice: SeriesFilter = NO_FILTER, *, by_alias: bool = True) -> SeriesFilter:
+    """Return the filter for SHOW and COUNT, which selects the readable series."""
+    aliases = AliasMatching.ALL if by_alias else AliasMatching.NONE
+    return structs.replace(choice, aliases=aliases, readable=routing.readable(schema=True))
+
+
+def _globs(pattern: str, exact: bool, *, prefix_stars: bool = True) -> list[str]:
+    """Return disjoint globs that together match what the pattern of a request matches."""
+    return [pattern] if exact else prefix_globs(PathPattern.parse(pattern, prefix_stars=prefix_stars))
+
+
+async def _read_merged(
+    routing: RoutingContext, read: schema_reads.MergeableRead[R], globs: Sequence[str], *known: R
+) -> R:
+    """Run a read for each glob in place of its own pattern, and merge the results with the `known` ones."""
+    results = list(known)
+    for glob in globs:
+        results += [result for _, result in await routing.read_schemas(structs.replace(read, pattern=glob))]
+    size = sum(len(result) for result in results if isinstance(result, Sized))
+    return await routing.compute(lambda: read.merge(results), cost=size / INLINE_ITEMS_MAX)
+
+
+async def _is_missing(routing: RoutingContext, prefix: PathPattern) -> bool:
+    """Return whether the path before a prefix's first wildcard is missing. A restricted user cannot find that out."""
+    if len(prefix.nodes) == 1 or routing.readable(schema=True) is not None:
+        return False
+    nodes = prefix.literal_prefix
+    if any(len(split_path(database.path)) >= len(nodes) for database in routing.catalog.databases_touched(prefix)):
+        return False
+    if any(map(is_glob_node, nodes)):  # no name ends with a star
+        return True
+    read = schema_reads.ListNodes(join_path(nodes), _visible(routing, by_alias=False), 1)
+    return not await _read_merged(routing, read, [read.pattern])
 
 
 async def describe_series(routing: RoutingContext, request: requests.DescribeSeries) -> SeriesListing:
@@ -81,32 +123,33 @@ async def describe_series(routing: RoutingContext, request: requests.DescribeSer
     return await routing.compute(merge, cost=sum(len(table[1]) for _, table in results) / INLINE_ITEMS_MAX)
 
 
-async def _counts_by_path(routing: RoutingContext, read: schema_reads.SchemaRead[dict[str, int]]) -> dict[str, int]:
-    results = await routing.read_schemas(read)
-
-    def merge() -> dict[str, int]:
-        totals: Counter[str] = Counter()
-        for _, counts in results:
-            totals.update(counts)
-        return {path: totals[path] for path in sorted(totals)}
-
-    return await routing.compute(merge, cost=sum(len(counts) for _, counts in results) / INLINE_ITEMS_MAX)
-
-
-async def count_series(routing: RoutingContext, request: requests.CountSelected) -> dict[str, int]:
-    choice = _visible(routing, request.choice)
-    if request.level is not None:
-        return await _counts_by_path(routing, schema_reads.SeriesCountByLevel(request.pattern, choice, request.level))
-    return {
-        "": sum(count for _, count in await routing.read_schemas(schema_reads.SeriesCount(request.pattern, choice)))
-    }
+async def count_series(routing: RoutingContext, request: requests.CountSeries) -> dict[str, int] | None:
+    pattern, level = request.pattern, request.level
+    globs = _globs(pattern, request.exact, prefix_stars=False)
+    choice = _visible(routing, request.choice, by_alias=request.exact)
+    aliased: list[str] = []
+    if not request.exact and globs and choice.readable is None and not pattern.endswith("*"):
+        results = await routing.read_schemas(schema_reads.PrefixAliases(pattern))
+        aliased = [path for _, paths in results for path in paths]
+    if level is not None:
+        paths = (nodes[: level + 1] for nodes in map(split_path, aliased) if len(nodes) > level)
+        counts = await routing.compute(lambda: Counter(map(join_path, paths)), cost=len(aliased) / INLINE_ITEMS_MAX)
+        return await _read_merged(routing, schema_reads.SeriesCountByLevel(pattern, choice, level), globs, counts)
+    count = await _read_merged(routing, schema_reads.SeriesCount(pattern, choice), globs)
+    if not count and not request.exact and await _is_missing(routing, PathPattern.parse(pattern, prefix_stars=False)):
+        return None
+    return {"": count + len(aliased)}
 
 
-async def select_devices(routing: RoutingContext, request: requests.SelectDevices) -> list[DeviceInfo]:
-    read = schema_reads.ListDevices(
-        request.pattern, _visible(routing, SeriesFilter(named=request.named)), request.limit
-    )
-    results = await routing.read_schemas(read)
+async def is_tag(routing: RoutingContext, request: requests.IsTag) -> bool:
+    return any(has_tag for _, has_tag in await routing.read_schemas(schema_reads.HasTag(request.key)))
+
+
+async def match_devices(routing: RoutingContext, request: requests.MatchDevices) -> list[DeviceInfo]:
+    choice = _visible(routing, SeriesFilter(named=request.named))
+    results = []
+    for glob in _globs(request.pattern, request.exact):
+        results += await routing.read_schemas(schema_reads.ListDevices(glob, choice, request.limit))
     ttls = [routing.node.ttl_of(database) for database, _ in results]
 
     def merge() -> list[DeviceInfo]:
@@ -120,9 +163,9 @@ async def select_devices(routing: RoutingContext, request: requests.SelectDevice
     return await routing.compute(merge, cost=sum(len(devices) for _, devices in results) / INLINE_ITEMS_MAX)
 
 
-async def count_devices(routing: RoutingContext, request: requests.CountSelectedDevices) -> int:
-    results = await routing.read_schemas(schema_reads.DeviceCount(request.pattern, _visible(routing)))
-    return sum(count for _, count in results)
+async def count_devices(routing: RoutingContext, request: requests.CountDevices) -> int:
+    globs = _globs(request.pattern, request.exact, prefix_stars=False)
+    return await _read_merged(routing, schema_reads.DeviceCount(request.pattern, _visible(routing)), globs)
 
 
 def _database_nodes(routing: RoutingContext, pattern: str) -> dict[str, str]:
@@ -136,18 +179,39 @@ def _database_nodes(routing: RoutingContext, pattern: str) -> dict[str, str]:
     return types
 
 
-async def select_nodes(routing: RoutingContext, request: requests.SelectNodes) -> list[tuple[str, str]]:
-    above = sorted(_database_nodes(routing, request.pattern).items())
-    read = schema_reads.ListNodes(request.pattern, _visible(routing), request.limit)
-    below = [nodes for _, nodes in await routing.read_schemas(read)]
-    merged = islice(heapq.merge(above, *below), request.limit)
-    return await routing.compute(lambda: list(merged), cost=sum(map(len, below)) / INLINE_ITEMS_MAX)
+async def match_children(routing: RoutingContext, request: requests.MatchChildren) -> list[tuple[str, str]]:
+    glob: str | None = f"{request.pattern}.*"
+    if not request.exact:
+        prefix = PathPattern.parse(request.pattern)
+        glob = glob_at_level(prefix, len(prefix.nodes))
+    if glob is None:
+        return []
+    read = schema_reads.ListNodes(glob, _visible(routing), request.limit)
+    return await _read_merged(routing, read, [glob], sorted(_database_nodes(routing, glob).items()))
 
 
-async def count_nodes(routing: RoutingContext, request: requests.CountSelectedNodes) -> int:
-    results = await routing.read_schemas(schema_reads.NodeCount(request.pattern, _visible(routing), request.level))
-    length, below = request.level + 1, 0
-    paths = map(split_path, _database_nodes(routing, request.pattern))
+async def count_nodes(routing: RoutingContext, request: requests.CountNodes) -> int | None:
+    choice = _visible(routing, by_alias=request.exact)
+    if request.exact:
+        return await _count_nodes(routing, schema_reads.NodeCount(request.pattern, choice, request.level))
+    prefix = PathPattern.parse(request.pattern)
+    glob = glob_at_level(prefix, request.level)
+    if glob is None:
+        count = 0
+    elif choice.readable is None:
+        count = await _count_nodes(routing, schema_reads.NodeCount(glob, choice, request.level))
+    else:  # only the nodes that have a readable series
+        read = schema_reads.SeriesCountByLevel(glob, choice, request.level)
+        count = len(await _read_merged(routing, read, prefix_globs(prefix)))
+    return None if not count and await _is_missing(routing, prefix) else count
+
+
+async def _count_nodes(routing: RoutingContext, read: schema_reads.NodeCount) -> int:
+    """Add up the counts of the databases. A node that lies above several of them counts once."""
+    results = await routing.read_schemas(read)
+    length = read.level + 1
+    below = 0
+    paths = map(split_path, _database_nodes(routing, read.pattern))
     above = {nodes[:length] for nodes in paths if len(nodes) >= length}
     for database, count in results:
         nodes = split_path(database.path)
@@ -158,10 +222,15 @@ async def count_nodes(routing: RoutingContext, request: requests.CountSelectedNo
     return len(above) + below
 
 
-async def list_databases(routing: RoutingContext, request: requests.ListDatabases) -> list[str]:
-    glob, choice = Glob.parse(request.pattern), _visible(routing)
-    paths = [database.path for database in routing.node.meta.state.databases()]
-    return [path for path in paths if glob.matches(split_path(path)) and choice.is_visible(split_path(path))]
+async def list_databases(routing: RoutingContext, request: requests.ListDatabases) -> list[DatabaseInfo]:
+    state = routing.node.meta.state
+    choice = _visible(routing)
+    pattern = Glob.parse(request.pattern) if request.exact else PathPattern.parse(request.pattern)
+    return [
+        DatabaseInfo(database.path, state.ttl_as_set(database.ttl_ms), database.id)
+        for database in state.databases()
+        if pattern.matches(nodes := split_path(database.path)) and choice.is_visible(nodes)
+    ]
 
 
 async def list_ttls(routing: RoutingContext, request: requests.ListTtls) -> list[tuple[str, int | None]]:
@@ -181,44 +250,3 @@ async def list_ttls(routing: RoutingContext, request: requests.ListTtls) -> list
         if (not globs or any(glob.matches(nodes) for glob in globs))
         and (len(nodes) == 2 or choice.is_visible(nodes[:-1] if nodes[-1] == "**" else nodes))
     ]
-
-
-# --- SHOW and COUNT in the 0.12 dialect -------------------------------------------------------------------------------
-
-
-async def prefix_devices(routing: RoutingContext, request: requests.MatchDevices) -> list[DeviceInfo]:
-    results = await routing.read_schemas(schema_reads.PrefixDevices(request.pattern, request.limit))
-    devices = (DeviceInfo(path, database.path) for database, paths in results for path in paths)
-    size = sum(len(paths) for _, paths in results)
-    return await routing.compute(lambda: sorted(devices, key=_PATH)[: request.limit], cost=size / INLINE_ITEMS_MAX)
-
-
-async def prefix_children(routing: RoutingContext, request: requests.MatchChildren) -> list[str]:
-    results = await routing.read_schemas(schema_reads.PrefixChildren(request.pattern))
-    return sorted({path for _, paths in results for path in paths})
-
-
-async def prefix_count(routing: RoutingContext, request: requests.CountSeries) -> int | None:
-    read = schema_reads.PrefixCount(request.pattern)
-    results = [result for _, result in await routing.read_schemas(read)]
-    return sum(count for count, _ in results) if read.exists([depth for _, depth in results]) else None
-
-
-async def prefix_count_by_level(routing: RoutingContext, request: requests.CountSeriesByLevel) -> list[tuple[str, int]]:
-    counts = await _counts_by_path(routing, schema_reads.PrefixCountByLevel(request.pattern, request.level))
-    return list(counts.items())
-
-
-async def prefix_node_count(routing: RoutingContext, request: requests.CountNodes) -> int:
-    read = schema_reads.PrefixNodes(request.pattern, request.level)
-    results = [result for _, result in await routing.read_schemas(read)]
-    return len({path for paths, _ in results for path in paths}) if read.exists([depth for _, depth in results]) else -1
-
-
-async def prefix_databases(routing: RoutingContext, request: requests.ListStorageGroups) -> list[DatabaseInfo]:
-    ttl_as_set, databases = routing.node.meta.state.ttl_as_set, routing.catalog.databases_at_or_below(request.pattern)
-    return [DatabaseInfo(database.path, ttl_as_set(database.ttl_ms), database.id) for database in databases]
-
-
-async def is_tag(routing: RoutingContext, request: requests.IsTag) -> bool:
-    return any(has_tag for _, has_tag in await routing.read_schemas(schema_reads.HasTag(request.key)))

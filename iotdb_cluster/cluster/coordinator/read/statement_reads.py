@@ -92,11 +92,6 @@ class StatementReads:
         self.transport = RemoteTransport(services.node, services.catalog, self._group_reader)
         self.routing = RoutingContext(services.node, services.catalog, self.transport, now_ms, reader)
 
-    @property
-    def has_exact_patterns(self) -> bool:
-        """True if the statement's dialect matches patterns exactly instead of as prefixes."""
-        return bool(self.routing.reader)
-
     def require_latest(self) -> None:
         """Read at strong consistency, whatever the configured level is, because a change depends on the result."""
         self._group_reader.consistency = "strong"

@@ -72,10 +72,6 @@ class SchemaCatalog:
                 by_id.setdefault(touched.id, touched)
         return [database_ref(record) for record in sorted(by_id.values(), key=lambda record: record.path)]
 
-    def databases_at_or_below(self, prefix: str) -> list[DatabaseRecord]:
-        """Return the databases that a 0.12 pattern matches, sorted by path."""
-        return self._node.meta.state.databases(PathPattern.parse(prefix))
-
     def series_info(self, database: DatabaseRef, series: Series, visible_from: int) -> SeriesInfo:
         """Describe a series for the query engine. `visible_from` is the oldest timestamp that its TTL retains."""
         return SeriesInfo(
