@@ -47,6 +47,12 @@ class WindowSegments(NamedTuple):
     windows: Int64Array
 
 
+def _window_ranges(rows: DeviceRows, ends: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return, for each device, the first window that its rows reach and the number of windows that they span."""
+    firsts = ends.searchsorted(rows.times[rows.starts[:-1]])
+    return firsts, ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1 - firsts
+
+
 def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> WindowSegments:
     """Split rows into runs of one device and one window, dropping the rows between windows.
 
@@ -54,8 +60,7 @@ def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Windo
     """
     if len(starts) == 1 or not len(rows):
         return WindowSegments(rows, rows.starts, rows.devices, np.zeros(len(rows.devices), np.int64))
-    first = ends.searchsorted(rows.times[rows.starts[:-1]])
-    counts = ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1 - first
+    first, counts = _window_ranges(rows, ends)
     if int(counts.sum()) * BISECTED_ROWS_MIN > len(rows):
         return _segments_by_row(rows, starts, ends)
     runs = np.arange(len(counts)).repeat(counts)
@@ -135,12 +140,11 @@ def sort_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends
     """
     if len(starts) == 1 or len(rows) < SORTED_ROWS_MIN:
         return None
-    firsts = ends.searchsorted(rows.times[rows.starts[:-1]])
-    stops = ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1
-    segment_count = min(int((stops - firsts).sum()), len(rows))
+    firsts, counts = _window_ranges(rows, ends)
+    segment_count = min(int(counts.sum()), len(rows))
     if segment_count * SORTED_SEGMENT_ROWS_MAX < len(rows):
         return None
-    first, stop = int(firsts.min()), int(stops.max())
+    first, stop = int(firsts.min()), int((firsts + counts).max())
     present, ranks = np.unique(groups[rows.devices], return_inverse=True)
     width = stop - first
     if len(present) * width > min(SORTED_KEYS_MAX, segment_count // 2):
