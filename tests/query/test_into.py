@@ -76,6 +76,20 @@ def test_select_into_writes_each_group_by_level_column_to_its_target() -> None:
     assert Database().run(text) == {"root.o.x.n": {0: 3, 5: 1}, "root.o.x.total": {0: 9.0}}
 
 
+@pytest.mark.parametrize("stored", [False, True])
+def test_select_into_merges_group_by_level_items_with_one_name(stored: bool) -> None:
+    text = "SELECT sum(d1.a), sum(d2.a) INTO root.o.x(m, n) FROM root.s GROUP BY LEVEL = 1"
+    total = sum(SOURCES["root.s.d1.a"].values()) + sum(SOURCES["root.s.d2.a"].values())
+    assert Database().run(text, stored=stored) == {"root.o.x.m": {0: total}, "root.o.x.n": {0: total}}
+
+
+def test_a_stored_select_into_keeps_running_if_its_items_cannot_be_merged() -> None:
+    text = "SELECT sum(d1.a) + 1, sum(d2.a) + 1 INTO root.o.x(m, n) FROM root.s GROUP BY LEVEL = 1"
+    with pytest.raises(CallerError, match="name each with AS"):
+        Database().run(text)
+    assert Database().run(text, stored=True)["root.o.x.m"] == {0: sum(SOURCES["root.s.d1.a"].values()) + 1}
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [

@@ -81,7 +81,8 @@ def merge_level_columns(
 ) -> list[ResultColumn]:
     """Make the columns to which GROUP BY LEVEL gives the same name aggregate the series of all their select items.
 
-    Clients look columns up by name, so such columns cannot differ. Raises CallerError if they cannot be merged.
+    Clients look columns up by name, so such columns cannot differ. Raises CallerError if they cannot be merged, except
+    in a stored query, which must keep running.
     """
     by_name: dict[str, list[ResultColumn]] = {}
     for column in interruptible(columns):
@@ -91,13 +92,24 @@ def merge_level_columns(
     for name, (first, *others) in interruptible(by_name.items()):
         if all(other.value.leaves == first.value.leaves for other in others):
             continue
-        expression = query.items[first.item].expression
-        if single_path(expression) is None:
-            raise invalid_query(f"GROUP BY LEVEL gives different columns the name {name}: name each with AS")
         calls = [call for column in (first, *others) if isinstance(call := column.value.aggregate, AggregateCall)]
         members: list[NamedSeries] = [(value.series, "") for call in calls for value in call.arguments if value.series]
-        (merged[name],) = compiler_for(lambda _: members, context, merge).values(expression)  # noqa: B023
+        try:
+            merged[name] = _merged_value(query.items[first.item], name, members, context, merge)
+        except CallerError:
+            if not query.stored:
+                raise
     return [replace(column, value=merged[column.name]) if column.name in merged else column for column in columns]
+
+
+def _merged_value(
+    item: SelectItem, name: str, members: Sequence[NamedSeries], context: QueryContext, merge: NameMerger
+) -> CompiledValue:
+    """Compile a select item to the one column `name`, which aggregates `members` in place of the item's own series."""
+    if single_path(item.expression) is None:
+        raise invalid_query(f"GROUP BY LEVEL gives different columns the name {name}: name each with AS")
+    (value,) = compiler_for(lambda _: members, context, merge).values(item.expression)
+    return value
 
 
 # --- lists of series (`QueryOptions.selects_series`) ------------------------------------------------------------------
@@ -172,7 +184,7 @@ def _level_columns(
     columns: dict[str, ResultColumn] = {}
     for (_, name), (position, members) in interruptible(groups.items()):
         item = query.items[position]
-        (value,) = compiler_for(lambda _: members, context, lambda *_: name).values(item.expression)  # noqa: B023
+        value = _merged_value(item, name, members, context, lambda *_: name)  # noqa: B023
         if item.alias in columns:
             raise ambiguous_alias(item)
         columns[item.alias or value.name] = ResultColumn(item.alias or value.name, value, position)

@@ -422,7 +422,7 @@ def _compile_select(
         return cached
     by_series = context.dialect.query.selects_series and lists_series(query)
     columns = series_columns(query, context, find) if by_series else compile_columns(query, compiler)
-    if query.levels and not by_series and not query.stored:  # `series_columns` merges its own columns
+    if query.levels and not by_series:  # `series_columns` merges its own columns
         columns = merge_level_columns(query, context, columns, merge_by_level(query.levels))
     aggregation = is_aggregation(query)
     if (
