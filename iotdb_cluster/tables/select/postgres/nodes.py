@@ -241,8 +241,7 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     def either(value: SqlValue, *bounds: SqlValue) -> Sql:
         return any_of([between(value, low, high, compiler.rules) for low, high in (bounds, bounds[::-1])]).sql
 
-    divides_by_column = any(part.expression.find(exp.Column) for part in node.args["high"].find_all(exp.Div, exp.Mod))
-    if not node.args.get("symmetric") and not divides_by_column:
+    if not node.args.get("symmetric") and not _needs_guard(node, [node.args["high"]]):
         return COMMON_NODES[exp.Between](compiler, node)
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
     if node.args.get("symmetric"):
@@ -256,16 +255,24 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
 
 
 def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:
-    """Translate AND or OR so that, as in `n = 0 OR 10 / n > 1`, an operand guards the divisions and casts after it.
-
-    DuckDB does this by itself only for conditions, and not for boolean values.
-    """
     parts = operands(node, type(node))
-    is_condition = isinstance(node.find_ancestor(exp.Where, exp.Join, exp.Select), exp.Where | exp.Join)
-    if is_condition or not any(part.find(exp.Div, exp.Mod, Conversion) for part in parts[1:]):
+    if not _needs_guard(node, parts[1:]):
         return COMMON_NODES[type(node)](compiler, node)
     tests = [compiler.rules.condition(compiler.value(part), node.key.upper()) for part in parts]
     return _guarded(compiler, tests, is_or=isinstance(node, exp.Or))
+
+
+def _needs_guard(node: exp.And | exp.Or | exp.Between, later_operands: Sequence[exp.Expr]) -> bool:
+    """Return whether an operand must guard the divisions and casts after it, as in `n = 0 OR 10 / n > 1`.
+
+    DuckDB does this by itself only for AND and OR in conditions, and not for boolean values. A guard prevents
+    pushdown, so BETWEEN in a condition gets one only if it divides by a column.
+    """
+    fallible = [part for operand in later_operands for part in operand.find_all(exp.Div, exp.Mod, Conversion)]
+    if not isinstance(node.find_ancestor(exp.Where, exp.Join, exp.Select), exp.Where | exp.Join):
+        return bool(fallible)
+    divisors = [part.expression for part in fallible if isinstance(part, exp.Div | exp.Mod)]
+    return isinstance(node, exp.Between) and any(divisor.find(exp.Column) for divisor in divisors)
 
 
 def _may_repeat(compiler: SqlCompiler, guard: SqlValue) -> bool:

@@ -220,5 +220,7 @@ SELECT count(*) FROM readings WHERE time > $1 AND time < $2::timestamptz AND due
 SELECT to_date('2025-01-02 10:00:00', 'YYYY-MM-DD'), to_date('2025-01-02T10:00', 'YYYY-MM-DD'), to_date(time::text, 'YYYY-MM-DD') FROM readings ORDER BY id
 SELECT to_char(seen, 'HH24:MI TZ tz'), to_char(time::timestamp, 'HH24 TZ') FROM readings ORDER BY id
 SELECT n BETWEEN 1 AND 100 / n, n >= 1 AND n <= 100 / n FROM readings ORDER BY id
+SELECT count(*) BETWEEN 1 AND 100 / count(*) FROM readings WHERE id < 0
+SELECT -id BETWEEN 1 AND (id || 'x')::int FROM readings ORDER BY id
 SELECT has_table_privilege('missing', 'SELECT')
 SELECT sum(random()) = sum(random()) FROM readings
