@@ -24,7 +24,6 @@ from tests.tables.select.postgres.dataset import ZONES, load_postgres, make_rows
 from tests.tables.select.postgres.generator import generate
 
 TOLERANCES = {"float4": 1e-5, "float8": 1e-9}  # sums depend on the order of the rows, also in PostgreSQL
-REFUSED_SHARE_MAX = 0.01
 
 
 class Verdict(Enum):
@@ -34,6 +33,10 @@ class Verdict(Enum):
     EVALUATION_ORDER = "PostgreSQL failed on a value that was not evaluated"
     REFUSED = "refused"
     DIFFERENT = "different"
+
+
+# About 0.1 % of the queries depend on the order of evaluation. More suggest that a check for invalid values is missing.
+SHARES_MAX = {Verdict.DIFFERENT: 0, Verdict.REFUSED: 0.01, Verdict.EVALUATION_ORDER: 0.003}
 
 
 class Response(NamedTuple):
@@ -162,7 +165,7 @@ def main():
                         flush=True,
                     )
     print("; ".join(f"{verdict.value}: {verdicts[verdict]}" for verdict in Verdict))
-    return verdicts[Verdict.DIFFERENT] > 0 or verdicts[Verdict.REFUSED] > REFUSED_SHARE_MAX * verdicts.total()
+    return any(verdicts[verdict] > share * verdicts.total() for verdict, share in SHARES_MAX.items())
 
 
 if __name__ == "__main__":
