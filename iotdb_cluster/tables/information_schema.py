@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
@@ -69,10 +70,6 @@ def rows_about(name: str, tables: Iterable[Table]) -> list[Row]:
     return list(map(table_row, tables))
 
 
-def quoted_name(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
-
-
 def _comment(text: str | None) -> str:
     return "" if text is None else " COMMENT '" + text.replace("'", "''") + "'"
 
@@ -86,15 +83,15 @@ def definition(table: Table) -> str:
     """Return the statement that creates a table or view."""
     if table.rollup is not None:
         properties = ttl_clause(table.ttl_ms, f"time_zone='{table.rollup.zone}'")
-        head = f"{quoted_name(table.name)}{_comment(table.comment)} {properties}"
+        head = f"{quote_name(table.name)}{_comment(table.comment)} {properties}"
         return f"CREATE MATERIALIZED VIEW {head} AS {table.rollup.query}"
     columns = ",".join(
-        f"{quoted_name(column.name)} {column.type.name} {column.category.name}"
+        f"{quote_name(column.name)} {column.type.name} {column.category.name}"
         + ("" if column.source in (None, column.name) else f" FROM {display_path(column.source or '')}")
         + _comment(column.comment)
         for column in table.columns
     )
-    head = f"{quoted_name(table.name)} ({columns}){_comment(table.comment)}"
+    head = f"{quote_name(table.name)} ({columns}){_comment(table.comment)}"
     if table.view is None:
         return f"CREATE TABLE {head} {ttl_clause(table.ttl_ms)}"
     restrict = " RESTRICT" if table.view.restrict else ""

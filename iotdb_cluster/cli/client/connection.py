@@ -24,6 +24,7 @@ from iotdb_cluster.cli.client.result_blocks import decode_data_set, decode_ts_bl
 from iotdb_cluster.common.addresses import normalize_host
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import FRAME_BYTES_MAX
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.codec.idl import client
@@ -270,7 +271,7 @@ class ServerConnection:
         """Switch the session to the table model, and to `database` if given. This needs the current dialect."""
         self.execute("SET SQL_DIALECT = TABLE")
         if database:
-            self.execute('USE "' + database.replace('"', '""') + '"')
+            self.execute(f"USE {quote_name(database)}")
 
     def _call_cancellable(self, method: str, request: Any, query_id: int = RUNNING_QUERY_ID) -> Any:
         """Make a call that Ctrl-C can cancel, and return its response, which is an error if it was cancelled.

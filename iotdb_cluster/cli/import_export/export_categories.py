@@ -5,8 +5,8 @@ from __future__ import annotations
 from sqlglot import exp
 
 from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
-from iotdb_cluster.cli.import_export.import_session import quote_identifier
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.select.parse.literals import split_statement
 from iotdb_cluster.tables.select.parse.parser import parse
@@ -23,7 +23,7 @@ def result_categories(connection: ServerConnection, statement: str) -> dict[str,
     table = source.this if (source := select.args.get("from_")) else None
     if not isinstance(table, exp.Table) or not isinstance(table.this, exp.Identifier) or table.alias_column_names:
         return {}
-    stored = _stored_categories(connection, ".".join(quote_identifier(part.name) for part in table.parts))
+    stored = _stored_categories(connection, ".".join(quote_name(part.name) for part in table.parts))
     origins: dict[str, str] = {}
     for item in select.expressions:
         if item.is_star:

@@ -20,6 +20,7 @@ from iotdb_cluster.cli.client.connection import (
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
 from iotdb_cluster.rpc.zones import zone_info
@@ -45,7 +46,7 @@ def _execute(
     )
 
     if connection.tables:
-        select = query if len(query.split()) > 1 else 'SELECT * FROM "' + query.strip('"').replace('"', '""') + '"'
+        select = query if len(query.split()) > 1 else "SELECT * FROM " + quote_name(query.strip('"'))
         return select, connection.execute(select)
     fallback = sessions.enter_context(closing(DialectFallback()))
     if not query.lower().startswith("root"):

@@ -6,7 +6,8 @@ import threading
 from collections.abc import Mapping
 from functools import cached_property
 
-from iotdb_cluster.cli.import_export.import_session import ImportSession, quote_identifier
+from iotdb_cluster.cli.import_export.import_session import ImportSession
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_path
@@ -35,7 +36,7 @@ class ImportCatalog:
 
     def columns(self, database: str, table: str) -> dict[str, TableColumn]:
         """Return the columns by name; none if the table does not exist or the user has no privilege on it."""
-        rows = self.table_session.query(f"DESC {quote_identifier(database.lower())}.{quote_identifier(table.lower())}")
+        rows = self.table_session.query(f"DESC {quote_name(database.lower())}.{quote_name(table.lower())}")
         return {
             name: TableColumn(name, ClientType[data_type], Category[category])
             for name, data_type, category in ([cell.decode() for cell in row] for row in rows)

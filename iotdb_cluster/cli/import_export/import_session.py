@@ -16,6 +16,7 @@ from iotdb_cluster.cli.client.connection import (
     ServerConnection,
     first_failure,
 )
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.rpc.codec.idl import client
@@ -51,11 +52,6 @@ def call_with_retries(action: Callable[[], _Result], retry_s: float) -> _Result:
                 raise RetriesExhausted(f"{error} (retried for {retry_s:g} s)") from error
         time.sleep(min(pause, remaining_s))
         pause = min(2 * pause, _PAUSE_S_MAX)
-
-
-def quote_identifier(name: str) -> str:
-    """Quote the name of a database, table or column for table SQL."""
-    return '"' + name.replace('"', '""') + '"'
 
 
 def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:
@@ -101,7 +97,7 @@ class ImportSession(ReconnectingSession):
         connection.socket.settimeout(RESPONSE_S_MAX)
         try:
             if self.database:
-                connection.execute(f"USE {quote_identifier(self.database)}")
+                connection.execute(f"USE {quote_name(self.database)}")
         except BaseException:
             connection.abandon()
             raise
@@ -113,8 +109,8 @@ class ImportSession(ReconnectingSession):
             self.disconnect()
         self.database = None if database is None else ""
         if database is not None:
-            refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quote_identifier(database)}")
-            if reason := self.execute(f"USE {quote_identifier(database)}"):
+            refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(database)}")
+            if reason := self.execute(f"USE {quote_name(database)}"):
                 return refused or reason
             self.database = database
         return None

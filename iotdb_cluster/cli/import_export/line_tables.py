@@ -14,10 +14,10 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLES_MAX
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.line_protocol import requests
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
@@ -45,7 +45,7 @@ class LineTables:
             return None
         if (response := self._send(requests.Create(name, policy))) is not None:
             return response.refusal
-        return self._session.execute(f"CREATE DATABASE IF NOT EXISTS {quoted_name(name)}")
+        return self._session.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(name)}")
 
     def rows(
         self,
@@ -130,7 +130,7 @@ class LineTables:
 
     def _describe_legacy_target(self, database: str, source: LineSource) -> LineTarget:
         target = legacy_target(database, source, self._precision)
-        rows = self._session.query(f"DESC {'.'.join(map(quoted_name, target.scope))}")
+        rows = self._session.query(f"DESC {'.'.join(map(quote_name, target.scope))}")
         columns = {
             name: TableColumn(name, ClientType[kind], Category[category])
             for name, kind, category in ([cell.decode() for cell in row] for row in rows)

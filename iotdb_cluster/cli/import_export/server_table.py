@@ -11,7 +11,7 @@ from iotdb_cluster.cli.import_export.files.plan import TargetTable
 from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName, time_name
 from iotdb_cluster.cli.import_export.files.tags import TagKey
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
-from iotdb_cluster.cli.import_export.import_session import quote_identifier
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
 CHECKED_DEVICES_MAX = 3  # of each file, in the search for stored values
@@ -24,7 +24,7 @@ class ServerTable:
     def __init__(self, catalog: ImportCatalog, database: str, name: str) -> None:
         self._session = catalog.table_session
         self._database = database.lower()
-        self._quoted_name = f"{quote_identifier(self._database)}.{quote_identifier(name.lower())}"
+        self._quoted_name = f"{quote_name(self._database)}.{quote_name(name.lower())}"
         self.columns: ColumnsByName = catalog.columns(database, name)
         self._exists = bool(self.columns)
 
@@ -33,7 +33,7 @@ class ServerTable:
         if self._exists:
             return
         definition = ", ".join(
-            f"{quote_identifier(column.name)} {column.type.name} {column.category.name}" for column in columns
+            f"{quote_name(column.name)} {column.type.name} {column.category.name}" for column in columns
         )
         statement = f"CREATE TABLE IF NOT EXISTS {self._quoted_name} ({definition})"
         if reason := self._session.use(self._database) or self._session.execute(statement):
@@ -63,11 +63,11 @@ class ServerTable:
         has_new_tag = any(value and name not in self.columns for name, value in tags.items())
         if not fields or has_new_tag or summary.min_time > summary.max_time:
             return None
-        time = quote_identifier(time_name(self.columns))
+        time = quote_name(time_name(self.columns))
         conditions = [f"{time} BETWEEN {summary.min_time} AND {summary.max_time}"]
         for name, column in self.columns.items():
             if column.category is Category.TAG:
                 value = tags.get(name, "").replace("'", "''")
-                conditions.append(quote_identifier(name) + (f" = '{value}'" if value else " IS NULL"))
-        has_value = " OR ".join(f"{quote_identifier(name)} IS NOT NULL" for name in fields)
+                conditions.append(quote_name(name) + (f" = '{value}'" if value else " IS NULL"))
+        has_value = " OR ".join(f"{quote_name(name)} IS NOT NULL" for name in fields)
         return f"SELECT {time} FROM {self._quoted_name} WHERE {' AND '.join(conditions)} AND ({has_value}) LIMIT 1"

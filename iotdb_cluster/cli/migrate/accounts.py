@@ -8,11 +8,11 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
-from iotdb_cluster.cli.import_export.import_session import quote_identifier
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
 from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.tsfile.paths import split_nodes
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.dialects import Dialect, with_numbered_privileges
 
 USER, ROLE = "USER", "ROLE"
@@ -45,7 +45,7 @@ def _list_grants(server: MigrationSession, kind: str, name: str, tables: bool = 
     if server.dialect.grouped_privileges:
         queries = [f"LIST PRIVILEGES OF {kind} {holder}", f"LIST PRIVILEGES {kind} {holder}"]
     if tables:
-        queries = [f"LIST PRIVILEGES OF {kind} {quote_identifier(name)}"]
+        queries = [f"LIST PRIVILEGES OF {kind} {quote_name(name)}"]
     grants = set()
     for row in server.fetch_all(*queries):
         if kind == USER and row.get("role"):
@@ -160,13 +160,13 @@ class AccountCopier:
                     return "no tables are migrated"
                 database, _, table = grant.scope.partition(".")
                 scope = (
-                    f"DATABASE {quote_identifier(database)}"
+                    f"DATABASE {quote_name(database)}"
                     if table == "*"
-                    else f"TABLE {quote_identifier(database)}.{quote_identifier(table)}"
+                    else f"TABLE {quote_name(database)}.{quote_name(table)}"
                 )
                 scope = "ANY" if database == "*" else scope
                 return self._tables.target.execute(
-                    f"GRANT {grant.privilege} ON {scope} TO {kind} {quote_identifier(name)}{option}"
+                    f"GRANT {grant.privilege} ON {scope} TO {kind} {quote_name(name)}{option}"
                 )
             scope = _pattern(self._reader, grant.scope)
             return self._target.execute(f"GRANT {grant.privilege} ON {scope} TO {kind} {backquoted(name)}{option}")

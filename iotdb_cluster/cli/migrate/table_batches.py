@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.import_export.files.batch import TableTablet
-from iotdb_cluster.cli.import_export.import_session import ImportSession, quote_identifier
+from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints, coalesce_pages
 from iotdb_cluster.cli.migrate.checksums import MigrationRows, mix, value_bits
@@ -18,6 +18,7 @@ from iotdb_cluster.cli.migrate.sync import RangeSummary, Span
 from iotdb_cluster.cli.migrate.table_schema import MigratedTable
 from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
@@ -43,7 +44,7 @@ class TableBatch:
 
     def _columns(self, source: bool) -> list[str]:
         time = self.table.time_column if source else self.table.target_time_column
-        return [quote_identifier(time), *(quote_identifier(column[0]) for column in self.table.columns)]
+        return [quote_name(time), *(quote_name(column[0]) for column in self.table.columns)]
 
     def summarize(self, span: Span, *, source: bool) -> RangeSummary:
         server = self.endpoints.source if source else self.endpoints.reader
@@ -82,9 +83,9 @@ class TableBatch:
         """Delete whole rows, unless that would also delete values of columns that the source lacks."""
         if not series.any():
             return
-        rows = self.table.sql + span.condition(quote_identifier(self.table.target_time_column))
+        rows = self.table.sql + span.condition(quote_name(self.table.target_time_column))
         for name, _, category in self.table.target_only:
-            query = f"SELECT count({quote_identifier(name)}) FROM {rows}"
+            query = f"SELECT count({quote_name(name)}) FROM {rows}"
             if category != "ATTRIBUTE" and first_cell(self.endpoints.reader.fetch_all(query)[0]):
                 raise RequestRefused(
                     Status.QUERY_PROCESS_ERROR,

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby, islice
 
 from iotdb_cluster.cli.client.connection import RequestRefused
-from iotdb_cluster.cli.import_export.import_session import quote_identifier
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
 from iotdb_cluster.cli.migrate.servers import MigrationSession
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, SyncOptions
 from iotdb_cluster.cli.migrate.table_schema import MigratedTable
 from iotdb_cluster.cli.migrate.target import string_literal
+from iotdb_cluster.common.postgres.quoting import quote_name
 
 TAG_TESTS_PER_STATEMENT = 100
 _CHANGED = (
@@ -69,7 +69,7 @@ class DeviceSync:
                         "--delete clears it"
                     )
                 else:
-                    assignments.append(f"{quote_identifier(name)} = {'null' if new is None else string_literal(new)}")
+                    assignments.append(f"{quote_name(name)} = {'null' if new is None else string_literal(new)}")
             if assignments:
                 self._execute(f"UPDATE {self._table.sql} SET {', '.join(assignments)}", (row[2] for row in rows))
 
@@ -84,9 +84,7 @@ class DeviceSync:
 
     def _condition(self, tags: str) -> str:
         tests = (
-            f"{quote_identifier(name)} IS NULL"
-            if value is None
-            else f"{quote_identifier(name)} = {string_literal(value)}"
+            f"{quote_name(name)} IS NULL" if value is None else f"{quote_name(name)} = {string_literal(value)}"
             for name, value in zip(self._tags, json.loads(tags), strict=True)
         )
         return f"({' AND '.join(tests) or 'true'})"

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import RequestRefused
-from iotdb_cluster.cli.import_export.import_session import quote_identifier
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
 from iotdb_cluster.cli.migrate.inventory import PathSelection
 from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.ttls import parse_ttl
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 
 NO_TABLE_MODEL = 205  # the login status if the server has no table model
@@ -37,13 +37,11 @@ class MigratedTable(NamedTuple):
 
     @property
     def sql(self) -> str:
-        return f"{quote_identifier(self.database)}.{quote_identifier(self.name)}"
+        return f"{quote_name(self.database)}.{quote_name(self.name)}"
 
 
 def _describe(server: MigrationSession, database: str, name: str, ttl_ms: int) -> MigratedTable:
-    rows = [
-        list(row.values())[:3] for row in server.rows(f"DESC {quote_identifier(database)}.{quote_identifier(name)}")
-    ]
+    rows = [list(row.values())[:3] for row in server.rows(f"DESC {quote_name(database)}.{quote_name(name)}")]
     index, time_column = next(((index, row[0]) for index, row in enumerate(rows) if row[2] == "TIME"), (0, "time"))
     return MigratedTable(database, name, ttl_ms, time_column, [row for row in rows if row[2] != "TIME"], index)
 
@@ -78,9 +76,7 @@ def copy_table_schema(
             catalog[database] = {table.name for table in listed}
             if not dry_run and (listed or selection.covers(backquoted(database))):
                 clause = _ttl_clause(parse_ttl(row.get("ttl(ms)")))
-                if reason := endpoints.target.execute(
-                    f"CREATE DATABASE IF NOT EXISTS {quote_identifier(database)} {clause}"
-                ):
+                if reason := endpoints.target.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(database)} {clause}"):
                     state.error(f"database {database}: {reason}")
                     continue
             tables += listed if dry_run else filter(None, (_create(endpoints, table, state) for table in listed))
@@ -107,7 +103,7 @@ def _target_only_tables(
 
 
 def _selected_tables(server: MigrationSession, database: str, selection: PathSelection) -> list[dict[str, Any]]:
-    rows = server.fetch_all(f"SHOW TABLES DETAILS FROM {quote_identifier(database)}")
+    rows = server.fetch_all(f"SHOW TABLES DETAILS FROM {quote_name(database)}")
     return [row for row in rows if selection.covers(f"{backquoted(database)}.{backquoted(first_cell(row))}")]
 
 
@@ -136,9 +132,9 @@ def _create(endpoints: MigrationEndpoints, table: MigratedTable, state: Migratio
     """Create the table or its missing columns. Return it with its differences on the target; None on failure."""
     _, reader, target = endpoints
     title = f"table {table.title}"
-    definitions = {name: f"{quote_identifier(name)} {kind} {category}" for name, kind, category in table.columns}
+    definitions = {name: f"{quote_name(name)} {kind} {category}" for name, kind, category in table.columns}
     ordered = list(definitions.values())
-    ordered.insert(table.time_index, f"{quote_identifier(table.time_column)} TIMESTAMP TIME")
+    ordered.insert(table.time_index, f"{quote_name(table.time_column)} TIMESTAMP TIME")
     listed = ", ".join(ordered)
     reason = target.execute(f"CREATE TABLE IF NOT EXISTS {table.sql} ({listed}) {_ttl_clause(table.ttl_ms)}")
     on_target = table if reason else _describe(reader, *table[:3])
@@ -153,7 +149,7 @@ def _create(endpoints: MigrationEndpoints, table: MigratedTable, state: Migratio
     if reason:
         state.error(f"{title}: {reason}")
         return None
-    for row in reader.rows(f"SHOW TABLES FROM {quote_identifier(table.database)}"):
+    for row in reader.rows(f"SHOW TABLES FROM {quote_name(table.database)}"):
         if first_cell(row) == table.name and parse_ttl(row["ttl(ms)"]) != table.ttl_ms:
             state.error(f"TTL of {title}: the target has a different TTL")
             table = table._replace(has_same_ttl=False)

@@ -20,6 +20,7 @@ _CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 
 
 def quote_name(name: str) -> str:
+    """Put a name in double quotes, for PostgreSQL or table SQL."""
     return '"' + name.replace('"', '""') + '"'
 
 

@@ -9,10 +9,10 @@ from itertools import accumulate
 from msgspec import structs
 from sqlglot import exp
 
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.layout import EARLIEST_READING, HAS_FIRST_READING
 from iotdb_cluster.tables.select.parse.literals import query_tokens
 
@@ -71,7 +71,7 @@ class CounterQueries:
         time = self._time
         window = f"PARTITION BY {', '.join(self._tags)} ORDER BY {time}" if self._tags else f"ORDER BY {time}"
         computed: list[str] = []
-        outputs = [f"{_name(column)} AS {quoted_name(column.name)}" for column in self._used]
+        outputs = [f"{_name(column)} AS {quote_name(column.name)}" for column in self._used]
         earliest = [f"CAST({time} AS INT64)"]
         are_first = []
         for counter in self._counters:

@@ -15,13 +15,13 @@ from iotdb_cluster.cluster.coordinator.tables.line_catalog import LineCatalog, c
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, INFORMATION_SCHEMA, Database, DefaultPolicy
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, syntax_error
-from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.line_protocol import requests
 from iotdb_cluster.tables.line_protocol.influxql import InfluxStatement, duration_text, parse_influxql
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
@@ -120,7 +120,7 @@ class InfluxStatements:
             await self._node.meta.settle(self._deadline())
 
         self._privileges.require_writable()
-        details = {"statement": f"{privilege} DATABASE {quoted_name(change.database)}"}
+        details = {"statement": f"{privilege} DATABASE {quote_name(change.database)}"}
         await self._audit.run_operation(session.user, session.client, f"{privilege.title()}Database", details, apply())
 
     async def serve_import(self, session: Session, text: str) -> str:

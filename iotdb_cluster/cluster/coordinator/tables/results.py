@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.handler import ResultHeader, Session
 from iotdb_cluster.sql.ast.statements import ListRolePrivileges, ListUserPrivileges
@@ -59,7 +60,7 @@ def catalog_result(
         return rows_result(titles, [row[2:] for row in rows])
     if not statement.scope.table:
         database = access.database(statement.scope.database)
-        text = f"CREATE DATABASE {system.quoted_name(database.name)} {system.ttl_clause(database.ttl_ms)}"
+        text = f"CREATE DATABASE {quote_name(database.name)} {system.ttl_clause(database.ttl_ms)}"
         return rows_result(("Database", "Create Database"), [(database.name, text)])
     table = access.table(statement.scope, None)
     if table.is_system:

@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBindi
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, unite
 from iotdb_cluster.data.change_tracking import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -26,7 +27,6 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.information_schema import quoted_name
 from iotdb_cluster.tables.rollups.analysis import plan_rollup
 from iotdb_cluster.tables.rollups.counters import HIDDEN_COLUMNS
 from iotdb_cluster.tables.scans import DeviceFilter
@@ -90,7 +90,7 @@ class RollupReads:
 
     async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
         view = self.view
-        return await self._select(self._call(f"SELECT * FROM {quoted_name(view.name)}"), view, (low, high), account)
+        return await self._select(self._call(f"SELECT * FROM {quote_name(view.name)}"), view, (low, high), account)
 
     async def next_readings(self, changed: Intervals) -> Intervals:
         """Return time ranges with each counter's first reading after a changed range, whose step may have changed."""
