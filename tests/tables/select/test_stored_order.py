@@ -82,6 +82,8 @@ IN_BATCHES = [
     "SELECT b.meter, count(*), median(a.kw) FROM readings a LEFT JOIN readings b ON a.meter = b.meter "
     "AND a.kwh = b.kwh + 1 GROUP BY 1",
     "table: SELECT a.time, b.kw FROM readings a ASOF LEFT JOIN readings b ON a.meter = b.meter AND a.time > b.time",
+    "table: SELECT a.time, a.kw, s.factor FROM readings a ASOF JOIN sites s ON a.time > s.time AND a.site = s.site",
+    "table: SELECT a.time, a.kw, s.time FROM readings a ASOF LEFT JOIN sites s ON a.time > s.time",
     "SELECT meter, median(kw * factor) FROM readings r LEFT JOIN sites s ON r.site = s.site GROUP BY 1",
     f"SELECT max(x) FROM (SELECT {RUNNING} AS x FROM readings) s "
     "UNION ALL SELECT median(factor) FROM sites GROUP BY site",

@@ -209,7 +209,7 @@ def open_input(
     tested = [label for test in plan.device_tests for label in test.labels.values()]
     tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
     tested += plan.neighbors.partition if plan.neighbors else ()
-    wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *tested}, plan.low, plan.high)
+    wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *plan.batch_labels, *tested}, plan.low, plan.high)
     devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
     labels = {name: column for name, column in columns.items() if column in devices.labels}
     lookups = {name: devices.labels[label] for name, label in labels.items()}

@@ -56,10 +56,17 @@ def run_by_devices(plan: QueryPlan) -> None:
         if divisions and _is_independent(plan, root := _widened(node, parents, keys)):
             columns = sorted({*defined_columns(root), *_partial_columns(root)} & plan.columns_read_above(root))
             plan.stages[root] = Stage(f"stage{len(plan.stages)}", scans_of(plan, root), columns, divisions)
+            _keep_labels(root, divisions)
             if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
                 rows.scan.is_unordered = rows.scan.returns_all_rows and all(map(_ignores_order, node.calls))
         elif not isinstance(node, Recursion):
             pending += node.inputs()
+
+
+def _keep_labels(root: PlanNode, divisions: Sequence[Division]) -> None:
+    """Make the scans of a stage list the labels by which it may divide them."""
+    for scan in (node.scan for node in subtree(root) if isinstance(node, TableRead)):
+        scan.batch_labels = frozenset(label for division in divisions for label in division.get(scan.name, ()))
 
 
 def _partial_columns(root: PlanNode) -> Iterator[str]:

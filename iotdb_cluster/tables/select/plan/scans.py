@@ -157,6 +157,7 @@ class ScanPlan:
     row_filter: Late[RowFilter] | None = None  # equals `filters`, if the fragment does nothing else
     partials: StateScanPlan | None = None
     is_unordered: bool = False  # the rows may come in storage's order, which is cheaper for many
+    batch_labels: frozenset[str] = frozenset()  # by which a stage may divide the devices, even if nothing reads them
     neighbors: NeighborPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None
