@@ -40,6 +40,7 @@ class Features(NamedTuple):
     plain_filters: bool  # a table fragment can compare columns with constants without DuckDB
     view_repairs: bool  # materialized views gain fields, record their gaps, and are recomputed in frozen windows
     meta_digests: bool  # a digest can be requested for the meta group
+    widened_fields: bool  # ALTER COLUMN gives a field a wider type, and reads combine its series
 
 
 FEATURE_LEVELS: Final = {
@@ -58,6 +59,7 @@ FEATURE_LEVELS: Final = {
     "plain_filters": 7,
     "view_repairs": 7,
     "meta_digests": 7,
+    "widened_fields": 7,
 }
 
 

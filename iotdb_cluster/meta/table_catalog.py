@@ -18,6 +18,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import rollups
+from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.continuous import NO_OWNER
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
@@ -256,6 +257,9 @@ class TableCatalog:
         del self._tables[old.database][old.name]
         if new is not None:
             self._tables[new.database][new.name] = new
+        for field in change.view_fields if isinstance(change, changes.SetColumnType) else ():
+            if (view := self.by_id(field.database, field.table_id)) is not None:
+                self._store(with_wider_fields(view, {field.column_id: field.type}))
         return [old], new
 
     def _alter_table(self, table: Table, change: changes.TableChange) -> Table:
@@ -276,6 +280,8 @@ class TableCatalog:
                 return structs.replace(table, comment=comment)
             case changes.DropColumn() | changes.RenameColumn() | changes.SetComment():
                 return _with_changed_column(table, change)
+            case changes.SetColumnType(column=name, new_type=kind):
+                return with_column_type(table, name, kind)
             case changes.RecordLineSource():
                 return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
@@ -342,6 +348,7 @@ class TableCatalog:
             _trim(table, [None])
             _trim(table, [None, False, ""])
             for column in table[2]:
+                _trim(column, [[]])
                 _trim(column, [None])
         return dumped
 
@@ -362,7 +369,7 @@ class TableCatalog:
 
 
 def _trim(fields: list[Any], defaults: list[Any]) -> None:
-    """Remove the fields of level 6 if they are unset, so that nodes of both releases dump the same state."""
+    """Remove the fields of a later level if they are unset, so that nodes of both releases dump the same state."""
     if fields[-len(defaults) :] == defaults:
         del fields[-len(defaults) :]
 
@@ -420,10 +427,11 @@ def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
 def _with_query_fields(view: Table, results: Sequence[TableColumn]) -> Table:
     """Return a materialized view with the further fields of a new query, and all columns in the order of its results.
 
-    A column keeps its id, and so its stored values.
+    A column keeps its id, and so its stored values. It is widened if the new query needs that.
     """
     added = [column for column in results if column.category is Category.FIELD and column.name not in view.by_name]
-    extended = _with_columns(view, added)
+    types = {old.id: new.type for new in results if (old := view.by_name.get(new.name)) is not None}
+    extended = _with_columns(with_wider_fields(view, types), added)
     positions = {column.name: position for position, column in enumerate(results)}
     columns = sorted(extended.columns, key=lambda column: positions.get(column.name, len(results)))
     reordered = structs.replace(extended, columns=tuple(columns))

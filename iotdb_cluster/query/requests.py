@@ -291,6 +291,9 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
     device i is in group `groups[i]`, or without that list in group i * `stride`.
 
     `computed` are row-wise expressions in the form of `where`. Their positions follow those of the measurements.
+
+    Each item of `layers` has the positions of several measurements. In a row, an aggregation ignores their values after
+    the first that is not null.
     """
 
     database_id: int
@@ -304,6 +307,7 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
     groups: list[int] | None = None
     stride: int = 1
     computed: tuple[Any, ...] = ()
+    layers: tuple[tuple[int, ...], ...] = ()
 
 
 class _PointRequestBase(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str.lower):

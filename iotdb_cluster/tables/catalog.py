@@ -16,6 +16,11 @@ from iotdb_cluster.common.value_types import ClientType
 INFORMATION_SCHEMA = "information_schema"
 TIME_COLUMN = "time"
 DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
+WIDER_TYPES = {
+    ClientType.INT32: (ClientType.INT64, ClientType.DOUBLE),
+    ClientType.INT64: (ClientType.DOUBLE,),
+    ClientType.FLOAT: (ClientType.DOUBLE,),
+}
 
 
 class Category(IntEnum):
@@ -32,7 +37,8 @@ class TableColumn(msgspec.Struct, frozen=True, array_like=True):
 
     `id` is never reused within a table. `source` is the measurement that a field of a view reads. `spelling` is the
     case-sensitive tag or field name in line protocol. Lines with another type are rejected in the `typed_weeks`, or
-    always if that is empty because the column was defined in advance.
+    always if that is empty because the column was defined in advance. `earlier_types` are the types that a field had
+    before it was widened, oldest first.
     """
 
     name: str
@@ -43,6 +49,16 @@ class TableColumn(msgspec.Struct, frozen=True, array_like=True):
     source: str | None = None
     spelling: str | None = None
     typed_weeks: tuple[int, ...] | None = None
+    earlier_types: tuple[ClientType, ...] = ()
+
+    def widens_to(self, kind: ClientType) -> bool:
+        return self.category is Category.FIELD and kind in WIDER_TYPES.get(self.type, ())
+
+    def widened(self, kind: ClientType) -> TableColumn:
+        """Return this field with the type `kind` if that is wider than its own, and otherwise unchanged."""
+        if not self.widens_to(kind):
+            return self
+        return msgspec.structs.replace(self, type=kind, earlier_types=(*self.earlier_types, self.type))
 
 
 class LineSource(msgspec.Struct, frozen=True, array_like=True):
@@ -140,6 +156,10 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def is_system(self) -> bool:
         return self.database == INFORMATION_SCHEMA
+
+    @property
+    def is_widened(self) -> bool:
+        return any(column.earlier_types for column in self.columns)
 
     @cached_property
     def by_name(self) -> dict[str, TableColumn]:

@@ -8,6 +8,7 @@ import msgspec
 
 from iotdb_cluster.common.cutoffs import TagPath
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
@@ -83,6 +84,23 @@ class RenameColumn(TableChange, frozen=True, kw_only=True):
     if_column_exists: bool = False
 
 
+class ViewFieldType(msgspec.Struct, frozen=True, array_like=True):
+    """The type that a field of a materialized view needs for the results of its query."""
+
+    database: str
+    table_id: int
+    column_id: int
+    type: ClientType
+
+
+class SetColumnType(TableChange, frozen=True, kw_only=True):
+    """Widen a field, and the `view_fields` that are computed from it. Since level 7."""
+
+    column: str
+    new_type: ClientType
+    view_fields: tuple[ViewFieldType, ...] = ()
+
+
 class SetComment(TableChange, frozen=True, kw_only=True):
     """Set or remove the comment of a column, or of the table if `column` is None."""
 
@@ -122,7 +140,7 @@ class DeclareLines(CatalogChange, frozen=True):
 class DefineRollup(CatalogChange, frozen=True):
     """Create a materialized view, or `replace` the query of an existing one and keep its rows. Since level 6.
 
-    With `may_add_fields`, the new query can have more fields than the old one. Since level 7.
+    With `may_add_fields`, the new query can have more fields than the old one, and wider ones. Since level 7.
     """
 
     table: str
@@ -181,6 +199,7 @@ AnyChange: TypeAlias = (
     | AddColumns
     | DropColumn
     | RenameColumn
+    | SetColumnType
     | SetComment
     | RecordLineSource
     | CreateLineDatabase

@@ -26,7 +26,7 @@ from iotdb_cluster.tables.layout import (
     ROW_MARKER,
     SplitPaths,
     attribute_key,
-    measurement_name,
+    field_series,
     tag_node,
 )
 from iotdb_cluster.tables.scans import DeviceFilter, DeviceList
@@ -162,9 +162,8 @@ class DevicePages:
             )
             arrays.clear()
         self._reservation.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
-        fields = [
-            MeasurementInfo(measurement_name(field), field.type.stored_type, field.type.name) for field in table.fields
-        ]
+        series = field_series(*table.fields)
+        fields = [MeasurementInfo(name, kind.stored_type, kind.name) for name, kind in series.items()]
         measurements = (MeasurementInfo(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
         members = MatchedMeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
         zeros = np.zeros(len(self._devices), np.int64)

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.layout import STORAGE_NODES, measurement_name
+from iotdb_cluster.tables.layout import STORAGE_NODES, field_series
 
 
 class DisplayNames:
@@ -24,9 +24,7 @@ class DisplayNames:
         table = self._tables.get(".".join(nodes[:STORAGE_NODES]))
         if table is None:
             return "(dropped table)"
-        name = ".".join(
-            [table.full_name, *(field.name for field in table.fields if measurement_name(field) == nodes[-1])]
-        )
+        name = ".".join([table.full_name, *(field.name for field in table.fields if nodes[-1] in field_series(field))])
         tags = [
             "{}='{}'".format(tag.name, _printable(unquote(node[1:])).replace("'", "''"))
             for tag, node in zip(table.tags, nodes[STORAGE_NODES:], strict=False)

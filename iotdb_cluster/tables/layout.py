@@ -5,6 +5,9 @@ tag changes no path. A field is the series `f<column id>`. Every row also has a 
 keeps rows without values, and whose attributes are those of the device, by column id. Line protocol stores the
 nanoseconds that it cuts off a row's timestamp in the series `REMAINDER`.
 
+A widened field has one series for each type that it has had. The name of each is that of the previous one, followed by
+a letter for that one's type. Writes go to the newest series, and a row's value is that of the newest one with a point.
+
 A row of a materialized view with `counter_diff` has the time of the earliest reading that it was computed from in
 `EARLIEST_READING`, and whether any of its readings had no previous one in `HAS_FIRST_READING`.
 """
@@ -19,7 +22,7 @@ import numpy as np
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, factorize, offsets_of, spread
 from iotdb_cluster.common.limits import PATH_CHARS_MAX
-from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -36,16 +39,40 @@ _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  #
 _IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
 _ESCAPES = [chr(byte) if byte in _PLAIN_BYTES else f"%{byte:02X}" for byte in range(256)]
 _HEX_DIGITS = np.frombuffer(b"0123456789ABCDEF", np.uint8)
+_TYPE_LETTERS = {ClientType.INT32: "i", ClientType.INT64: "l", ClientType.FLOAT: "f"}
+_TYPES_BY_LETTER = {letter: kind for kind, letter in _TYPE_LETTERS.items()}
 _DOT, _PERCENT, _NEWLINE, _VALUE, _NULL = b".%\nvn"
 
 
 def measurement_name(field: TableColumn) -> str:
+    """Return the name of the series that a field is written to, or that a field of a view reads."""
+    if field.earlier_types:
+        return f"f{field.id}" + "".join(map(_TYPE_LETTERS.__getitem__, field.earlier_types))
     return f"f{field.id}" if field.source is None else field.source
+
+
+def earlier_series(measurement: str) -> dict[str, ClientType]:
+    """Return the type of each series that a table's field was written to before this one, newest first."""
+    series = {}
+    while (kind := _TYPES_BY_LETTER.get(measurement[-1])) is not None:
+        measurement = measurement[:-1]
+        series[measurement] = kind
+    return series
+
+
+def field_series(*fields: TableColumn) -> dict[str, ClientType]:
+    """Return the type of each series that stores values of these fields. Those of one field are newest first."""
+    series = {}
+    for field in fields:
+        series[name := measurement_name(field)] = field.type
+        if field.earlier_types:
+            series |= earlier_series(name)
+    return series
 
 
 def field_id(measurement: str) -> int | None:
     """Return the column id of a table's series, or None if it is not that of a field."""
-    return int(measurement[1:]) if measurement.startswith("f") else None
+    return int(measurement[1:].rstrip(string.ascii_lowercase)) if measurement.startswith("f") else None
 
 
 def attribute_key(attribute: TableColumn) -> str:

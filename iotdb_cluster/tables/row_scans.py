@@ -20,7 +20,7 @@ from iotdb_cluster.query.requests import DevicePart, MeasurementInfo, Scan, Step
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
-from iotdb_cluster.tables.layout import ROW_MARKER, measurement_name
+from iotdb_cluster.tables.layout import ROW_MARKER, field_series, measurement_name
 from iotdb_cluster.tables.scans import DeviceList, RowScan
 from iotdb_cluster.tables.views import source_types
 
@@ -32,7 +32,12 @@ FieldKey = tuple[str, str]  # a measurement and its declared type
 
 
 def source_keys(field: TableColumn) -> list[FieldKey]:
-    """Return the keys of all series that the field reads. A device has at most one of them."""
+    """Return the keys of all series that the field reads.
+
+    A device of a view has at most one of them. For a widened field, the first that has a value in a row counts.
+    """
+    if field.earlier_types:
+        return [(name, kind.name) for name, kind in field_series(field).items()]
     return [(measurement_name(field), kind.name) for kind in source_types(field)]
 
 
@@ -192,9 +197,13 @@ def column_array(column: TableColumn, times: Int64Array, series: Mapping[FieldKe
     kind = column.type.stored_type
     if column.category is Category.TIME:
         return to_arrow(Column(kind, times), column.type)
-    if not (keys := series.keys() & source_keys(column)):
+    if not (stored := [series[key] for key in source_keys(column) if key in series]):
         return pa.nulls(len(times), ARROW_TYPES[column.type])
-    values = series[keys.pop()]
+    values, *earlier = stored
     if values.type is not kind:
         values = Column(kind, np.asarray(values.values, kind.dtype), values.valid)
+    for narrower in earlier:
+        if values.valid is not None:
+            numbers = np.where(values.valid, np.asarray(values.values), np.asarray(narrower.values, kind.dtype))
+            values = Column(kind, numbers, None if narrower.valid is None else values.valid | narrower.valid)
     return to_arrow(values, column.type)

@@ -44,7 +44,12 @@ Outputs = Callable[[MeasurementInfo], Sequence[tuple[int, Needs]]]  # the number
 
 
 def _parts(
-    devices: DeviceList, chunk: Int64Array, outputs_of: Outputs, groups: Int64Array, count: int
+    devices: DeviceList,
+    chunk: Int64Array,
+    outputs_of: Outputs,
+    groups: Int64Array,
+    count: int,
+    layers: Sequence[Sequence[FieldKey]] = (),
 ) -> tuple[DevicePart, ...]:
     """Build the request parts for a chunk of devices. Output i of device j gets the index `i * count + groups[j]`."""
     parts = []
@@ -58,6 +63,9 @@ def _parts(
         )
         names = devices.fleet.names(positions)
         part = partial(DevicePart, members.database_id, members.visible_from, names, read, outputs=outputs)
+        if layers:
+            keys = list(map(key_of, read))
+            part = partial(part, layers=tuple(tuple(map(keys.index, series)) for series in layers))
         parts.append(part(groups=groups[first : first + len(names)].tolist()) if is_listed else part(stride=stride))
     return tuple(parts)
 
@@ -79,7 +87,10 @@ def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) ->
 
 
 def _merge_types(pieces: Sequence[States], kind: DataType) -> States:
-    """Merge the states that a field has for each type of series, converting their values to `kind`."""
+    """Merge the states that a field has for each type of series, converting their values to `kind`.
+
+    Of points with the same time, the earlier piece's is chosen.
+    """
     if len(pieces) == 1:
         return pieces[0]
     widened = [States(piece.keys, _widen(piece.partials, kind)) for piece in pieces if len(piece)]
@@ -155,6 +166,7 @@ class AggregateCursor:
             columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
         self.schema = pa.schema(columns)
         self._has_ends = any(Needs.ENDS in needs for _, needs in self._fields)
+        self._layers = [source_keys(field) for field, _ in self._fields if field.earlier_types]
         self._requests = self._chunks()
 
     def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
@@ -185,7 +197,9 @@ class AggregateCursor:
             response: StatesByKind = {}
             for begin in range(0, len(chunk), CHUNK_DEVICES_MAX):
                 portion = slice(begin, begin + CHUNK_DEVICES_MAX)
-                parts = _parts(scan.devices, chunk[portion], self._outputs_of, groups[portion], len(leaders))
+                parts = _parts(
+                    scan.devices, chunk[portion], self._outputs_of, groups[portion], len(leaders), self._layers
+                )
                 added = yield Aggregate(parts, with_times, starts, ends)
                 response = merge_responses([response, added]) if response else added
             cells = len(leaders) * windows

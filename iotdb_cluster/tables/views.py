@@ -24,8 +24,8 @@ _WIDENED = {
 
 
 def source_types(field: TableColumn) -> tuple[ClientType, ...]:
-    """Return the types of the series that a field reads. Only a field of a view has several."""
-    return (field.type,) if field.source is None else (field.type, *_WIDENED.get(field.type, ()))
+    """Return the types of the series that a field reads."""
+    return field.type, *(field.earlier_types if field.source is None else _WIDENED.get(field.type, ()))
 
 
 def device_patterns(prefixes: Sequence[str], tags: int, restrict: bool) -> tuple[str, ...]:

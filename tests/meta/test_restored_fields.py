@@ -32,7 +32,7 @@ RESTORED = {
     "line_source keeps_backslashes imported_from rollup",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
     "stale_since_ms expired_by_path missed",
-    "TableColumn": "name type category id comment source spelling typed_weeks",
+    "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
     "DatabaseRegistry": "_by_path _nodes",
@@ -63,6 +63,8 @@ TABLE_CHANGES = (
     changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False, "old"),
     changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
+    changes.AddColumns("plant", table="pumps", columns=(TableColumn("starts", ClientType.INT32, Category.FIELD),)),
+    changes.SetColumnType("plant", table="pumps", column="starts", new_type=ClientType.INT64),
 )
 MQTT_RULE = MqttRule("plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1)
 DATABASES = ("root.plant", "root.fleet")

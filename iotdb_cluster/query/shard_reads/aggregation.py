@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import islice, product
+from itertools import combinations, islice, product
 
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
@@ -38,7 +38,7 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.read.series_statistics import series_states
 from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
-from iotdb_cluster.storage.statistics.states import Needs, Partials, reduce_points, run_starts, sparse
+from iotdb_cluster.storage.statistics.states import Needs, Partials, dense, reduce_points, run_starts, sparse
 from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
 
 SEPARATE_SERIES_MAX = 2  # up to this many series are read faster one by one than by a scan
@@ -76,6 +76,8 @@ class _Aggregation:
             return
         if part.where is not None or part.computed or not statistics_enabled():
             self._add_rows(part)
+        elif part.layers:
+            self._add_layered(part)
         elif scanned := [output for output in part.outputs if not _statistics_suffice(part, output)]:
             self._add_rows(_with_outputs(part, scanned))
             self.add(_with_outputs(part, [output for output in part.outputs if _statistics_suffice(part, output)]))
@@ -88,6 +90,32 @@ class _Aggregation:
             for chosen, add in ((is_long, self._add_blocks), (~is_long, self._add_summary)):
                 if len(positions := chosen.nonzero()[0]):
                     add(readers, _with_devices(part, positions))
+
+    def _add_layered(self, part: DevicePart) -> None:
+        """Aggregate a part with layers. A device's rows in a shard are scanned if one layer may hide another there."""
+        low, high = max(self._span[0], part.visible_from), self._span[1]
+        shards = [shard for shard in self._shards if shard.low <= high and shard.high >= low]
+        plain = structs.replace(part, layers=())
+        step = max(1, scale_to_budget(BLOCK_STATES_MAX) // (len(part.devices) * sum(map(len, part.layers))))
+        for start in interruptible(range(0, len(shards), step)):
+            batch = shards[start : start + step]
+            starts = np.array([max(low, shard.low) for shard in batch])
+            ends = np.array([min(high, shard.high) for shard in batch])
+            windows = structs.replace(self._request, with_times=True, starts=starts, ends=ends)
+            overlaps = _layer_overlaps(batch, windows, part)
+            is_mixed = overlaps.any(axis=0)
+            self._within([batch[index] for index in np.flatnonzero(~is_mixed)]).add(plain)
+            for index in np.flatnonzero(is_mixed):
+                in_shard = self._within([batch[index]])
+                in_shard._add_rows(_with_devices(part, np.flatnonzero(overlaps[:, index])))
+                if len(others := np.flatnonzero(~overlaps[:, index])):
+                    in_shard.add(_with_devices(plain, others))
+
+    def _within(self, shards: Sequence[ReadableShard]) -> _Aggregation:
+        """Return an aggregation of some of the shards that adds its states to this one's."""
+        aggregation = _Aggregation(shards, self._request, self._counters)
+        aggregation.collector = self.collector
+        return aggregation
 
     def _is_small(self, part: DevicePart) -> bool:
         """Return whether a part has so few series that setting up a scan would cost more than reading each."""
@@ -127,6 +155,8 @@ class _Aggregation:
         if times is None and len(begin := run_starts(keys)) < len(keys):  # adjacent devices of one group are one run
             bounds, keys = np.append(bounds[begin], bounds[-1]), keys[begin]
         columns = [*rows.columns, *(compute(rows.times, rows.columns) if compute else ())]
+        for positions in part.layers:
+            _hide_lower_layers(columns, positions)
         for position, needs, output_index in interruptible(part.outputs):
             column = columns[position] if runs is None else columns[position][runs.order]
             states = reduce_points(times, column, bounds, keys + output_index * self._window_count, needs)
@@ -215,6 +245,31 @@ class _Aggregation:
                     self.collector.add((states.partials.type, needs), states)
                     points += int(states.partials.count.sum())
         self._counters.rows_read += points // len(part.outputs)
+
+
+def _layer_overlaps(shards: Sequence[ReadableShard], windows: Aggregate, part: DevicePart) -> BoolArray:
+    """Return for each device and window whether the time ranges of two of its layered series overlap."""
+    count, cells = len(part.devices), len(part.devices) * len(windows.starts)
+    positions = sorted({position for layers in part.layers for position in layers})
+    outputs = [AggregateOutput(position, Needs.COUNT, number * count) for number, position in enumerate(positions)]
+    counted = _with_outputs(structs.replace(part, layers=(), groups=None, stride=1), outputs)
+    kind = DataType.INT64, Needs.COUNT
+    states = aggregate(shards, structs.replace(windows, parts=(counted,))).get(kind)
+    ranges = {position: dense(states, kind, number * cells, cells) for number, position in enumerate(positions)}
+    overlaps = np.zeros(cells, np.bool_)
+    for layers in part.layers:
+        for upper, lower in combinations(map(ranges.__getitem__, layers), 2):
+            overlaps |= (upper.first_time <= lower.last_time) & (lower.first_time <= upper.last_time)
+    return overlaps.reshape(count, -1)
+
+
+def _hide_lower_layers(columns: list[Column], positions: Sequence[int]) -> None:
+    """Replace the columns at these positions, so that only the first value of each row is not null."""
+    is_covered = columns[positions[0]].mask()
+    for position in positions[1:]:
+        column = columns[position]
+        columns[position] = Column(column.type, column.values, column.mask() & ~is_covered)
+        is_covered = is_covered | column.mask()
 
 
 def _row_count(piece: DeviceTotals | DeviceRows) -> int:

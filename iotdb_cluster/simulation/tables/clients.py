@@ -15,7 +15,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.tables.models import MODELS, TableWorkload
 from iotdb_cluster.simulation.tables.sessions import SimulatedTableSession
 from iotdb_cluster.simulation.world import Simulation
-from iotdb_cluster.tables.layout import INTERNAL_SERIES, measurement_name
+from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 from iotdb_cluster.tables.parsing.parser import table_parser
 
 MODELS_PER_SEED = 2
@@ -114,6 +114,6 @@ def _unfinished(node: ClusterNode) -> Iterator[str]:
             if machine.data.statements(number):
                 yield f"{tree.database} has open statements"
             if (table := tables.get(tree.database)) is not None:
-                defined = {*INTERNAL_SERIES, *map(measurement_name, table.fields)}
+                defined = {*INTERNAL_SERIES, *field_series(*table.fields)}
                 if dropped := tree.measurement_names() - defined:
                     yield f"{table.full_name} still has the dropped fields {sorted(dropped)}"

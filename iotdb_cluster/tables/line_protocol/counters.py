@@ -18,7 +18,8 @@ EXAMPLE_CHARS_MAX = 300
 
 REMEDIES = {
     "syntax": "correct the sender's lines, or the precision of its requests",
-    "type": "send values that fit the column, widen the column, or rename the field in the sender",
+    "type": "send values that fit the column, widen a numeric one with ALTER TABLE t ALTER COLUMN c SET DATA TYPE "
+    "DOUBLE, or rename the field in the sender",
     "name": "rename the database, measurement, tag or field in the sender",
     "limit": "check the sender's clock, and keep its lines within the limits in docs/limits.md",
     "ttl": "correct the sender's clock or precision, or raise the table's TTL",

@@ -17,7 +17,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.pages import device_of_rows
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
-from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
+from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, earlier_series
 
 MIXED = -1  # the remainder of a row whose values have different original timestamps
 SPANS_MAX = 8  # time ranges that are read for one tablet
@@ -63,8 +63,13 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     measurements = tablet.shape.measurements
     remainder_column = measurements.index(REMAINDER)
     remainders = np.asarray(tablet.columns[remainder_column].values)
-    fields = [number for number, name in enumerate(measurements) if name not in (REMAINDER, ROW_MARKER)]
     wanted = list(zip(measurements, tablet.shape.types, strict=True))
+    # Pairs of a column of the tablet and a scanned series whose values it would replace.
+    fields = [(number, number) for number, name in enumerate(measurements) if name not in (REMAINDER, ROW_MARKER)]
+    for number, name in enumerate(measurements):
+        for earlier, kind in earlier_series(name).items():
+            fields.append((number, len(wanted)))
+            wanted.append((earlier, kind.stored_type))
     undecoded = set(range(len(wanted))) - {remainder_column}
     collides, is_mixed = np.zeros((2, len(tablet)), np.bool_)
     for memtable in reader.snapshot.memtables:
@@ -81,9 +86,9 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
             )
             tablet_rows, stored_rows = tablet_rows[differs], stored_rows[differs]
             is_mixed[tablet_rows] = True
-            for number in fields:
+            for number, scanned in fields:
                 collides[tablet_rows] |= (
-                    tablet.columns[number].mask()[tablet_rows] & stored.columns[number].mask()[stored_rows]
+                    tablet.columns[number].mask()[tablet_rows] & stored.columns[scanned].mask()[stored_rows]
                 )
     kept = np.flatnonzero(~collides)
     is_mixed[kept] |= _have_several_remainders(row_ids[kept], remainders[kept])

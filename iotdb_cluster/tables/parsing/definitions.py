@@ -71,6 +71,12 @@ def _partition_interval(properties: Properties) -> int | None:
     return {name: _number(properties, name) for name in _DATABASE_PROPERTIES[1:]}[_INTERVAL]
 
 
+def _type_named(name: str) -> ClientType:
+    if name.upper() not in ClientType.__members__:
+        raise semantic_error(f"unknown type {abbreviate(name)}: use one of {', '.join(ClientType.__members__)}")
+    return ClientType[name.upper()]
+
+
 def _tree_source(text: str, restrict: bool) -> TreeSource:
     if QUERY_START.match(text):
         raise semantic_error(
@@ -115,9 +121,7 @@ class DefinitionRules:
         return Define(changes.DropDatabase(fold_name(name), if_exists))
 
     def column_type(self, name: Token | None = None) -> ClientType | None:
-        if name is not None and name.upper() not in ClientType.__members__:
-            raise semantic_error(f"unknown type {abbreviate(name)}: use one of {', '.join(ClientType.__members__)}")
-        return None if name is None else ClientType[name.upper()]
+        return None if name is None else _type_named(name)
 
     def category(self, name: Token | None = None) -> Category | None:
         return None if name is None else Category[name.upper()]
@@ -204,6 +208,10 @@ class DefinitionRules:
         return partial(
             changes.RenameColumn, column=fold_name(old), new_name=fold_name(new), if_column_exists=if_exists
         ), ()
+
+    def set_column_type(self, name: Token, *type_words: Token) -> Alteration:
+        kind = _type_named(" ".join(type_words))
+        return partial(changes.SetColumnType, column=fold_name(name), new_type=kind), ()
 
     def rename_table(self, name: Token) -> Alteration:
         return partial(changes.RenameTable, new_name=fold_name(name)), ()

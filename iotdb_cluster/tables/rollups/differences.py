@@ -21,7 +21,7 @@ from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.tables.arrays import from_arrow, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.deletes import field_patterns
-from iotdb_cluster.tables.layout import devices_of_tags, measurement_name
+from iotdb_cluster.tables.layout import devices_of_tags, field_series
 from iotdb_cluster.tables.rollups.analysis import RollupPlan
 from iotdb_cluster.tables.rollups.counters import HIDDEN_COLUMNS
 from iotdb_cluster.tables.rows import stored_shape
@@ -167,7 +167,8 @@ def compare_rows(
         new, old = column[order[pairs]], column[order[pairs + 1]]
         is_written[pairs] |= new.mask() & ~(old.mask() & _are_identical(new, old))
         nulled = pairs[old.mask() & ~new.mask()]  # writing a null does not overwrite a value
-        delete(measurement_name(field), keys[nulled], keys[is_computed & column.mask()[order]])
+        for series in field_series(field):
+            delete(series, keys[nulled], keys[is_computed & column.mask()[order]])
         is_reduced[nulled] = True
     fields = RowBatch(times, [columns[field] for field in view.fields])
     differences.tablets.extend(_tablets(view, rows, fields, order[is_written]))

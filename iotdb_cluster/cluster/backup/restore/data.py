@@ -38,7 +38,7 @@ from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
-from iotdb_cluster.tables.layout import measurement_name
+from iotdb_cluster.tables.layout import field_series
 
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
 STEP_BYTES, STEP_SHARDS = MIB, 128  # a step takes further partitions until it reaches either
@@ -93,6 +93,9 @@ class DataRestore:
         Raises CorruptData if they lack something, unless this is a salvage.
         """
         world = self._node.world
+        tables = filter(None, (self._tables.get(database.path) for database in databases))
+        if not self._node.meta.state.features.widened_fields and any(table.is_widened for table in tables):
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "the backup has a widened column: upgrade all nodes first")
         self._steps = {database.id: [_Step(INT64_MIN)] for database in databases}
         index = await blocking(world, self.archive.index.only, self._steps)
         await self.archive.check(await blocking(world, index.files), self._job)
@@ -158,7 +161,7 @@ class DataRestore:
         loader = DatabaseLoader(node, target, check_attempt)
         schema = await self._schema_of(source)
         table = self._tables.get(source.path)
-        fields = None if table is None else set(map(measurement_name, table.fields))
+        fields = None if table is None else set(field_series(*table.fields))
         new_reader = partial(RowReader, schema, path, self._summary.left_out, fields, self._valid_from(source))
         counts = self._summary.counts[source.path] = RestoredCounts()
         checksum = await self._create_series(loader, schema, path)

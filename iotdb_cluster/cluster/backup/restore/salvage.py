@@ -23,7 +23,7 @@ from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordMissed
-from iotdb_cluster.tables.layout import measurement_name
+from iotdb_cluster.tables.layout import field_series
 
 
 def intact_shards(shards: Sequence[ArchivedShard], damage: ArchiveDamage) -> list[ArchivedShard]:
@@ -66,7 +66,7 @@ class RebuiltSchema:
         self._templates = backup.templates
         tables = [table for table in backup.tables.all_tables() if table.storage_path == database.path]
         self._is_table = bool(tables)
-        self._types = {measurement_name(field): field.type for table in tables for field in table.fields}
+        self._types = field_series(*(field for table in tables for field in table.fields))
 
     def add(self, readers: Sequence[ShardReader]) -> None:
         """Declare the series of shards with disjoint time ranges. A series that conflicts with another is skipped."""

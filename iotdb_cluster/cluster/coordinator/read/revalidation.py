@@ -14,7 +14,7 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import PointRequest
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.layout import INTERNAL_SERIES, measurement_name
+from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 
 DEVICES_PER_LOOKUP = 1_000
 
@@ -30,7 +30,7 @@ async def is_still_valid(node: NodeContext, database: DatabaseRef, request: Poin
     if is_table_path(database.path):
         await node.meta.barrier(deadline)
         tables = [table for table in node.meta.state.tables.all_tables() if table.storage_path == database.path]
-        names = {*INTERNAL_SERIES, *(measurement_name(field) for table in tables for field in table.fields)}
+        names = INTERNAL_SERIES.union(*(field_series(*table.fields) for table in tables))
         return all(names.issuperset(types) for types, _ in columns)
     for types, devices in columns:
         for start in range(0, len(devices), DEVICES_PER_LOOKUP):

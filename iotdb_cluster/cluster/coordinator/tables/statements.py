@@ -37,6 +37,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshSer
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import table_delete_warning
 from iotdb_cluster.cluster.coordinator.tables.rollups.statements import RollupStatements
+from iotdb_cluster.cluster.coordinator.tables.rollups.widening import view_field_types
 from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.transport import Deadline
@@ -45,6 +46,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.column_types import with_column_type
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
@@ -235,6 +237,12 @@ class TableStatements:
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             warning = await self._rollup_guard.before_table_change(call, before, change) or warning
+        if isinstance(change, changes.SetColumnType):
+            if not node.meta.state.features.widened_fields:
+                raise semantic_error("the type of a column can be changed once all nodes are upgraded")
+            if before is not None:
+                widened = with_column_type(before, change.column, change.new_type)
+                change = structs.replace(change, view_fields=await view_field_types(node, self.queries, widened))
         deadline = self._deadline()
         notice = PendingTtlNotice(node)
         await change_catalog(node, change, deadline)

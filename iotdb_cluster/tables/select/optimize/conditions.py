@@ -135,7 +135,9 @@ def _apply(scan: ScanPlan, condition: Condition) -> bool:
         if scan.is_label(name):
             scan.choose(scan.columns[name].name, strings)
     for name, pair in facts.bounds.items():
-        if scan.category_of(name) is Category.FIELD and len(scan.bounds) < BOUNDED_FIELDS_MAX:
+        # Storage applies bounds to one series, but the value of a widened field can be in any of several.
+        is_one_series = scan.category_of(name) is Category.FIELD and not scan.columns[name].earlier_types
+        if is_one_series and len(scan.bounds) < BOUNDED_FIELDS_MAX:
             narrow_bounds(scan.bounds, scan.columns[name].name, pair)
     if facts.exact and all(map(scan.is_time, facts.ranges)) and all(map(scan.is_label, facts.choices)):
         return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -13,8 +14,9 @@ from iotdb_cluster.cluster.maintenance import SourceTtls, source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.catalog import Rollup, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
 _REPLACE_ADVICE = "the view keeps its rows; CREATE OR REPLACE MATERIALIZED VIEW recomputes those that are not frozen"
@@ -39,6 +41,7 @@ class RollupBinding:
     rollup: Rollup = field(compare=False)
     source: Table = field(compare=False)
     tag_count: int  # of the source; without a new tag, a query would take different devices for one
+    types: tuple[ClientType, ...]  # of the view's columns
     owner: str
     storage_id: int
     databases: tuple[int, ...]
@@ -70,9 +73,9 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     ids, names = [column.id for column in source.columns], {number: name for name, number in rollup.source_columns}
     if dropped := names.keys() - set(ids):
         raise RollupStopped(f"the column '{names[min(dropped)]}' of its source was dropped: {_REPLACE_ADVICE}")
-    # The other columns are renamed so that they cannot hide an alias in the query.
-    columns = tuple(structs.replace(column, name=names.get(column.id, f"\0{column.id}")) for column in source.columns)
     inputs: list[object] = [rollup.revision]
+    # A wider type can change the results for old rows too, as in a division of integers.
+    inputs += [(column.id, column.type) for column in source.fields if column.earlier_types and column.id in names]
     if source.view is not None:  # its rows depend on all of its columns, and on the series that the reader may see
         readable = state.auth.readable(owner, schema=False)
         inputs += ids, None if readable is None else sorted(readable)
@@ -81,8 +84,9 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     return RollupBinding(
         view,
         rollup,
-        structs.replace(source, columns=columns),
+        with_query_names(source, rollup),
         len(source.tags),
+        tuple(column.type for column in view.columns),
         owner,
         storage.id,
         tuple(database.id for database in source_databases(state, source)),
@@ -90,6 +94,22 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         min((table.ttl_ms for table in (source, view) if table.ttl_ms is not None), default=None),
         hashlib.sha256(msgspec.json.encode(inputs)).hexdigest()[:16],
     )
+
+
+def with_query_names(source: Table, rollup: Rollup) -> Table:
+    """Return a view's source with the column names of its query. The other columns cannot hide an alias in it."""
+    names = {number: name for name, number in rollup.source_columns}
+    columns = (structs.replace(column, name=names.get(column.id, f"\0{column.id}")) for column in source.columns)
+    return structs.replace(source, columns=tuple(columns))
+
+
+def check_result_types(binding: RollupBinding, results: Sequence[TableColumn]) -> None:
+    """Raise unless a view's columns have the types of its query's results.
+
+    They can differ if the source was widened while the view was being defined, or by a new query of the source.
+    """
+    if binding.source.is_widened and binding.types != tuple(column.type for column in results):
+        raise RollupStopped(f"a column of its source has another type now: {_REPLACE_ADVICE}")
 
 
 def hidden_before(node: NodeContext, source: Table) -> int:

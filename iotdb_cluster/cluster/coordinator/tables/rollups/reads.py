@@ -12,7 +12,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.reader import ClusterTableReader
-from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding
+from iotdb_cluster.cluster.coordinator.tables.rollups.binding import RollupBinding, check_result_types
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INT64_MIN
@@ -71,6 +71,7 @@ class RollupReads:
         )
         times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
         self.plan = plan_rollup(binding.rollup.query, times, self._reader(binding.source, 0).table)
+        check_result_types(binding, self.plan.columns)
         hidden = HIDDEN_COLUMNS if self.plan.counters else ()
         self.view = structs.replace(binding.view, columns=(*binding.view.columns, *hidden))
 
