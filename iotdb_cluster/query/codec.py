@@ -52,11 +52,14 @@ def _unpack_windows(buffers: Buffers) -> list[Int64Array]:
 
 
 def encode_request(request: PointRequest) -> bytes:
+    # Without layers, which are its last field, a part keeps the bytes of cluster level 6.
+    parts = [part if part.layers else msgspec.structs.astuple(part)[:-1] for part in request.parts]
+    fields = parts, *msgspec.structs.astuple(request)[1:]
     if isinstance(request, Aggregate):
-        return join(_REQUEST_ENCODER.encode(request), _pack_windows((request.starts, request.ends)))
+        return join(_REQUEST_ENCODER.encode(("aggregate", *fields)), _pack_windows((request.starts, request.ends)))
     # The last field of the other requests is only used for routing and is not sent.
     tag = "scan" if isinstance(request, Scan) else "latest"
-    return join(_REQUEST_ENCODER.encode((tag, *msgspec.structs.astuple(request)[:-1])), [])
+    return join(_REQUEST_ENCODER.encode((tag, *fields[:-1])), [])
 
 
 def decode_request(data: bytes | memoryview) -> PointRequest:

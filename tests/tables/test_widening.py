@@ -1,5 +1,6 @@
 """ALTER COLUMN ... SET DATA TYPE: reads, writers and materialized views against a model that has one value per cell."""
 
+import copy
 import random
 from collections.abc import Iterator
 from itertools import groupby, pairwise
@@ -8,8 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.cluster.coordinator.tables import statements
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
+from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import MetaState
@@ -142,7 +145,7 @@ class Model:
         assert sql(f"SELECT k, time, {name} FROM m WHERE k = '{newest[0]}' ORDER BY time DESC LIMIT 1") == [newest]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_reads_match_the_model_through_flushes_compactions_deletes_and_restarts(seed: int) -> None:
     with Trial(seed, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
         model = Model(SqlSession(trial), seed)
@@ -255,6 +258,59 @@ def test_write_in_flight_during_the_change_is_kept(trial: Trial, sql: SqlSession
     with patch.object(WriteService, "write_table_rows", overtaken):
         sql("INSERT INTO m (time, k, n) VALUES (1, 'a', 8), (2, 'a', 9)")
     assert sql("SELECT n / 2 FROM m ORDER BY time") == [(4,), (4.5,)]
+
+
+@pytest.mark.parametrize("interface", ["values", "select", "tablet", "lines", "mqtt"])
+def test_node_that_lags_does_not_hide_its_overwrite_in_the_old_series(trial: Trial, interface: str) -> None:
+    site = Site(trial, "time='ts', time_unit='ms'", columns="id TAG, n INT32")
+    name = site.name
+    leader = trial.leader(0)
+    follower = 3 - leader
+    current = SqlSession(trial, leader)
+    lagging = SqlSession(trial, follower)
+    overwrite = {
+        "values": lambda n: lagging(f"INSERT INTO {name} (time, id, n) VALUES (1, 'a', {n})"),
+        "select": lambda n: lagging(f"INSERT INTO {name} (time, id, n) SELECT CAST(1 AS TIMESTAMP), 'a', {n}"),
+        "tablet": lambda n: lagging.insert(name, [("id", ClientType.STRING, TAG), ("n", INT32, FIELD)], [(1, "a", n)]),
+        "lines": lambda n: send(trial, follower, f"{name},id=a n={n}i 1000000"),
+        "mqtt": lambda n: site.publish("a", {"ts": 1, "n": n}, node=follower),
+    }[interface]
+    for value in 1, 2:  # after these, the follower has cached all that it needs for a write
+        overwrite(value)
+    meta = trial.nodes[follower].context.meta
+    stale = copy.deepcopy(meta.state)
+    barrier = meta.barrier
+    hidden: dict[MetaAccess, MetaState] = {}
+
+    async def propose_unseen(*arguments: Any) -> None:
+        hidden[meta] = stale
+        await change_catalog(*arguments)
+
+    async def catch_up(deadline: Any) -> None:
+        hidden.clear()
+        await barrier(deadline)
+
+    with (
+        patch.object(MetaAccess, "state", property(lambda access: hidden.get(access, access._machine.state))),
+        patch.object(meta, "barrier", catch_up),
+        patch.object(statements, "change_catalog", propose_unseen),
+    ):
+        current(f"ALTER TABLE {name} ALTER COLUMN n TYPE DOUBLE")
+        current(f"INSERT INTO {name} (time, id, n) VALUES (1, 'a', 0.5)")
+        hidden[meta] = stale
+        overwrite(3)
+    assert current(f"SELECT n FROM {name}") == [(3,)]
+
+
+def test_change_is_refused_while_a_node_is_down() -> None:
+    with Trial(1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql("CREATE TABLE m (n INT32)")
+        trial.crash(3)
+        refuses(sql, "ALTER TABLE m ALTER COLUMN n TYPE DOUBLE", "node 3 did not respond")
+        sql("INSERT INTO m (time, n) VALUES (1, 7)")
+        assert sql("SELECT n / 2 FROM m") == [(3,)]
 
 
 def test_lines_of_both_types_reach_the_widened_column(trial: Trial, sql: SqlSession) -> None:

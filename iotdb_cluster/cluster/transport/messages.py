@@ -82,6 +82,15 @@ class PurgeColumns(PeerMessage, frozen=True):
     table: int
 
 
+class Widening(PeerMessage, frozen=True):
+    """The announcement that a field is about to get a wider type, which is the code of a `ClientType`."""
+
+    database: str
+    table: str
+    column: str
+    type: int
+
+
 class AwaitDelete(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
     """A request to wait until a delete has been carried out in all groups."""
 
@@ -98,6 +107,7 @@ PROPOSE: PeerMethod[memoryview, Any] = PeerMethod("propose", memoryview, object)
 PROPOSE_TOGETHER = PeerMethod("propose together", memoryview, list[tuple[Any, RemoteFailure | None]])
 LOOK_UP_SETS = PeerMethod("look up sets", LookUpSets, SetLookup)
 PURGE_COLUMNS = PeerMethod("purge columns", PurgeColumns, NoneType)
+ANNOUNCE_WIDENING = PeerMethod("announce widening", Widening, NoneType)
 AWAIT_DELETE = PeerMethod("retired", AwaitDelete, NoneType)
 
 

@@ -71,6 +71,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("await refresh", '{"database":"plant","table":7,"ticket":[1,2,3]}', rollups.AwaitRefresh("plant", 7, (1, 2, 3))),
     ("rollup status", "null", None),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
+    ("announce widening", '{"database":"plant","table":"m","column":"n","type":4}', m.Widening("plant", "m", "n", 4)),
     ("insert compared", b"entry", b"entry"),
     ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
     ("shard devices", '{"group":3,"storage_group":7,"shard":9}', m.ShardRequest(3, 7, 9)),
@@ -276,6 +277,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         [rollups.RollupStatus(7, "CURRENT", 9, None)],
     ),
     ("purge columns", "null", None),
+    ("announce widening", "null", None),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "shard devices", "empty shards")),
     (
         "shard survey",

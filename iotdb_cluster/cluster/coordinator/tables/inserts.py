@@ -43,6 +43,7 @@ class TableInserts:
 
     async def execute(self, call: StatementCall, statement: TableInsertStatement, context: ParseContext) -> None:
         node = self._node
+        await self._writer.widenings.catch_up()
         local_table = node.meta.state.tables.get(*statement.table)
         if local_table is None or not local_table.by_name.keys() >= set(statement.columns or ()):
             await node.meta.barrier(self._deadline())

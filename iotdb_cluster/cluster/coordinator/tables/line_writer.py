@@ -52,6 +52,7 @@ class LineWriter:
         if self._fast_path is None:
             module = await node.world.workers.run(importlib.import_module, _KNOWN_LINES, pool=Pool.SHORT)
             self._fast_path = self._fast_path or module.KnownLines(node, self._writes)
+        await self._writer.widenings.catch_up()
         catalog, parse = LineCatalog(node, self._privileges, session), partial(self._run, len(body))
         request = LineRequest(node, catalog, self._writer, session, bucket, unit_ns, parse)
         offset, line = 0, 1

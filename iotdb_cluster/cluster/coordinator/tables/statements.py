@@ -244,6 +244,8 @@ class TableStatements:
                 widened = with_column_type(before, change.column, change.new_type)
                 change = structs.replace(change, view_fields=await view_field_types(node, self.queries, widened))
         deadline = self._deadline()
+        if isinstance(change, changes.SetColumnType) and before is not None:
+            await self.writer.widenings.announce(change, deadline)
         notice = PendingTtlNotice(node)
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier

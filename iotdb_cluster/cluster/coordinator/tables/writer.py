@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog, current_definition
+from iotdb_cluster.cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -55,6 +56,7 @@ class TableWriter:
         self._privileges = privileges
         self._writes = writes
         self._attributes = attributes
+        self.widenings = AnnouncedWidenings(services.node)
         # A plan keeps its table alive, so the table's identity is a safe key.
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
 
@@ -70,6 +72,7 @@ class TableWriter:
         self._privileges.require_writable()
         if not len(rows.times):
             return []
+        await self.widenings.catch_up()
         for _ in range(ATTEMPTS_MAX):
             plan = self._current_plan(rows) or await self._prepare(access, rows, creates, deadline)
             try:

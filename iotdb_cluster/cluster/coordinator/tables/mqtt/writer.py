@@ -72,6 +72,7 @@ class RuleWriter:
     async def _write_table(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> Errors:
         deadline = self._node.deadline(self._node.settings.write_timeout_ms)
         try:
+            await self._tables.widenings.catch_up()
             for _ in range(ATTEMPTS_MAX):
                 converted = await self._convert(access, scope, messages)
                 if converted.lacks_columns:
