@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal
+from functools import cached_property
+from typing import Any, Literal
 
 import msgspec
 import pyarrow as pa
@@ -57,7 +58,13 @@ class Neighbors(msgspec.Struct, frozen=True):
         return columns
 
 
-class Fragment(msgspec.Struct, frozen=True):
+def column_fields(column: TableColumn) -> tuple[Any, ...]:
+    """Return a column as a fragment carries it. One that was never widened keeps the bytes of cluster level 6."""
+    fields = msgspec.structs.astuple(column)
+    return fields if column.earlier_types else fields[:-1]
+
+
+class Fragment(msgspec.Struct, frozen=True, dict=True, rename={"input_fields": "inputs"}):
     """A query over `INPUT` that can run on any division of a table's rows; the results are concatenated.
 
     Its input has `DEVICE`, which is the number of the device's group, and the columns `inputs`. Its result has `DEVICE`
@@ -70,7 +77,7 @@ class Fragment(msgspec.Struct, frozen=True):
     """
 
     sql: str
-    inputs: dict[str, TableColumn]
+    input_fields: dict[str, tuple[Any, ...]]  # from `column_fields`
     outputs: dict[str, ClientType]
     is_grouped: bool
     bounds: dict[str, tuple[float, float]] = {}
@@ -78,6 +85,10 @@ class Fragment(msgspec.Struct, frozen=True):
     has_keys: bool = False
     row_filter: RowFilter | UnsetType = UNSET  # if set, it does all that `sql` does
     neighbors: Neighbors | UnsetType = UNSET
+
+    @cached_property
+    def inputs(self) -> dict[str, TableColumn]:
+        return msgspec.convert(self.input_fields, dict[str, TableColumn])
 
     @property
     def schema(self) -> pa.Schema:

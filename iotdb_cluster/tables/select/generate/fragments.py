@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.tables.catalog import Category, TableColumn
-from iotdb_cluster.tables.fragments import DEVICE, INPUT, ROW, TIME, Fragment, Neighbors
+from iotdb_cluster.tables.fragments import DEVICE, INPUT, ROW, TIME, Fragment, Neighbors, column_fields
 from iotdb_cluster.tables.select.expressions.ordering import order_by
 from iotdb_cluster.tables.select.expressions.tree import joined
 from iotdb_cluster.tables.select.expressions.types import TIMESTAMP
@@ -64,7 +64,7 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
     return derive(
         Fragment,
         writer.finish(sql),
-        inputs,
+        {name: column_fields(column) for name, column in inputs.items()},
         outputs,
         reduction is not None,
         late_dict(bounds),
