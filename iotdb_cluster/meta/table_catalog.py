@@ -282,6 +282,8 @@ class TableCatalog:
                 return _with_changed_column(table, change)
             case changes.SetColumnType(column=name, new_type=kind):
                 return with_column_type(table, name, kind)
+            case changes.MarkTruncatedTimes():
+                return structs.replace(table, has_truncated_times=True)
             case changes.RecordLineSource():
                 return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")

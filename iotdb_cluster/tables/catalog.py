@@ -122,7 +122,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     * `id` is never reused. It names the hidden tree database that stores the rows.
     * `ttl_ms` is None for no limit.
     * `spelling` is the case-sensitive measurement name in line protocol.
-    * `has_truncated_times` is set once line protocol has truncated a timestamp for this table.
+    * `has_truncated_times` is set once line protocol or an MQTT rule has truncated a timestamp for this table.
     * `line_source` is the only source that writes lines to the table.
     * `keeps_backslashes` is set for tables created from cluster level 6 on. In older ones, line protocol may have
       stored two backslashes as one.

@@ -116,6 +116,10 @@ class RecordLineSource(TableChange, frozen=True, kw_only=True):
     has_truncated_times: bool
 
 
+class MarkTruncatedTimes(TableChange, frozen=True, kw_only=True):
+    """Record that an MQTT rule has truncated a timestamp for the table. Since level 7."""
+
+
 class CreateLineDatabase(CatalogChange, frozen=True):
     """Create a database unless it exists, and record its default retention policy unless it has one. Since level 6."""
 
@@ -202,6 +206,7 @@ AnyChange: TypeAlias = (
     | SetColumnType
     | SetComment
     | RecordLineSource
+    | MarkTruncatedTimes
     | CreateLineDatabase
     | DeclareLines
     | DefineRollup

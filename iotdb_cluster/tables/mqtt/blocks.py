@@ -16,17 +16,23 @@ from iotdb_cluster.tables.mqtt.values import to_text
 _COLLISION = "the row would overwrite another one whose time differs only below the cluster's timestamp_precision"
 
 
-class PackedRows(NamedTuple):
-    """Blocks with the rows of each. If `is_compared`, they have timestamp remainders for collision checks."""
+class TimedRows(NamedTuple):
+    """Rows, each with its time and the nanoseconds that were cut off it. `is_truncated` unless all of those are 0."""
 
-    blocks: list[RowBlock]
-    rows: list[tuple[MessageRow, ...]]
-    is_compared: bool
+    rows: list[tuple[MessageRow, int, int]]
+    is_truncated: bool
     last_arrival: int
 
 
-def pack_rows(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -> PackedRows:
-    """Give the rows times in units of `unit_ns` and pack them. A row that collides with an earlier one is rejected."""
+class PackedRows(NamedTuple):
+    """Blocks with the rows of each."""
+
+    blocks: list[RowBlock]
+    rows: list[tuple[MessageRow, ...]]
+
+
+def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -> TimedRows:
+    """Give the rows times in units of `unit_ns`. A row that collides with an earlier one is rejected."""
     timed: list[tuple[MessageRow, int, int]] = []
     remainders: dict[tuple[str, int], int] = {}
     last_arrival = 0
@@ -41,12 +47,16 @@ def pack_rows(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -> P
             timed.append((row, time, remainder))
         else:
             converted.reject(row.message, semantic_error(_COLLISION))
-    is_compared = any(remainders.values()) or (converted.table is not None and converted.table.has_truncated_times)
     if 2 < len(timed) == len(remainders):  # no row overwrites another, so they can be reordered into fewer blocks
         ranks: dict[object, int] = {}
         timed.sort(key=lambda item: ranks.setdefault(item[0].layout, len(ranks)))
-    packed = PackedRows([], [], is_compared, last_arrival)
-    for layout, run in groupby(timed, lambda item: item[0].layout):
+    return TimedRows(timed, any(remainders.values()), last_arrival)
+
+
+def pack_rows(timed: TimedRows, is_compared: bool) -> PackedRows:
+    """Pack rows into blocks. If `is_compared`, these have the timestamp remainders for collision checks."""
+    packed = PackedRows([], [])
+    for layout, run in groupby(timed.rows, lambda item: item[0].layout):
         rows, times, run_remainders = zip(*run, strict=True)
         columns = [*zip(*[row.cells for row in rows], strict=True), (True,) * len(rows)]
         if is_compared:

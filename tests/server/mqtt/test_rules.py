@@ -9,11 +9,13 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
 import pytest
 from paho.mqtt.client import topic_matches_sub
 
+from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
 from iotdb_cluster.dialects.write_outcomes import outcome_of
@@ -22,6 +24,7 @@ from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.tables.mqtt.times import ARRIVALS_KEPT_MIN, ArrivalTimes, read_time_ns
+from tests.support.line_protocol import send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import unique
@@ -128,6 +131,31 @@ def test_invalid_messages_are_counted_and_spare_the_others(trial: Trial) -> None
     assert site.rows(("id",)) == [{"time": T0, "v": 1}, {"time": T0 + 1, "v": 2}]
     assert [row[5:7] for row in site.sql("SHOW MQTT RULES") if row[0] == site.name] == [(2, len(invalid) + 1)]
     assert site.sql("SHOW MQTT REJECTIONS")[0][:3] == (f"{site.name}/a", site.name, len(invalid) + 1)
+
+
+def test_whole_millisecond_does_not_overwrite_a_finer_time(trial: Trial) -> None:
+    site = Site(trial, "time='ts'")
+    assert site.publish("a", {"ts": T0 + 0.5, "v": 1}) == [""]
+    assert "would overwrite" in site.publish("a", {"ts": T0, "v": 2}, node=2)[0]
+    assert send(trial, 2, f"{site.name},id=a v=3 {T0}000000") == [1]
+    assert site.rows() == [{"v": 1}]
+    assert site.publish("a", {"ts": T0 + 0.5, "v": 4}) == [""]
+    assert site.rows() == [{"v": 4}]
+
+
+def test_write_in_progress_reports_a_collision_with_the_first_finer_time(trial: Trial) -> None:
+    site = Site(trial, "time='ts'", columns="id TAG, v DOUBLE")
+    write = WriteService.write_table_rows
+
+    async def overtaken(*arguments: Any, compared: bool) -> Any:
+        if not compared:
+            assert await site.send("a", {"ts": T0 + 0.5, "v": 1}, node=2) == [""]
+        return await write(*arguments, compared=compared)
+
+    with patch.object(WriteService, "write_table_rows", overtaken):
+        errors = site.publish("a", {"ts": T0, "v": 2}, {"ts": T0 + 1, "v": 3})
+    assert ["would overwrite" in error for error in errors] == [True, False]
+    assert len(site.rows()) == 2
 
 
 def test_existing_columns_take_the_values_that_fit(trial: Trial) -> None:

@@ -28,7 +28,7 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus
-from iotdb_cluster.tables.mqtt.blocks import attribute_values, pack_rows
+from iotdb_cluster.tables.mqtt.blocks import assign_times, attribute_values, pack_rows
 from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows, ReadContext
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
 
@@ -134,14 +134,35 @@ class RuleWriter:
                 raise
         await node.meta.barrier(deadline)
 
+    def _is_marked(self, table: Table) -> bool:
+        current = self._node.meta.state.tables.get(table.database, table.name)
+        return current is not None and current.id == table.id and current.has_truncated_times
+
+    async def _mark_truncated(self, table: Table, deadline: Deadline) -> None:
+        """Mark a table, so that all nodes also compare the rows whose times need no truncation with stored ones."""
+        self._privileges.require_writable()
+        async with self._creating:
+            if not self._is_marked(table):
+                change = changes.MarkTruncatedTimes(table.database, table=table.name, if_exists=True)
+                await change_catalog(self._node, change, deadline)
+                await self._node.meta.settle(deadline)
+
     async def _store(self, table: Table, converted: MessageRows, deadline: Deadline) -> None:
         """Write the rows and their attributes, and add the failures to `converted.errors`."""
         world = self._node.world
         unit_ns = self._unit_ns
         cost = len(converted.rows) / INLINE_ITEMS_MAX
-        packed = await run_by_cost(world.workers, cost, pack_rows, converted, unit_ns, self._arrivals)
+        timed = await run_by_cost(world.workers, cost, assign_times, converted, unit_ns, self._arrivals)
+        if timed.is_truncated and not table.has_truncated_times:
+            await self._mark_truncated(table, deadline)
+        for is_compared in (timed.is_truncated or table.has_truncated_times), True:
+            packed = await run_by_cost(world.workers, cost, pack_rows, timed, is_compared)
+            failures = await self._writes.write_table_rows(packed.blocks, deadline, compared=is_compared)
+            if is_compared or not self._is_marked(table):
+                break
+            # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.
         failed: set[int] = set()
-        for failure in await self._writes.write_table_rows(packed.blocks, deadline, compared=packed.is_compared):
+        for failure in failures:
             rows = packed.rows[failure.origin]
             failed_rows = rows if failure.rows is None else [rows[index] for index in failure.rows.tolist()]
             failed.update(map(id, failed_rows))
@@ -152,7 +173,7 @@ class RuleWriter:
             if (error := await self._tables.write_attributes(table, values, deadline)) is not None:
                 _record_failure(converted.errors, stored, error)
         # A burst's times of arrival run ahead of the clock. Slowing its sender down keeps them close to it.
-        if packed.last_arrival and (lead_ns := packed.last_arrival * unit_ns - world.clock.wall_ns()) > 0:
+        if timed.last_arrival and (lead_ns := timed.last_arrival * unit_ns - world.clock.wall_ns()) > 0:
             await asyncio.sleep(min(lead_ns / 1e9, CLOCK_WAIT_S_MAX))
 
 
