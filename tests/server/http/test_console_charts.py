@@ -382,6 +382,36 @@ def test_peak_within_an_aggregated_window_is_visible(page: Any, port: int, tmp_p
     assert max(rows) - min(rows) > 0.8 * page.locator(".u-over").bounding_box()["height"]
 
 
+@pytest.mark.parametrize("model", ["table", "tree"])
+def test_brief_values_of_booleans_and_strings_are_visible(page: Any, port: int, tmp_path: Path, model: str) -> None:
+    count = 12_000
+    alarms = (2_003, 5_003, 9_003)
+    body = {
+        "timestamps": [START_NS + second * 10**9 for second in range(count)],
+        "data_types": ["BOOLEAN", "TEXT", "BLOB", "DATE"],
+    }
+    columns = [
+        [second in alarms for second in range(count)],
+        ["stop" if second in alarms[:2] else "run" for second in range(count)],
+        ["x"] * count,
+        [20260301] * count,
+    ]
+    names = ["alarm", "state", "frame", "due"]
+    if model == "tree":
+        tablet = {"device": "root.brief.d", "measurements": names, "values": columns, "is_aligned": False}
+        post(port, "/rest/v2/insertTablet", **body, **tablet)
+    else:
+        tablet = {"column_names": names, "column_categories": ["FIELD"] * 4, "values": list(zip(*columns, strict=True))}
+        post(port, "/rest/table/v1/insertTablet", database="depot", table="brief", **body, **tablet)
+    for name, stripes in zip(names, (3, 2, 0, 0), strict=True):
+        selection = f"s=root.brief.d.{name}" if model == "tree" else f"database=depot&table=brief&field={name}"
+        page.goto(f"{page.url.partition('#')[0]}#explore?{selection}")
+        page.reload()  # strings get their colors in the order in which the page has seen them
+        expect_lines(page, [f"root.brief.d.{name}" if model == "tree" else name])
+        page.screenshot(path=tmp_path / f"{name}.png")
+        assert count_runs(x for line in (1, 2) for x, _ in painted(page, line, alpha_min=250)) == stripes, name
+
+
 def test_fields_with_different_scales_are_stacked(page: Any, port: int, tmp_path: Path) -> None:
     fields = {"level1": (2, 0.2), "level2": (4, 0.5), "rpm": (1_450, 30), "bar": (0.02, 0.001), "kwh": (9e6, 500)}
     lines = []

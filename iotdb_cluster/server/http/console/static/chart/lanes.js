@@ -1,4 +1,5 @@
-// Draws each string or boolean series as a lane below the chart, with one block per run of equal values.
+// Draws each string or boolean series as a lane below the chart, with one block per run of equal values. A stripe marks
+// a value that came and went within a window.
 
 import { colorOf, css } from "./colors.js";
 import { gapsOf } from "./gaps.js";
@@ -8,6 +9,7 @@ const LANE_PX = 24;
 const TALL_LANE_PX = 40; // in a chart without lines
 const LANE_PX_MIN = 15; // fits a label
 const LANES_PX = 168; // below lines, lanes shrink to fit this height
+const STRIPE_PX = 3;
 const COLORED_VALUES_MAX = 1_000;
 
 /** Returns the height that lanes take below the lines. */
@@ -45,6 +47,17 @@ function blocks({ times, step, to }, line) {
   return runs;
 }
 
+/** Returns the windows' least and greatest values that no block shows, because they were never a window's last. */
+function briefValues({ times }, { values, lows, highs }) {
+  let previous;
+  return values.flatMap((last, index) => {
+    if (last === null || last === undefined) return [];
+    const hidden = [lows[index], highs[index]].filter((value) => value !== last && value !== previous);
+    previous = last;
+    return hidden.length ? [{ time: times[index], hidden }] : [];
+  });
+}
+
 /** Draws the lanes below the time axis, or in place of the lines if there are none. */
 export function drawLanes(plot, picture, lanes) {
   const { ctx, bbox } = plot;
@@ -77,6 +90,15 @@ export function drawLanes(plot, picture, lanes) {
       ctx.clip();
       ctx.fillText(String(value).slice(0, 200), left + 5 * scale, top + height / 2);
       ctx.restore();
+    }
+    for (const { time, hidden } of briefValues(picture, line)) {
+      if (time < picture.from - picture.step || time > picture.to + picture.step) continue;
+      const width = STRIPE_PX * scale;
+      const left = Math.min(Math.max(bbox.left, plot.valToPos(time, "x", true)), bbox.left + bbox.width - width);
+      hidden.forEach((value, index) => {
+        ctx.fillStyle = shade(value, line);
+        ctx.fillRect(left, top + (index * height) / hidden.length, width, height / hidden.length);
+      });
     }
     ctx.fillStyle = css("--soft");
     ctx.textAlign = "right";

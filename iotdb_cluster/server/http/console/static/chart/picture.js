@@ -1,8 +1,7 @@
 // The data of a chart.
 //
 // A picture is { from, to, step, times, lines }, with times in ms. `step` is the width of its windows, or 0 for points.
-// A line is { series, values, counts }, and also has `lows` and `highs` if it is numeric. These arrays are as long as
-// `times`, with undefined for no value.
+// A line is { series, values, counts, lows, highs }. These arrays are as long as `times`, with undefined for no value.
 // A series is { id, prefix, name, axis, unit, type, isNumber }. Its label is the prefix followed by the name.
 
 import { hasValue } from "../formats.js";
@@ -29,7 +28,7 @@ export function assemble(seriesList, allSamples) {
   const lines = new Map(
     seriesList.map((series) => [
       series,
-      { series, values: column(), counts: column(), ...(series.isNumber && { lows: column(), highs: column() }) },
+      { series, values: column(), counts: column(), lows: column(), highs: column() },
     ]),
   );
   let hasMerged = false;
@@ -38,8 +37,11 @@ export function assemble(seriesList, allSamples) {
     const before = counts[index] ?? 0;
     hasMerged ||= before > 0;
     counts[index] = before + count;
-    if (!series.isNumber) values[index] = value;
-    else {
+    if (!series.isNumber) {
+      values[index] = value;
+      if (!before || low < lows[index]) lows[index] = low;
+      if (!before || high > highs[index]) highs[index] = high;
+    } else {
       values[index] = before ? (values[index] * before + Number(value) * count) / counts[index] : Number(value);
       lows[index] = Math.min(lows[index] ?? Infinity, Number(low));
       highs[index] = Math.max(highs[index] ?? -Infinity, Number(high));

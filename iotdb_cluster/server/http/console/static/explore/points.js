@@ -9,7 +9,7 @@
 //   lastSeen()                          { devices: [{ name, time, selection }], isComplete }
 
 import { assemble } from "../chart/picture.js";
-import { isNumeric } from "../formats.js";
+import { hasValue, isNumeric, readable } from "../formats.js";
 import { DAY, HOUR, MINUTE, SECOND, stepOf } from "./ranges.js";
 
 export const LINES_PER_PAGE = 20;
@@ -22,6 +22,14 @@ const WEEK = 7 * DAY;
 const OUTLINE_SPAN_MIN = 12 * WEEK;
 
 export const canAverage = ({ type }) => isNumeric(type) || type === "BOOLEAN";
+
+/** Converts a sample's values to the form in which they are shown. The extremes of a boolean arrive as 0 or 1. */
+export function readableSample(sample, type, unitsPerMs) {
+  const isBoolean = type === "BOOLEAN" && !sample.series?.isNumber;
+  for (const part of ["value", "low", "high"].filter((part) => hasValue(sample[part])))
+    sample[part] = isBoolean ? Boolean(sample[part]) : readable(sample[part], type, unitsPerMs);
+  return sample;
+}
 
 /** Writes whole milliseconds as a duration literal. */
 export function durationOf(ms) {

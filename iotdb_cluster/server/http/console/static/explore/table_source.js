@@ -1,10 +1,10 @@
 // The queries that chart the fields of a table. See `points.js` for the methods of a source.
 
-import { isNumeric, readable, tagText } from "../formats.js";
+import { isNumeric, tagText } from "../formats.js";
 import { fixedListing, listing } from "../schema/listing.js";
 import { hasAnyOf, isLabel, listColumns, listValues, quoteName, where } from "../schema/tables.js";
 import { perMs, records, scalar, toMs, toTimestamp, tuples } from "../server.js";
-import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf } from "./points.js";
+import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample } from "./points.js";
 
 const nameOf = (values) => values.map(tagText).join(" · ");
 const asNumber = ({ name, type }) => (type === "BOOLEAN" ? `CAST(${quoteName(name)} AS INT32)` : quoteName(name));
@@ -133,8 +133,7 @@ export class TableSource {
       return fields.map((field) => {
         const sample = { series: byId.get(idOf(field, values)), time: toMs(time, this.unitsPerMs) };
         for (const part of partsOf(field)) sample[part] = cells.shift();
-        sample.value = readable(sample.value, field.type, this.unitsPerMs);
-        return sample;
+        return readableSample(sample, field.type, this.unitsPerMs);
       });
     });
   }
@@ -143,8 +142,8 @@ export class TableSource {
     const { keys, fields, conditions, isMean } = plan;
     const aggregatesOf = (field) => {
       const [name, operand] = [quoteName(field.name), asNumber(field)];
-      if (!isMean && !isNumeric(field.type)) return { value: `last(${name})`, count: `count(${name})` };
-      return { value: `avg(${operand})`, low: `min(${operand})`, high: `max(${operand})`, count: `count(${name})` };
+      const value = isMean || isNumeric(field.type) ? `avg(${operand})` : `last(${name})`;
+      return { value, low: `min(${operand})`, high: `max(${operand})`, count: `count(${name})` };
     };
     const window = `date_bin(${durationOf(step)}, ${this.time}) AS ${this.time}`;
     const select = (items) =>

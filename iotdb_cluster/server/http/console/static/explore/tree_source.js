@@ -1,14 +1,16 @@
 // The queries that chart series of the tree. See `points.js` for the methods of a source.
 
-import { hasValue, isNumeric, readable } from "../formats.js";
+import { hasValue, isNumeric } from "../formats.js";
 import { fixedListing } from "../schema/listing.js";
 import { belowRoot, lastNode, parentPath, unquote } from "../schema/paths.js";
 import { listSeries, newestOf } from "../schema/series.js";
 import { perMs, rows, toMs, toTimestamp, tuples } from "../server.js";
-import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf } from "./points.js";
+import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample } from "./points.js";
 
 const NUMBER_PARTS = { value: "avg", low: "min_value", high: "max_value", count: "count" };
-const OTHER_PARTS = { value: "last_value", count: "count" };
+const LANE_PARTS = { ...NUMBER_PARTS, value: "last_value" };
+const BLOB_PARTS = { value: "last_value", count: "count" };
+const ORDERED_TYPES = { BOOLEAN: "INT32", TEXT: "STRING" }; // min_value and max_value need these casts
 const unique = (items) => [...new Set(items)];
 
 /** Returns the patterns for the devices of the series that a pattern matches. */
@@ -156,8 +158,7 @@ export class TreeSource {
     return times.map((time, row) => {
       const sample = { series, time: toMs(time, this.unitsPerMs) };
       for (const [part, cells] of columns) sample[part] = cells?.[row];
-      sample.value = readable(sample.value, series.type, this.unitsPerMs);
-      return sample;
+      return readableSample(sample, series.type, this.unitsPerMs);
     });
   }
 
@@ -165,8 +166,11 @@ export class TreeSource {
     const [start, end] = [from, to].map((ms) => toTimestamp(ms, this.unitsPerMs));
     const windows = `GROUP BY ([${start}, ${end}), ${durationOf(step)})`;
     if (isMean) return this.meanWindows(series, windows, signal);
-    const partsOf = ({ isNumber }) => (isNumber ? NUMBER_PARTS : OTHER_PARTS);
-    const callOf = (entry, name) => `${name}(${belowRoot(entry.id)})`;
+    const partsOf = ({ isNumber, type }) => (isNumber ? NUMBER_PARTS : type === "BLOB" ? BLOB_PARTS : LANE_PARTS);
+    const callOf = ({ id, type }, name) => {
+      const needsCast = type in ORDERED_TYPES && [LANE_PARTS.low, LANE_PARTS.high].includes(name);
+      return `${name}(${needsCast ? `CAST(${belowRoot(id)} AS ${ORDERED_TYPES[type]})` : belowRoot(id)})`;
+    };
     const select = (items) => `SELECT ${items.join(", ")}\nFROM root\n${windows}`;
     const calls = series.flatMap((entry) => Object.values(partsOf(entry)).map((name) => callOf(entry, name)));
     const { times, columns } = await this.readColumns(select(calls), calls.length, signal);
