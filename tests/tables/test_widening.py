@@ -282,6 +282,7 @@ def test_node_that_lags_does_not_hide_its_overwrite_in_the_old_series(trial: Tri
     meta = trial.nodes[follower].context.meta
     stale = copy.deepcopy(meta.state)
     barrier = meta.barrier
+    applied = MetaAccess.state
     hidden: dict[MetaAccess, MetaState] = {}
 
     async def propose_unseen(*arguments: Any) -> None:
@@ -293,7 +294,7 @@ def test_node_that_lags_does_not_hide_its_overwrite_in_the_old_series(trial: Tri
         await barrier(deadline)
 
     with (
-        patch.object(MetaAccess, "state", property(lambda access: hidden.get(access, access._machine.state))),
+        patch.object(MetaAccess, "state", property(lambda access: hidden.get(access) or applied.__get__(access))),
         patch.object(meta, "barrier", catch_up),
         patch.object(statements, "change_catalog", propose_unseen),
     ):
