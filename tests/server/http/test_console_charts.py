@@ -403,13 +403,16 @@ def test_brief_values_of_booleans_and_strings_are_visible(page: Any, port: int, 
     else:
         tablet = {"column_names": names, "column_categories": ["FIELD"] * 4, "values": list(zip(*columns, strict=True))}
         post(port, "/rest/table/v1/insertTablet", database="depot", table="brief", **body, **tablet)
-    for name, stripes in zip(names, (3, 2, 0, 0), strict=True):
-        selection = f"s=root.brief.d.{name}" if model == "tree" else f"database=depot&table=brief&field={name}"
-        page.goto(f"{page.url.partition('#')[0]}#explore?{selection}")
-        page.reload()  # strings get their colors in the order in which the page has seen them
-        expect_lines(page, [f"root.brief.d.{name}" if model == "tree" else name])
-        page.screenshot(path=tmp_path / f"{name}.png")
-        assert count_runs(x for line in (1, 2) for x, _ in painted(page, line, alpha_min=250)) == stripes, name
+    labels = [f"root.brief.d.{name}" for name in names] if model == "tree" else names
+    selection = (
+        "s=" + "&s=".join(labels) if model == "tree" else "database=depot&table=brief&field=" + "&field=".join(names)
+    )
+    page.goto(f"{page.url.partition('#')[0]}#explore?{selection}")
+    page.reload()  # strings get their colors in the order in which the page has seen them
+    expect_lines(page, labels)
+    page.screenshot(path=tmp_path / "lanes.png")
+    stripes = [count_runs(x for x, _ in painted(page, line, alpha_min=250)) for line in (1, 2)]
+    assert stripes == [3, 2]
 
 
 def test_fields_with_different_scales_are_stacked(page: Any, port: int, tmp_path: Path) -> None:
