@@ -1,13 +1,14 @@
 """Measures the server CPU time of queries over long histories, and compares every result with DuckDB's.
 
 Parts:
-  history    twelve queries on a table of meters, and twelve reports in both dialects
-  tree       the queries in the tree model
-  nodes      two queries and three reports on four nodes with replication 1
-  short      the queries with a history of --short-weeks
-  untidy     the queries with 5 % late rows and some deletes
-  analytics  the 27 query types of the Time Series Benchmark Suite
-  billion    the queries and reports on --billion-points; runs only if named
+  history      twelve queries on a table of meters, and twelve reports in both dialects
+  tree         the queries in the tree model
+  nodes        two queries and three reports on four nodes with replication 1
+  short        the queries with a history of --short-weeks
+  untidy       the queries with 5 % late rows and some deletes
+  analytics    the 27 query types of the Time Series Benchmark Suite
+  corrections  a DELETE by value and two UPDATEs, on a copy of the data of `history`
+  billion      the queries and reports on --billion-points; runs only if named
 
 If QUESTDB_JAR is set, `history` and `analytics` also run on QuestDB. The last line is JSON. Exits with 1 if a request
 fails, a result is wrong or, at the default sizes, a target is missed. docs/performance.md describes the method.
@@ -37,6 +38,7 @@ from bench.history.analytics import QUERIES as ANALYTIC_QUERIES
 from bench.history.analytics import analytics_sql
 from bench.history.analytics_data import Analytics
 from bench.history.clients import Client, LineProtocolClient, QuestDbClient, TabletClient, TreeModelClient
+from bench.history.corrections import measure_corrections
 from bench.history.meters import FIELDS, QUERIES, TICKS_PER_WEEK, Meters
 from bench.history.reference import Reference
 from bench.history.report_runs import ReportRunner
@@ -44,7 +46,7 @@ from bench.history.reports import REPORTS
 from bench.history.run import Figures, QueryRunner, WrongResult, load, settle
 from bench.history.targets import REPORT_SUFFIXES, SCALED_QUERIES, SCALED_REPORTS, group_means, targets
 
-PARTS = ("history", "tree", "nodes", "short", "untidy", "analytics", "billion")
+PARTS = ("history", "tree", "nodes", "short", "untidy", "analytics", "corrections", "billion")
 SIZES = {  # the default, and that of --small
     "meters": (1_000, 100),
     "weeks": (52, 3),
@@ -68,6 +70,10 @@ class Part:
     queries: list[str]
     reports: Sequence[str] = ()
     nodes: int = 1
+
+    @property
+    def corrects(self) -> bool:
+        return self.name == "corrections"
 
     @property
     def times_reports_in_duckdb(self) -> bool:
@@ -123,6 +129,7 @@ def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
     reports = [name for name in REPORTS if chosen & {name, "reports"}]
     scaled_reports = [name for name in reports if name in chosen or name in SCALED_REPORTS]
     types = [name for name, query in ANALYTIC_QUERIES.items() if chosen & {name, query.group}]
+    may_correct = not (options.queries or options.load_only)
     for part in (
         Part("history", meters, tables, queries, reports),
         Part("tree", meters, TreeModelClient, queries),
@@ -130,17 +137,18 @@ def selected_parts(options: argparse.Namespace) -> Iterator[Part]:
         Part("short", replace(meters, weeks=options.short_weeks), tables, queries),
         Part("untidy", replace(meters, untidy=True), tables, queries),
         Part("analytics", analytics, tables, types),
+        Part("corrections", meters, tables, []),
         Part("billion", replace(meters, weeks=billion_weeks, by_meter=True), tables, queries, reports),
     ):
-        if part.name in options.parts and (part.queries or part.reports):
+        if part.name in options.parts and (part.queries or part.reports or (part.corrects and may_correct)):
             yield part
             if part.name in ("history", "analytics") and part.queries and os.environ.get("QUESTDB_JAR"):
                 yield replace(part, name=f"{part.name} on questdb", client=QuestDbClient, reports=())
 
 
 class Benchmark:
-    def __init__(self, options: argparse.Namespace, root: Path) -> None:
-        self.options, self.root = options, root
+    def __init__(self, options: argparse.Namespace, root: Path, scratch: Path) -> None:
+        self.options, self.root, self.scratch = options, root, scratch
         self.figures: dict[str, Figures] = {}
         self.problems: list[str] = []
 
@@ -154,7 +162,7 @@ class Benchmark:
                     is_needed = is_compared and not (in_memory and self.options.load_only)
                     try:
                         self._run_part(part, reference if is_needed else None)
-                    except FAILURES as error:
+                    except (*FAILURES, WrongResult) as error:
                         self._fail(part.name, error)
                         if not reference.is_loaded:
                             break
@@ -173,6 +181,8 @@ class Benchmark:
 
     def _run_part(self, part: Part, reference: Reference | None) -> None:
         directory, began = self.root / f"{part.data}-{part.client.name}-nodes{part.nodes}", time.monotonic()
+        if part.corrects:
+            directory = self._copy_of(directory)
         report = directory / LOAD_REPORT
         with self._start(part, directory) as server, closing(part.client(server, part.data.database)) as client:
             print(f"{part.name}: {directory.name}, process ids {server.pids}", flush=True)
@@ -190,8 +200,15 @@ class Benchmark:
                 self.problems += server.cluster.complaints()[:5]
         figures["seconds"] = round(time.monotonic() - began)
         print(" ", *(f"{key}={value}" for key, value in figures.items() if not isinstance(value, dict)), flush=True)
-        if not self.options.data:
+        if part.corrects or not self.options.data:
             shutil.rmtree(directory)
+
+    def _copy_of(self, loaded: Path) -> Path:
+        """Return a new directory for a part that changes its data, with the content of `loaded` if that exists."""
+        copy = self.scratch / loaded.name
+        if (loaded / LOAD_REPORT).exists():
+            shutil.copytree(loaded, copy)
+        return copy
 
     def _load(self, part: Part, server: Server, databases: list[Client | Reference]) -> Figures:
         before = cpu_ms(*server.pids)
@@ -201,8 +218,10 @@ class Benchmark:
         return {"points": points, "load_ns_per_point": cost, "load_peak_mb": _peak_mb(server)}
 
     def _measure(self, part: Part, server: Server, client: Client, reference: Reference | None) -> Figures:
-        print_heading("CPU ms", "server", "DuckDB", "ratio", "first")
         data = part.data
+        if part.corrects and isinstance(data, Meters) and isinstance(client, TabletClient):
+            return {"statements": measure_corrections(client, server.pids, data)}
+        print_heading("CPU ms", "server", "DuckDB", "ratio", "first")
         brief = self.options.brief or part.name == "billion"
         queries: Figures = {}
         if reference and part.queries:
@@ -256,7 +275,7 @@ def main() -> int:
         return 0
     baseline = json.loads(options.baseline.read_text().splitlines()[-1])["parts"] if options.baseline else {}
     with tempfile.TemporaryDirectory(prefix="iotdb-history-") as temporary:
-        benchmark = Benchmark(options, (options.data or Path(temporary)).resolve())
+        benchmark = Benchmark(options, (options.data or Path(temporary, "data")).resolve(), Path(temporary))
         benchmark.root.mkdir(parents=True, exist_ok=True)
         benchmark.run()
     sizes, missed = {name: getattr(options, name) for name in SIZES}, []

@@ -29,6 +29,8 @@ SCALED_REPORTS = ("daily_energy", "increase", "weighted_mean")
 BUSIEST_NODE_REPORT_RATIO = 0.45
 REPORT_SUFFIXES = {"table": "", "postgres": " (PostgreSQL)"}  # of a report's name in the figures, by dialect
 PEAK_MB = 600
+CORRECTIONS_PEAK_MB = 1_074  # 1 GiB
+CORRECTIONS_MS = {"remove_spikes": 5_000, "recalibrate_meter": 2_000}
 RELEASED_BYTES_PER_POINT, SIZE_RATIO = {"history": 0.991, "analytics": 0.367}, 1.15  # measured at 742e3cc2
 
 
@@ -90,4 +92,10 @@ def targets(parts: Parts, baseline: Parts) -> Iterator[Target]:
         if spills := [costs["spills"] for costs in figures.get("queries", {}).values() if "spills" in costs]:
             yield Target(f"{part}: reports that spilled", sum(map(bool, spills)), 0)
         if "peak_mb" in figures and not part.endswith("questdb"):
-            yield Target(f"{part}: peak memory, MB", figures["peak_mb"], PEAK_MB)
+            yield Target(
+                f"{part}: peak memory, MB",
+                figures["peak_mb"],
+                CORRECTIONS_PEAK_MB if part == "corrections" else PEAK_MB,
+            )
+        for name, limit in CORRECTIONS_MS.items() if "statements" in figures else ():
+            yield Target(f"{name}: CPU ms", figures["statements"][name]["ms"], limit)

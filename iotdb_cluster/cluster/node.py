@@ -214,10 +214,11 @@ class ClusterNode:
         )
         slot_moves = self.slot_moves = SlotMoveServices(node, maintenance.checkpointer, maintenance.bandwidth)
         moves, peers = slot_moves.moves.cluster_progress, self._peers
-        membership = self.membership = Membership(
-            node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard
-        )
         self.coordinator = Coordinator(node, maintenance, self._read_configuration, self._reconfigured)
+        change_rows = self.coordinator.writer.change_rows
+        membership = self.membership = Membership(
+            node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard, change_rows
+        )
         self._operations = Operations(
             node,
             maintenance,

@@ -180,6 +180,7 @@ SLOTS = 10_000  # as in Apache IoTDB; the slot table has an owner and an epoch f
 SLOT_SALT = 2333  # seed of the slot hash
 PARTITIONS_PER_DATABASE_MAX = 10_000  # a client that sends ns instead of ms would open one per row
 OPEN_STATEMENTS_MAX = 1_000  # statements in the queue of one table
+UNFINISHED_CORRECTIONS_MAX = 16  # per table
 STATEMENT_LEASE_MS = 5_000  # a queued statement is aborted if its coordinator is silent for this long
 OPEN_INTENTS_MAX = 1_000  # unfinished deletes of one database
 PATH_NODES_MAX = 256  # levels of a path

@@ -48,8 +48,14 @@ class EntryKind(IntEnum):
     STAGE_STEPS = 37
     ABORT_STATEMENT = 38
     RUN_STEP = 39
+    BEGIN_CORRECTION = 40
+    STAGE_ROWS = 41
+    STEP_WRITTEN = 42
+    CHANGE_ROWS = 43
+    FORGET_CORRECTIONS = 44
     CLAIM_CHANGES = 45
     RELEASE_CHANGES = 46
+    RESTORE_CORRECTION = 47
 
 
 class EntryBody(msgspec.Struct, frozen=True):

@@ -44,6 +44,15 @@ from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Time
 from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
+from iotdb_cluster.data.correction_entries import (
+    BeginCorrection,
+    ForgetCorrections,
+    RestoreCorrection,
+    RowChange,
+    StageRows,
+    StepWritten,
+    encode_change,
+)
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
 from iotdb_cluster.schema import (
     PathPattern,
@@ -383,6 +392,7 @@ _BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
         *(DeleteIntent, DeleteInShard, DeleteRetire),
         *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
+        *(BeginCorrection, StageRows, StepWritten, ForgetCorrections, RestoreCorrection),
         *(ClaimChanges, ReleaseChanges),
         *(
             DropDatabaseEntry,
@@ -429,8 +439,15 @@ def encode_shards(shards: Sequence[tuple[EntryHeader, Sequence[Block]]]) -> byte
     return b"".join(parts)
 
 
+def encode_row_change(header: EntryHeader, change: RowChange, blocks: list[Block]) -> bytes:
+    """Encode a CHANGE_ROWS entry, which applies a step of a correction to the header's shard."""
+    parts: list[Any] = [_encode_header(EntryKind.CHANGE_ROWS, header)]
+    encode_change(change, blocks, parts)
+    return b"".join(parts)
+
+
 def encode(header: EntryHeader, body: EntryBody) -> bytes:
-    """Encode an entry with a JSON body, which is every kind except inserts."""
+    """Encode an entry with a JSON body, which is every kind except inserts and CHANGE_ROWS."""
     return _encode_header(body.kind, header) + pack(
         body.to_json(), (body.data,) if isinstance(body, ImportPart) else ()
     )
@@ -463,7 +480,7 @@ def has_points(payload: bytes) -> bool:
 
 def shard_headers(kind: EntryKind, header: EntryHeader, payload: bytes) -> list[EntryHeader]:
     """Return a header for each shard to which an insert writes. Raises CorruptData."""
-    if kind is EntryKind.INSERT:
+    if kind is not EntryKind.INSERT_SHARDS:
         return [header]
     return [
         EntryHeader(header.request, database_id, slot, slot_epoch, schema_epoch, key, generation)

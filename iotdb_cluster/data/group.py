@@ -39,8 +39,28 @@ from iotdb_cluster.data.cleanup import (
 )
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.copies import GroupCopy, copy_of
+from iotdb_cluster.data.correction_entries import (
+    BeginCorrection,
+    Correction,
+    ForgetCorrections,
+    RestoreCorrection,
+    RowChange,
+    StageRows,
+    StepWritten,
+    decode_change,
+)
+from iotdb_cluster.data.corrections import (
+    begin_correction,
+    change_rows,
+    check_staging,
+    finish_step,
+    forget_corrections,
+    restore_correction,
+    stage_rows,
+)
 from iotdb_cluster.data.digests import ReplicaDigest
 from iotdb_cluster.data.entries import (
+    HEADER_BYTES,
     INSERTS,
     AbortStatement,
     AlterSeries,
@@ -119,7 +139,11 @@ _MOVE_KINDS = (
     EntryKind.DISCARD,
     EntryKind.DISSOLVE,
 )
-_STATEMENT_KINDS = (EntryKind.BEGIN_STATEMENT, EntryKind.STAGE_STEPS, EntryKind.ABORT_STATEMENT, EntryKind.RUN_STEP)
+_STATEMENT_KINDS = (
+    *(EntryKind.BEGIN_STATEMENT, EntryKind.STAGE_STEPS, EntryKind.ABORT_STATEMENT, EntryKind.RUN_STEP),
+    *(EntryKind.BEGIN_CORRECTION, EntryKind.STAGE_ROWS, EntryKind.STEP_WRITTEN),
+    *(EntryKind.FORGET_CORRECTIONS, EntryKind.RESTORE_CORRECTION),
+)
 _CLEANUP_KINDS = (
     EntryKind.BEGIN_CLEANUP,
     EntryKind.MARK_SHARDS,
@@ -138,6 +162,10 @@ _NEEDS_REQUEST = frozenset(
         EntryKind.DELETE_INTENT,
         EntryKind.BEGIN_STATEMENT,
         EntryKind.STAGE_STEPS,
+        EntryKind.BEGIN_CORRECTION,
+        EntryKind.STAGE_ROWS,
+        EntryKind.FORGET_CORRECTIONS,
+        EntryKind.RESTORE_CORRECTION,
         EntryKind.EXPIRE,
         EntryKind.EXPIRE_PATHS,
         EntryKind.CLAIM_CHANGES,
@@ -321,6 +349,10 @@ class DataGroup:
         """Return the statement queue of a table whose schema slot this group owns, oldest first. Read only."""
         schema = self._state.databases.get(database_id)
         return [] if schema is None else list(schema.statements.values())
+
+    def correction(self, database_id: int, number: int) -> Correction | None:
+        """Return the correction that a queued statement runs, if it is one. Read only."""
+        return self._state.databases[database_id].corrections.get(number)
 
     def tables_with_statements(self) -> list[int]:
         """Return the ids of the databases whose statement queue is not empty."""
@@ -560,6 +592,9 @@ class DataGroup:
             if kind in INSERTS:
                 self._insert(index, kind, header, payload)
                 value: Any = "done"
+            elif kind is EntryKind.CHANGE_ROWS:
+                self._change_rows(index, header, *_decode_change_or_refuse(payload, strict=False))
+                value = "done"
             else:
                 value = self._handlers[kind](index, header, _decode_or_refuse(kind, payload), is_duplicate)
         except CallerError as error:
@@ -585,6 +620,18 @@ class DataGroup:
             inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
             if shard_header.database_id in trackers.watching:
                 trackers.record_insert(shard_header.database_id, header.request, blocks)
+
+    def _change_rows(self, index: int, header: EntryHeader, change: RowChange, blocks: Sequence[Block]) -> None:
+        shard = self._state.writable_shard(header)
+        if change.position <= shard.corrected:  # a repeated step would undo the writes since its first attempt
+            return
+        check_floor(shard, header)
+        shard.corrected = change.position
+        shard.marked = False
+        change_rows(self.store, header, index, blocks, deletes=change.deletes)
+        if change.deletes:
+            self.last_deletions[header.database_id] = index
+        self._state.trackers.record_insert(header.database_id, header.request, blocks)
 
     # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
 
@@ -676,6 +723,16 @@ class DataGroup:
                 stage_steps(self._schema(header), header, body, index, self._state.trackers)
             case AbortStatement():
                 abort_statement(self._schema(header), body)
+            case BeginCorrection():
+                return begin_correction(self._schema(header), header, body)
+            case StageRows() if not is_duplicate:
+                stage_rows(self._schema(header), header, body)
+            case StepWritten():
+                finish_step(self._schema(header), body)
+            case ForgetCorrections() if not is_duplicate:
+                forget_corrections(self._schema(header))
+            case RestoreCorrection() if not is_duplicate:
+                restore_correction(self._schema(header), header, body)
             case RunStep():
                 run_step(self._schema(header), header, body, index, self._state.trackers)
         return "done"
@@ -786,6 +843,10 @@ class DataGroup:
             raise _invalid_entry(f"an entry of kind {kind.name} has no request id")
         if kind in INSERTS:
             self._validate_points(kind, header, payload, built)
+        elif kind is EntryKind.CHANGE_ROWS:
+            self._state.writable_shard(header)
+            self.check_synced(header.slot, header.slot_epoch)
+            _decode_change_or_refuse(payload, strict=True)
         else:
             self._validate_body(header, _decode_or_refuse(kind, payload))
 
@@ -843,6 +904,8 @@ class DataGroup:
             check_listing(database, header)
         elif isinstance(body, DeleteIntent):
             check_intent(database, header.database_id, body)
+        elif isinstance(body, StageRows):
+            check_staging(database, body)
 
     def _validate_move(self, body: EntryBody) -> bool:
         """Validate an entry about slot moves. Return False if the entry is of another kind."""
@@ -987,6 +1050,13 @@ def _check_same_path(database: DatabaseState, body: _CreationBody) -> None:
 
 def _invalid_entry(message: str) -> CallerError:
     return CallerError(Status.EXECUTE_STATEMENT_ERROR, message)
+
+
+def _decode_change_or_refuse(payload: bytes, *, strict: bool) -> tuple[RowChange, list[Block]]:
+    try:
+        return decode_change(payload, HEADER_BYTES, strict=strict)
+    except CorruptData as error:
+        raise _invalid_entry(str(error)) from None
 
 
 def _decode_or_refuse(kind: EntryKind, payload: bytes) -> EntryBody:

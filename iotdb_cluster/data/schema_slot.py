@@ -217,6 +217,9 @@ def check_intent(state: DatabaseState, database_id: int, body: DeleteIntent) -> 
 
     Raises CallerError 413 if too many deletes are open, and 304 if there is no matching series to delete.
     """
+    if body.intent is IntentKind.RANGE and not state.statements.keys().isdisjoint(state.corrections):
+        # The correction may have read these rows, and would write them again.
+        raise NotReady("an UPDATE or DELETE is still changing rows of the table")
     if len(state.intents) >= OPEN_INTENTS_MAX:
         raise CallerError(
             Status.WRITE_PROCESS_REJECT,

@@ -18,6 +18,7 @@ from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
 from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.cleanup_entries import BeginCleanup
+from iotdb_cluster.data.correction_entries import Correction
 from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, IntentKind, OpenShard
 from iotdb_cluster.data.moves import SlotRuns, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
@@ -27,6 +28,7 @@ from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
 _READABLE_VERSIONS = (2, 3)  # 3 added slot moves
+_SHARD_FIELDS = 8  # the numbers in the JSON form of a `ShardState` that precede `corrected`
 
 
 def retired_shard(key: int) -> StaleSchema:
@@ -101,17 +103,19 @@ class ShardState:
     generation: int = 0
     cleanup: int = 0  # the last cleanup that marked the shard or preceded its opening
     marked: bool = False  # there was no insert since the mark of that cleanup
+    corrected: tuple[int, ...] = ()  # the position of the last step of a correction that it applied
 
     def to_json(self) -> list[int]:
         optional: Sequence[int] = self.layout or ()
-        if self.cleanup:
-            optional = (*(self.layout or (0, 0)), self.generation, self.cleanup, int(self.marked))
+        if self.cleanup or self.corrected:
+            optional = (*(self.layout or (0, 0)), self.generation, self.cleanup, int(self.marked), *self.corrected)
         return [self.slot, self.floor, self.last_intent, *optional]
 
     @classmethod
     def from_json(cls, value: Sequence[int]) -> ShardState:
         slot, floor, last_intent, buckets, fill, generation, cleanup, marked, *_ = *value, 0, 0, 0, 0, 0
-        return cls(slot, floor, last_intent, (buckets, fill) if buckets else None, generation, cleanup, bool(marked))
+        layout = (buckets, fill) if buckets else None
+        return cls(slot, floor, last_intent, layout, generation, cleanup, bool(marked), tuple(value[_SHARD_FIELDS:]))
 
 
 @dataclass(slots=True)
@@ -160,6 +164,7 @@ class DatabaseState:
     sharding: Sharding = field(default_factory=Sharding)
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
     statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
+    corrections: dict[int, Correction] = field(default_factory=dict)  # by statement; unfinished if that has ended
     last_cleanup: int = 0
     cleanup: BeginCleanup | None = None  # the open cleanup, if any
     directory_changes: int = 0  # since this object was created; not stored
@@ -235,6 +240,17 @@ class DatabaseState:
         self.retiring = [item for item in self.retiring if item[1] != number]
         return self.intents.pop(number, None)
 
+    def end_statement(self, number: int) -> None:
+        """Dequeue a statement, or let it write the committed steps of its correction first."""
+        if (correction := self.corrections.get(number)) is not None:
+            correction.staged = []
+            if correction.steps:
+                self.statements[number].is_committed = True
+                return
+            if not correction.is_partial:
+                del self.corrections[number]
+        del self.statements[number]
+
     def to_json(self, database_id: int) -> list[Any]:
         intents = [
             [
@@ -246,8 +262,9 @@ class DatabaseState:
             for intent in self.intents.values()
         ]
         listed = [[key, *shard.to_json()] for key, shard in self.directory.items()]
-        # Fields of level 6 are in a final object, which is omitted if empty, as older nodes expect.
+        # Fields of level 6 and above are in a final object, which is omitted if empty, as older nodes expect.
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
+        named |= {"corrections": msgspec.to_builtins(list(self.corrections.values()))}
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
         optional = [*self.sharding.to_json(), *([named] if named else [])]
@@ -261,6 +278,7 @@ class DatabaseState:
         state.statements = {
             item.number: item for item in convert_json(named.get("statements", []), list[OpenStatement])
         }
+        state.corrections = {item.number: item for item in convert_json(named.get("corrections", []), list[Correction])}
         state.last_cleanup = named.get("last_cleanup", 0)
         state.cleanup = BeginCleanup.from_json(named["cleanup"]) if "cleanup" in named else None
         for number, delete, partitions, (node, start, sequence) in intents:

@@ -14,7 +14,7 @@ from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.data.statement_steps import AttributeChanges, OpenStatement, StatementStep, decode_step
 
 
-def _rollback_error() -> CallerError:
+def rollback_error() -> CallerError:
     text = "the statement was rolled back because its node lost contact with the table's data group: try again"
     return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
@@ -30,17 +30,23 @@ def begin_statement(state: DatabaseState, header: EntryHeader, is_duplicate: boo
     for statement in state.statements.values():
         if statement.request == header.request[:3]:
             return [number for number in state.statements if number <= statement.number]
-    raise _rollback_error()
+    raise rollback_error()
+
+
+def own_statement(state: DatabaseState, header: EntryHeader, number: int) -> OpenStatement:
+    """Return the uncommitted statement that an entry's sender began. Raises CallerError if it has ended."""
+    statement = state.statements.get(number)
+    # After an accepted loss of data, another node's statement can have the same number.
+    if statement is None or statement.is_committed or statement.request[:2] != header.request[:2]:
+        raise rollback_error()
+    return statement
 
 
 def stage_steps(
     state: DatabaseState, header: EntryHeader, body: StageSteps, index: int, trackers: ChangeTrackers
 ) -> None:
     """Append steps to an uncommitted statement, renew its lease, and commit it if requested."""
-    statement = state.statements.get(body.number)
-    # After an accepted loss of data, another node's statement can have the same number.
-    if statement is None or statement.is_committed or statement.request[:2] != header.request[:2]:
-        raise _rollback_error()
+    statement = own_statement(state, header, body.number)
     try:
         steps = list(map(decode_step, body.steps))
     except CorruptData as error:
@@ -55,7 +61,7 @@ def stage_steps(
 def abort_statement(state: DatabaseState, body: AbortStatement) -> None:
     statement = state.statements.get(body.number)
     if statement is not None and not statement.is_committed:
-        del state.statements[body.number]
+        state.end_statement(body.number)
 
 
 def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: int, trackers: ChangeTrackers) -> None:
@@ -67,7 +73,7 @@ def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: in
         statement.intent = _execute_step(state, header, decode_step(statement.steps[0]), index, trackers)
         del statement.steps[0]
     if not statement.steps and statement.intent not in state.intents:
-        del state.statements[body.number]
+        state.end_statement(body.number)
 
 
 def _execute_step(

@@ -31,6 +31,7 @@ class Features(NamedTuple):
     configuration_reloads: bool  # LOAD CONFIGURATION makes each node read its own files
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
+    corrections: bool  # UPDATE can set fields, and DELETE can have any condition
     move_loads: bool  # a group's leader reports which shards are flushed, so that more of them move at a time
     view_counters: bool  # the query of a materialized view can have `counter_diff`
     short_reads: bool  # reads carry a read index, and a scan returns its first rows as it opens
@@ -50,6 +51,7 @@ FEATURE_LEVELS: Final = {
     "configuration_reloads": 7,
     "expiry_grace": 7,
     "line_sources": 6,
+    "corrections": 7,
     "move_loads": 7,
     "view_counters": 7,
     "short_reads": 7,

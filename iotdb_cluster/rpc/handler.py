@@ -193,12 +193,26 @@ class ResultHeader:
 class Completion:
     """The result of a successful statement that has no result set, with a message for the user.
 
-    `database` and `tables` are the session's new settings, which clients repeat when they reconnect.
+    `database` and `tables` are the session's new settings, which clients repeat when they reconnect. `counts` has the
+    numbers of rows that were "written", "merged", "updated" or "deleted", or of "devices" that were updated.
     """
 
     message: str
     database: str | None = None
     tables: bool | None = None
+    counts: Mapping[str, int] | None = None
+
+    @property
+    def summary(self) -> str:
+        """The counts as a sentence, or "" if there are none."""
+        if self.counts is None:
+            return ""
+        (kind, count), *_ = self.counts.items()
+        noun, verb = ("device", "updated") if kind == "devices" else ("row", kind)
+        text = f"{count} {noun}{'s' * (count != 1)} {verb}"
+        if merged := self.counts.get("merged"):
+            text += f"; {merged} more merged because of equal tags and time"
+        return text + "."
 
 
 class ResultSet(Protocol):

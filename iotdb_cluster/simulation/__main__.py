@@ -50,7 +50,8 @@ def _commit() -> str:
 @click.option("--keep-going", is_flag=True, help="Continue after a seed fails.")
 @click.option("--growth", is_flag=True, help="Sequences of joins and leaves instead of the swarm.")
 @click.option("--tables", is_flag=True, help="Run table clients in every seed of the swarm.")
-@click.option("--rollups", is_flag=True, help="Run the workloads of materialized views in every seed.")
+@click.option("--rollups", "focus", flag_value="rollups", help="Run the workloads of materialized views in every seed.")
+@click.option("--corrections", "focus", flag_value="corrections", help="Run those of UPDATE and DELETE in every seed.")
 @click.option("--mistakes", is_flag=True, help="Mistyped TTLs and wrong clocks instead of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
@@ -63,7 +64,7 @@ def main(
     keep_going: bool,
     growth: bool,
     tables: bool,
-    rollups: bool,
+    focus: str | None,
     mistakes: bool,
     zones: int | None,
     precision: str,
@@ -79,9 +80,9 @@ def main(
     began = time.monotonic()
     finished: list[SeedOutcome] = []
     scenario = (
-        partial(run_sequence, precision=precision, rollups=rollups)
+        partial(run_sequence, precision=precision, focus=focus or "")
         if growth
-        else partial(run_seed, precision=precision, tables=tables, rollups=rollups)
+        else partial(run_seed, precision=precision, tables=tables, focus=focus or "")
     )
     if mistakes:
         scenario = partial(run_mistakes, precision=precision)

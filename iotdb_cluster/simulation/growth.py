@@ -49,8 +49,7 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.sent_messages import watch_sent_messages
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords, repeat_command
-from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
-from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
+from iotdb_cluster.simulation.tables.clients import FOCUSED_BURSTS, FOCUSED_MODELS, TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import RegisterClients, RegisterWorkload, registers
 from iotdb_cluster.simulation.world import Simulation
@@ -77,7 +76,7 @@ class GrowthScenario:
 
     seed: int
     precision: str = "ms"  # the nodes' timestamp precision
-    with_rollups: bool = False  # run the workloads of materialized views, whatever the seed draws
+    focus: str = ""  # run the table workloads with this key in `FOCUSED_MODELS`, whatever the seed draws
     event_log: list[str] = field(default_factory=list)
     running: dict[str, ClusterNode] = field(default_factory=dict)
 
@@ -184,8 +183,8 @@ class GrowthScenario:
         world = simulation.world("operator")
         simulation.run(until_serving(world, self.members), FORMED_MS)
         tables = None
-        if self.with_rollups or random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
-            models, bursts_max = (ROLLUP_MODELS, ROLLUP_BURSTS) if self.with_rollups else ((), TABLE_BURSTS_MAX)
+        if self.focus or random.Random(f"tables:{self.seed}").random() < TABLES_SHARE:
+            models, bursts_max = (FOCUSED_MODELS[self.focus], FOCUSED_BURSTS) if self.focus else ((), TABLE_BURSTS_MAX)
             tables = TableClients(simulation, self.running, from_ms(self.partition_ms, self.precision), models)
             simulation.run(tables.set_up(self.members[0]), FORMED_MS)
             bursts = takewhile(lambda _: not self._stop_clients, repeat(FLEET_PAUSE_S, bursts_max))
@@ -377,10 +376,10 @@ class GrowthScenario:
     def _failure_report(self, simulation: Simulation, error: BaseException) -> str:
         lines = [f"sequence {self.seed}: {type(error).__name__}: {error}"]
         lines += ["actions:", *self.event_log, "the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
-        target = "sim-membership ROLLUPS=1" if self.with_rollups else "sim-membership"
+        target = f"sim-membership {self.focus.upper()}=1" if self.focus else "sim-membership"
         return "\n".join([*lines, f"repeat it with: {repeat_command(target, self.seed, self.precision)}"])
 
 
-def run_sequence(seed: int, precision: str = "ms", *, rollups: bool = False, debug: bool = False) -> SwarmResult:
+def run_sequence(seed: int, precision: str = "ms", *, focus: str = "", debug: bool = False) -> SwarmResult:
     """Run the membership scenario for one seed. Raises SwarmFailure."""
-    return GrowthScenario(seed, precision, rollups).run(debug=debug)
+    return GrowthScenario(seed, precision, focus).run(debug=debug)

@@ -55,8 +55,7 @@ from iotdb_cluster.simulation.parameters import (
 )
 from iotdb_cluster.simulation.progress import LONG_TIMEOUT_MS, PROGRESS_MS, ProgressChecker
 from iotdb_cluster.simulation.sent_messages import watch_sent_messages
-from iotdb_cluster.simulation.tables.clients import ROLLUP_BURSTS, TableClients, small_steps
-from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS
+from iotdb_cluster.simulation.tables.clients import FOCUSED_BURSTS, FOCUSED_MODELS, TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
 from iotdb_cluster.simulation.workloads import Register, RegisterClients, RegisterWorkload, registers
 from iotdb_cluster.simulation.world import Simulation
@@ -136,7 +135,7 @@ class Swarm:
     seed: int
     precision: str = "ms"  # the nodes' timestamp precision
     with_tables: bool = False  # run table clients, whatever the seed draws
-    with_rollups: bool = False  # run the workloads of materialized views, whatever the seed draws
+    focus: str = ""  # run the table workloads with this key in `FOCUSED_MODELS`, whatever the seed draws
     shape: ClusterShape = field(init=False)
     plan: FaultPlan = field(init=False)
     workload: RegisterWorkload = field(init=False)
@@ -155,10 +154,10 @@ class Swarm:
         self.running: dict[str, ClusterNode] = {}
         self.partition = from_ms(self.shape.partition_ms, self.precision)
         self.clients = RegisterClients(registers(self.partition), self.workload)
-        has_fleet = not self.with_rollups and random.Random(f"fleet:{self.seed}").random() < FLEET_SHARE
+        has_fleet = not self.focus and random.Random(f"fleet:{self.seed}").random() < FLEET_SHARE
         self.fleet = FleetClients(self.partition) if has_fleet else None
         draws_tables = not has_fleet and random.Random(f"tables:{self.seed}").random() < TABLES_SHARE
-        self.has_tables = self.with_tables or self.with_rollups or draws_tables
+        self.has_tables = self.with_tables or bool(self.focus) or draws_tables
         self.nemesis: Nemesis | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self.faulty = False  # true while faults are injected
@@ -326,7 +325,7 @@ class Swarm:
             if self.faulty and simulation.is_running(name):
                 nemesis.injectors["crash"](name, ())
 
-        models, bursts = (ROLLUP_MODELS, ROLLUP_BURSTS) if self.with_rollups else ((), TABLE_BURSTS)
+        models, bursts = (FOCUSED_MODELS[self.focus], FOCUSED_BURSTS) if self.focus else ((), TABLE_BURSTS)
         tables = TableClients(simulation, self.running, self.partition, models)
         simulation.run(tables.set_up(self.names[0]), FORMED_MS)
         pauses = [self.plan.faults_ms / bursts / 1000] * bursts
@@ -399,7 +398,7 @@ class Swarm:
         lines = [f"seed {self.seed}: {type(error).__name__}: {error}", f"shape: {self.shape}", f"plan: {self.plan}"]
         lines += ["injected faults:", *(self.nemesis.event_log if self.nemesis else [])]
         lines += ["the last events:", *list(simulation.lines)[-LINES_SHOWN:]]
-        target = "sim ROLLUPS=1" if self.with_rollups else "sim TABLES=1" if self.with_tables else "sim"
+        target = f"sim {self.focus.upper()}=1" if self.focus else "sim TABLES=1" if self.with_tables else "sim"
         return "\n".join([*lines, f"repeat it with: {repeat_command(target, self.seed, self.precision)}"])
 
 
@@ -413,9 +412,9 @@ def run_seed(
     precision: str = "ms",
     *,
     tables: bool = False,
-    rollups: bool = False,
+    focus: str = "",
     faults: bool = True,
     debug: bool = False,
 ) -> SwarmResult:
     """Run the swarm scenario for one seed. Raises SwarmFailure."""
-    return Swarm(seed, precision, tables, rollups).run(faults=faults, debug=debug)
+    return Swarm(seed, precision, tables, focus).run(faults=faults, debug=debug)

@@ -30,6 +30,7 @@ from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.read.shard_scan import scan_cost, scan_shards, summarize_shards
 from iotdb_cluster.storage.read.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
+from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.copies import PinnedShard
 from iotdb_cluster.storage.statistics.sums import round_values
 from iotdb_cluster.storage.store import Store
@@ -45,6 +46,7 @@ __all__ = [
     "MoveStage",
     "PinnedShard",
     "ReadInterface",
+    "RowKeys",
     "ScanCounters",
     "ShardId",
     "ShardReader",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import posixpath
+import re
 import threading
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -52,6 +53,7 @@ from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, Compacti
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.latest_cache import LatestCache
 from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, active_tombstones
@@ -490,18 +492,18 @@ class Store:
             return
         new.sequence = new.settled = old.sequence
         new.position = max(old.position, new.flushed)
-        tombstones = {tombstone.position: tombstone for tombstone in new.tombstones}
+        tombstones = {tombstone.identity: tombstone for tombstone in new.tombstones}
         kept: list[Memtable] = []
         for memtable in old.memtables():
             if memtable.high > new.flushed:
                 kept.append(memtable)
-                tombstones.update((tombstone.position, tombstone) for tombstone in memtable.tombstones)
+                tombstones.update((tombstone.identity, tombstone) for tombstone in memtable.tombstones)
             else:
                 self._release(memtable)
         if kept and kept[-1] is old.active:
             new.active = kept.pop()
         new.sealed = [SealedMemtable(memtable, new.sequence) for memtable in kept]
-        new.tombstones = [tombstone for _, tombstone in sorted(tombstones.items())]
+        new.tombstones = sorted(tombstones.values(), key=lambda tombstone: tombstone.position)
         old.dropped = True
         old.sealed, old.active = [], Memtable()
         self.corrupt.pop(new.id, None)  # first, so that a worker does not mark the new shard as corrupt
@@ -564,6 +566,11 @@ class Store:
         """
         self._add_tombstone(shard_id, epoch, index, pattern, low, high)
 
+    def delete_rows(self, shard_id: ShardId, epoch: int, index: int, measurement: str | None, rows: RowKeys) -> None:
+        """Delete the existing points of one measurement, or of all, in these rows. Paths must not be quoted."""
+        pattern = "(?s:.*)" if measurement is None else rf"(?s:.*\.{re.escape(measurement)})"
+        self._add_tombstone(shard_id, epoch, index, pattern, rows.times.item(0), rows.times.item(-1), rows)
+
     def expire(self, shard_id: ShardId, epoch: int, index: int, before: int) -> None:
         """Delete all existing points of a shard with time < `before`."""
         shard = self._shard(shard_id)
@@ -574,14 +581,21 @@ class Store:
             self._accept(shard_id, epoch, index)
 
     def _add_tombstone(
-        self, shard_id: ShardId, epoch: int, index: int, pattern: str | None, low: int, high: int
+        self,
+        shard_id: ShardId,
+        epoch: int,
+        index: int,
+        pattern: str | None,
+        low: int,
+        high: int,
+        rows: RowKeys | None = None,
     ) -> None:
         shard = self._accept(shard_id, epoch, index)
         if shard is None or low > high:
             return
         shard.sequence += 1
         shard.settled = shard.sequence
-        tombstone = Tombstone((epoch, index), pattern, low, high, shard.sequence)
+        tombstone = Tombstone((epoch, index), pattern, low, high, shard.sequence, rows)
         if pattern is not None:
             tombstone.covers("")
         shard.tombstones.append(tombstone)

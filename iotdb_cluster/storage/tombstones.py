@@ -14,6 +14,7 @@ import numpy as np
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.types import Position
 
 _TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # one token of a regular expression
@@ -75,6 +76,8 @@ class Tombstone:
 
     It applies to the series whose "device.measurement" fully matches `pattern`, or to all if that is None. `sequence`
     orders it among the shard's writes in this process, and is 0 if it was read from a manifest.
+
+    With `rows`, it deletes only points of those rows, and its pattern tests only the measurement.
     """
 
     position: Position
@@ -82,6 +85,12 @@ class Tombstone:
     low: int
     high: int
     sequence: int = 0
+    rows: RowKeys | None = None
+
+    @property
+    def identity(self) -> tuple[Position, str | None, RowKeys | None]:
+        """What distinguishes it from a shard's other tombstones. One log entry can add several with `rows`."""
+        return self.position, self.pattern, self.rows
 
     def covers(self, path: str) -> bool:
         return self.pattern is None or _compile(self.pattern).fullmatch(path) is not None
@@ -102,17 +111,17 @@ class Tombstone:
         return self.pattern is None or f".{measurement}".endswith(_literal_ends(self.pattern)[1])
 
     def to_json(self) -> list[Any]:
-        return [*self.position, self.pattern, self.low, self.high]
+        return [*self.position, self.pattern, self.low, self.high, *([] if self.rows is None else [self.rows.encoded])]
 
     @classmethod
     def from_json(cls, value: Sequence[Any]) -> Tombstone:
-        epoch, index, pattern, low, high = value
+        epoch, index, pattern, low, high, *rows = value
         try:
             if pattern is not None:
                 _compile(pattern)
         except re.error as error:
             raise CorruptData(f"a tombstone has the pattern {pattern!r}: {error}") from error
-        return cls((epoch, index), pattern, low, high)
+        return cls((epoch, index), pattern, low, high, 0, RowKeys.decode(rows[0]) if rows else None)
 
 
 class TimeRangeSet:
@@ -134,6 +143,14 @@ class TimeRangeSet:
 
     def __bool__(self) -> bool:
         return len(self.lows) > 0
+
+    def with_times(self, times: Int64Array) -> TimeRangeSet:
+        """Return a set that also has these timestamps."""
+        times = np.unique(times[~self.mask(times)])
+        united = TimeRangeSet(())
+        united.lows = np.sort(np.concatenate((self.lows, times)))
+        united.highs = np.sort(np.concatenate((self.highs, times)))
+        return united
 
     def overlaps(self, low: int, high: int) -> bool:
         """Return whether any range overlaps [low, high]."""
@@ -183,5 +200,14 @@ NOTHING_DELETED = TimeRangeSet(())
 
 def deleted_ranges(tombstones: Iterable[Tombstone], path: str) -> TimeRangeSet:
     """Return the time ranges that tombstones delete from the series at `path`."""
-    ranges = [(tombstone.low, tombstone.high) for tombstone in tombstones if tombstone.covers(path)]
-    return TimeRangeSet(ranges) if ranges else NOTHING_DELETED
+    ranges: list[tuple[int, int]] = []
+    single: list[Int64Array] = []
+    for tombstone in tombstones:
+        if not tombstone.covers(path):
+            continue
+        if tombstone.rows is None:
+            ranges.append((tombstone.low, tombstone.high))
+        elif len(times := tombstone.rows.times_of(path.rpartition(".")[0])):
+            single.append(times)
+    deleted = TimeRangeSet(ranges) if ranges else NOTHING_DELETED
+    return deleted.with_times(np.concatenate(single)) if single else deleted

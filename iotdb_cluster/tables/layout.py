@@ -23,6 +23,7 @@ from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, factorize, offsets_of, spread
 from iotdb_cluster.common.limits import PATH_CHARS_MAX
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.common.widened_series import TYPE_LETTERS, earlier_series
 from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -39,25 +40,14 @@ _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  #
 _IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
 _ESCAPES = [chr(byte) if byte in _PLAIN_BYTES else f"%{byte:02X}" for byte in range(256)]
 _HEX_DIGITS = np.frombuffer(b"0123456789ABCDEF", np.uint8)
-_TYPE_LETTERS = {ClientType.INT32: "i", ClientType.INT64: "l", ClientType.FLOAT: "f"}
-_TYPES_BY_LETTER = {letter: kind for kind, letter in _TYPE_LETTERS.items()}
 _DOT, _PERCENT, _NEWLINE, _VALUE, _NULL = b".%\nvn"
 
 
 def measurement_name(field: TableColumn) -> str:
     """Return the name of the series that a field is written to, or that a field of a view reads."""
     if field.earlier_types:
-        return f"f{field.id}" + "".join(map(_TYPE_LETTERS.__getitem__, field.earlier_types))
+        return f"f{field.id}" + "".join(map(TYPE_LETTERS.__getitem__, field.earlier_types))
     return f"f{field.id}" if field.source is None else field.source
-
-
-def earlier_series(measurement: str) -> dict[str, ClientType]:
-    """Return the type of each series that a table's field was written to before this one, newest first."""
-    series = {}
-    while (kind := _TYPES_BY_LETTER.get(measurement[-1])) is not None:
-        measurement = measurement[:-1]
-        series[measurement] = kind
-    return series
 
 
 def field_series(*fields: TableColumn) -> dict[str, ClientType]:

@@ -136,11 +136,15 @@ class TableInsertStatement(TableStatement, frozen=True):
 
 
 class Update(TableStatement, frozen=True):
-    """An UPDATE of device attributes. `assignments` are (column, SQL expression) pairs."""
+    """An UPDATE of fields or of attributes. `assignments` are (column, SQL expression) pairs."""
 
     table: GrantScope
     assignments: tuple[tuple[str, str], ...]
     where: str | None
+
+
+class ForgetCorrections(TableStatement, frozen=True):
+    table: GrantScope
 
 
 class Delete(TableStatement, frozen=True):

@@ -23,10 +23,12 @@ ROOT = Path(__file__).parents[2]
 def test_history_benchmark_results_match_duckdb() -> None:
     sizes = ["--small", "--meters=21", "--weeks=2", "--billion-points=1", "--hosts=9", "--trucks=9"]
     command = [sys.executable, "-m", "bench.history", *sizes, "--parts", "billion", "tree", "untidy", "analytics"]
+    command.append("corrections")
     environment = os.environ | {"PYTHONPATH": str(ROOT), "QUESTDB_JAR": ""}
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
     parts = json.loads(run.stdout.splitlines()[-1])["parts"]
+    assert parts.pop("corrections")["statements"]["remove_spikes"]["rows"] == 4
     counts = {name: len(part["queries"]) for name, part in parts.items()}
     assert counts == {"billion": 36, "tree": 12, "untidy": 12, "analytics": 27}
 

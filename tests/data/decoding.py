@@ -4,11 +4,12 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
-from iotdb_cluster.data.entries import INSERTS, EntryHeader, decode_body, decode_header, decode_points
+from iotdb_cluster.data.correction_entries import decode_change
+from iotdb_cluster.data.entries import HEADER_BYTES, INSERTS, EntryHeader, decode_body, decode_header, decode_points
 
 
 class Entry(NamedTuple):
-    """A decoded entry. An insert has `blocks`, any other kind a `body`."""
+    """A decoded entry. An insert or a change of rows has `blocks`, any other kind a `body`."""
 
     kind: EntryKind
     header: EntryHeader
@@ -21,4 +22,6 @@ def decode(payload: bytes, strict: bool = False) -> Entry:
     kind, header = decode_header(payload)
     if kind in INSERTS:
         return Entry(kind, header, [block for blocks in decode_points(kind, payload, strict) for block in blocks], None)
+    if kind is EntryKind.CHANGE_ROWS:
+        return Entry(kind, header, decode_change(payload, HEADER_BYTES, strict=strict)[1], None)
     return Entry(kind, header, [], decode_body(kind, payload))

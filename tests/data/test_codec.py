@@ -20,6 +20,16 @@ from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
+from iotdb_cluster.data.correction_entries import (
+    BeginCorrection,
+    CorrectionSource,
+    ForgetCorrections,
+    RestoreCorrection,
+    RowChange,
+    StageRows,
+    StepWritten,
+    decode_change,
+)
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     INSERTS,
@@ -47,6 +57,7 @@ from iotdb_cluster.data.entries import (
     decode_points,
     encode,
     encode_insert,
+    encode_row_change,
     encode_shards,
     shard_headers,
 )
@@ -171,6 +182,11 @@ BODIES: list[EntryBody] = [
     StageSteps(7, ("eAEDAAAAAAE=",), commit=True),
     AbortStatement(7),
     RunStep(7, 2),
+    BeginCorrection(7, CorrectionSource("ab", "SET é = 1", False, "UTC", 9)),
+    StageRows(7, ("KLUv/Q==",), commit=True, remaining_from=-5),
+    StepWritten(7, 2),
+    ForgetCorrections(),
+    RestoreCorrection(CorrectionSource("cd", "WHERE t > 1", True, "UTC", 9), None),
     SetAttributes("r", {"1": {"root.$1.va": "é", "root.$1.vb": None}}),
     BeginCleanup(3, (-1, 4), bytes(range(8))),
     MarkShards(3, ((-1, 17, 2),), 5),
@@ -207,7 +223,18 @@ def test_entry_body_survives_encoding_and_decoding(body: EntryBody) -> None:
 
 
 def test_sample_bodies_cover_every_entry_kind() -> None:
-    assert {body.kind for body in BODIES} | INSERTS == set(EntryKind)
+    assert {body.kind for body in BODIES} | INSERTS | {EntryKind.CHANGE_ROWS} == set(EntryKind)
+
+
+def test_row_change_survives_encoding_and_decoding() -> None:
+    change = RowChange(5, 2**40, 3, True)
+    rows = RowBlock("root.$1.va", shape_of(("f1",), (DataType.INT32,)), bytes(8) + b"\x01" + bytes(4))
+    payload = encode_row_change(HEADER, change, [rows])
+    decoded, blocks = decode_change(payload, HEADER_BYTES, strict=True)
+    assert (decoded, encode_row_change(HEADER, decoded, blocks)) == (change, payload)
+    for length in range(HEADER_BYTES, len(payload)):
+        with pytest.raises(CorruptData):
+            decode_change(payload[:length], HEADER_BYTES, strict=True)
 
 
 def mutated(payload: bytes, random_: random.Random) -> bytes:

@@ -29,6 +29,14 @@ from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.checkpoints import Checkpoint, ImportBlob, SchemaBlob, load_newest, write_checkpoint
+from iotdb_cluster.data.correction_entries import (
+    BeginCorrection,
+    CorrectionSource,
+    ForgetCorrections,
+    RestoreCorrection,
+    StageRows,
+    StepWritten,
+)
 from iotdb_cluster.data.entries import (
     AbortStatement,
     AlterSeries,
@@ -172,6 +180,7 @@ def test_manifest_and_stage(tmp_path: Path) -> None:
 # --- entries ----------------------------------------------------------------------------------------------------------
 
 DELETE = DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d*"), PathPattern.exact("root.sg.é")), -5, 5, -1, 0)
+CORRECTION = CorrectionSource("ab", "SET t = 1", False, "UTC", 9)
 BODIES: dict[str, EntryBody] = {
     "ensure": EnsureSeries("root.sg", (SeriesSpec.default("root.sg.d.s", DataType.TEXT),)),
     "create": CreateSeriesEntry(
@@ -200,6 +209,11 @@ BODIES: dict[str, EntryBody] = {
     "run-step": RunStep(7, 2),
     "claim-changes": ClaimChanges(TrackedSource((5,), ("2",), 10, 1, "v")),
     "release-changes": ReleaseChanges((1, 2, 3), ((1, 10),), ((-5, 30),)),
+    "begin-correction": BeginCorrection(7, CORRECTION),
+    "stage-rows": StageRows(7, ("KLUv/Q==",), commit=True, remaining_from=-5),
+    "step-written": StepWritten(7, 2),
+    "forget-corrections": ForgetCorrections(),
+    "restore-correction": RestoreCorrection(CORRECTION, None),
 }
 
 

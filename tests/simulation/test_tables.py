@@ -7,8 +7,9 @@ import pytest
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
-from iotdb_cluster.simulation.tables.clients import TableClients, small_steps
-from iotdb_cluster.simulation.tables.models import MODELS, ChurnWorkload, TableWorkload
+from iotdb_cluster.simulation.tables.clients import MODELS, TableClients, small_steps
+from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
+from iotdb_cluster.simulation.tables.models import ChurnWorkload, TableWorkload
 from iotdb_cluster.simulation.world import NodeMain, Simulation
 
 
@@ -48,6 +49,6 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
 
 
 @pytest.mark.slow(seconds=16)
-@pytest.mark.parametrize("model", MODELS)
+@pytest.mark.parametrize("model", [*MODELS, *CORRECTION_MODELS])
 def test_table_workload_matches_its_model_despite_coordinator_crashes(model: type[TableWorkload]) -> None:
     run_workload(model, seed=1)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import random
 import re
+from itertools import product
 from typing import Any
 
+import numpy as np
 import pytest
 from crc32c import crc32c
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from iotdb_cluster.common.columns import factorize
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import PinnedShard, ShardId, Store, StoreOptions
+from iotdb_cluster.storage import PinnedShard, RowKeys, ShardId, Store, StoreOptions
 from tests.storage import store_model
 
 SHARD = ShardId(7, -2)
@@ -57,6 +60,10 @@ def apply(target: Store, entry: tuple[int, int, str, Any]) -> None:
         target.write(SHARD, epoch, index, content)
     elif kind == "delete":
         target.delete(SHARD, epoch, index, *content)
+    elif kind == "rows":
+        for measurement, rows in content:
+            devices, times = zip(*rows, strict=True)
+            target.delete_rows(SHARD, epoch, index, measurement, RowKeys.of(*factorize(devices), np.array(times)))
     elif kind == "expire":
         target.expire(SHARD, epoch, index, content)
 
@@ -67,6 +74,10 @@ def apply_to_model(model: store_model.Model, entry: tuple[int, int, str, Any]) -
         model.write(content)
     elif kind == "delete":
         model.delete(*content)
+    elif kind == "rows":
+        for (measurement, rows), ((device, name, _), points) in product(content, model.points.items()):
+            for time in [time for time in points if measurement in (None, name) and (device, time) in rows]:
+                del points[time]
     elif kind == "expire":
         model.delete(None, -(1 << 63), content - 1)
 
@@ -154,9 +165,22 @@ def corrupt_and_repair(
     return store
 
 
+def _devices_of(blocks: list[Any]) -> list[str]:
+    return [name for block in blocks for name in block.devices.names]
+
+
 def make_entry(log: Log, op: str, rng: random.Random) -> tuple[int, int, str, Any]:
     if op == "write":
         return log.add("write", store_model.random_blocks(rng, 60), rng)
+    if op == "rows":  # one entry can delete other rows in each of several measurements
+        devices = {device for *_, kind, blocks in log.entries if kind == "write" for device in _devices_of(blocks)}
+        rows = list(product(sorted({*devices, "root.sg.none"}), [store_model.MIN, *range(60), store_model.MAX]))
+        measurements = rng.choice([[None], rng.sample("abcdef", 2)])
+        sizes = rng.choices([1, len(rows) // 10, len(rows) // 2], k=len(measurements))
+        content = [
+            (name, dict.fromkeys(rng.sample(rows, size))) for name, size in zip(measurements, sizes, strict=True)
+        ]
+        return log.add("rows", content, rng)
     if op == "expire":
         return log.add("expire", rng.choice([rng.randrange(40), store_model.MIN, store_model.MIN + 1]), rng)
     low, high = sorted((rng.randrange(-5, 70), rng.randrange(-5, 70)))
@@ -186,7 +210,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
         copies: list[PinnedShard] = []
         for op, argument in script:
             rng = random.Random(argument)
-            if op in ("write", "delete", "expire"):
+            if op in ("write", "delete", "expire", "rows"):
                 entry = make_entry(log, op, rng)
                 apply(store, entry)
                 apply_to_model(model, entry)
@@ -272,6 +296,12 @@ def random_script(rng: random.Random) -> list[tuple[str, int]]:
 def test_store_matches_the_model_after_a_random_history(seed: int) -> None:
     rng = random.Random(seed)
     run_history(random_script(rng), rng.getrandbits(32))
+
+
+@pytest.mark.parametrize("seed", range(16))
+def test_store_matches_the_model_after_deleting_scattered_rows(seed: int) -> None:
+    rng = random.Random(seed)
+    run_history([(rng.choice([*OPS, *["rows"] * 5]), rng.getrandbits(32)) for _ in range(STEPS_MAX)], seed)
 
 
 def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: store_model.Model) -> None:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.tables.catalog import Category
@@ -56,9 +57,17 @@ class SqlSession:
 
     def message(self, text: str) -> str:
         """Execute a statement without a result set, and return its message for the user, which is usually empty."""
+        done = self._complete(text)
+        return "" if done is None or (done.counts and done.message == EXECUTED) else str(done.message)
+
+    def counts(self, text: str) -> dict[str, int] | None:
+        """Execute a statement that changes rows, and return its row counts."""
+        done = self._complete(text)
+        return None if done is None or done.counts is None else dict(done.counts)
+
+    def _complete(self, text: str) -> Completion | None:
         options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": self.service.next_query_id()}
-        done = self._trial.run(self.service.handler.execute(self.session, text, "update", **options))
-        return "" if done is None else str(done.message)
+        return self._trial.run(self.service.handler.execute(self.session, text, "update", **options))
 
     def code(self, text: str) -> int:
         """Return the status code of a statement that must fail."""

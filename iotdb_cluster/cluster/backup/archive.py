@@ -13,6 +13,7 @@ import msgspec
 
 from iotdb_cluster.cluster.backup.jobs import Job
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.filenames import MANIFEST, parse_shard_name
@@ -50,21 +51,24 @@ class ArchivedShard(msgspec.Struct, frozen=True, array_like=True):
         return list(self.state().files.values())
 
 
-class ArchiveIndex(msgspec.Struct):
-    """The schemas, by database id, and the shards of some data groups."""
+class ArchiveIndex(msgspec.Struct, omit_defaults=True):
+    """The schemas, by database id, the shards and the half-done corrections of some data groups."""
 
-    schemas: dict[int, ArchivedFile] = {}
-    shards: list[ArchivedShard] = []
+    schemas: dict[int, ArchivedFile]
+    shards: list[ArchivedShard]
+    corrections: list[PartialCorrection] = []
 
     def extend(self, other: ArchiveIndex) -> None:
         self.schemas.update(other.schemas)
         self.shards += other.shards
+        self.corrections += other.corrections
 
     def only(self, database_ids: Iterable[int]) -> ArchiveIndex:
         """Return the entries of these databases."""
         ids = set(database_ids)
         schemas = {database_id: file for database_id, file in self.schemas.items() if database_id in ids}
-        return ArchiveIndex(schemas, [shard for shard in self.shards if shard.id.database_id in ids])
+        shards = [shard for shard in self.shards if shard.id.database_id in ids]
+        return ArchiveIndex(schemas, shards, [item for item in self.corrections if item.database_id in ids])
 
     def files(self) -> list[ArchivedFile]:
         """Return the distinct files."""

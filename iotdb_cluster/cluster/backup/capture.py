@@ -17,6 +17,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.backup.archive import ArchivedFile, ArchivedShard, manifest_paths
 from iotdb_cluster.cluster.backup.jobs import Job
 from iotdb_cluster.cluster.backup.workers import blocking
+from iotdb_cluster.cluster.coordinator import corrections_of
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import pending_slot_decisions
 from iotdb_cluster.cluster.multiraft import Channel
@@ -34,6 +35,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.data.copies import GroupCopy
+from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.tasks import gather_all
@@ -193,6 +195,7 @@ class Capturer:
             raise CallerError(
                 Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
             )
+        earlier = corrections_of(self._node.machines[group.id].data)  # one may end before the checkpoint is taken
         with ExitStack() as until_released:
             self._open_copies += 1
             until_released.callback(self._on_release)
@@ -210,10 +213,26 @@ class Capturer:
 
         shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
-        return BackedUpGroup(copy=shared.copy, files=shared.files, index=copy.index, term=copy.term)
+        corrections = _merge_corrections(earlier, corrections_of(data))
+        return BackedUpGroup(
+            copy=shared.copy, files=shared.files, index=copy.index, term=copy.term, corrections=corrections
+        )
 
     def _on_release(self) -> None:
         self._open_copies -= 1
+
+
+def _merge_corrections(
+    earlier: list[PartialCorrection], later: list[PartialCorrection]
+) -> tuple[PartialCorrection, ...]:
+    """Return each correction once. If it differs between the two lists, its remaining rows are unknown."""
+    merged = {
+        (item.database_id, item.source.key): (
+            item if item in earlier and item in later else structs.replace(item, remaining_from=None)
+        )
+        for item in earlier + later
+    }
+    return tuple(merged.values())
 
 
 def _mark_if_corrupt(store: Store, copy: GroupCopy, path: str) -> None:

@@ -145,8 +145,12 @@ class BackupCommands:
                 archive = await blocking(world, FullCopy, world, request["directory"], options.is_salvage)
             data = DataRestore(node, self._checksums, archive, options, job)
             if selection.database:
-                return await SelectiveRestore(node, data, selection).run() | source
-            return await restore_cluster(node, data) | source
+                result = await SelectiveRestore(node, data, selection).run()
+            else:
+                result = await restore_cluster(node, data)
+        if source:
+            source["warnings"] += result.get("warnings", [])
+        return result | source
 
     async def _open_snapshot(
         self, repository: Repository, snapshot_id: str, selection: RestoreSelection

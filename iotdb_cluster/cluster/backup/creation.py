@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.backup.repository.layout import Repository
 from iotdb_cluster.cluster.backup.repository.locks import locked
 from iotdb_cluster.cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
 from iotdb_cluster.cluster.backup.workers import blocking
+from iotdb_cluster.cluster.coordinator import backup_warnings
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands
@@ -34,6 +35,7 @@ class BackupCreation:
         self._node = node
         self._capturer = capturer
         self._job = job
+        self._capture_warnings: list[str] = []
 
     async def write_full_copy(self, directory: str, *, local_replicas: bool) -> dict[str, Any]:
         """Back up to a new directory, and return the job's result."""
@@ -42,7 +44,8 @@ class BackupCreation:
         backup, groups = await self._write_capture(writer, local_replicas=local_replicas)
         await self._record(backup)
         source = {"replicas_of": self._node.id} if local_replicas else {}
-        return {"directory": backup.location, "groups": groups, "bytes": backup.bytes, **source}
+        warnings = {"warnings": self._capture_warnings} if self._capture_warnings else {}
+        return {"directory": backup.location, "groups": groups, "bytes": backup.bytes, **source, **warnings}
 
     async def add_snapshot(self, repository: Repository, holder: int) -> dict[str, Any]:
         """Back up to a repository, and return the job's result. `holder` identifies this node in its lock."""
@@ -71,7 +74,7 @@ class BackupCreation:
             "groups": groups,
             "bytes": backup.bytes,
             "added_bytes": backup.added_bytes,
-            "warnings": warnings,
+            "warnings": warnings + self._capture_warnings,
         }
 
     async def _record(self, backup: CompletedBackup) -> None:
@@ -93,6 +96,8 @@ class BackupCreation:
         while True:
             try:
                 async with self._capturer.capture(self._job, local_replicas=local_replicas) as capture:
+                    corrections = [item for copy in capture.copies for item in copy.listing.corrections]
+                    self._capture_warnings = backup_warnings(capture.meta, corrections)
                     return await writer.write(capture), len(capture.copies)
             except (CallerError, CorruptPinnedFile) as error:
                 if isinstance(error, CorruptPinnedFile) or error.code in _REPLICA_FAILURES:

@@ -18,6 +18,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
+import msgspec
 from crc32c import crc32c
 
 from iotdb_cluster.cluster.backup.archive import (
@@ -37,6 +38,7 @@ from iotdb_cluster.cluster.backup.mounts import backup_files
 from iotdb_cluster.cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
@@ -115,6 +117,7 @@ class FullCopyWriter:
                 "index": copy.listing.index,
                 "term": copy.listing.term,
                 "files": [file[1:] for file in copy.listing.files],
+                "corrections": msgspec.to_builtins(copy.listing.corrections),
             }
             for copy in capture.copies
         ]
@@ -139,7 +142,7 @@ class FullCopy:
         self._world = world
         self._directory = directory
         self._is_salvage = is_salvage
-        self.index = ArchiveIndex()
+        self.index = ArchiveIndex({}, [])
         self.damage = ArchiveDamage()
         spare = self._spare_description()
         self._is_list_trusted = spare is not None
@@ -195,6 +198,7 @@ class FullCopy:
             except KeyError as error:
                 lost[posixpath.dirname(path)] = f"{BACKUP_FILE} does not list {error}"
         index = index_group(files, shards)
+        index.corrections = msgspec.convert(group.get("corrections", []), list[PartialCorrection])
         if not self._is_list_trusted:  # it has no checksum, so a corrupt name must not hide a schema or a shard
             known = {*lost, *(shard.directory for shard in shards)}
             for name in self._world.files.list(f"{self._directory}/{directory}/units"):

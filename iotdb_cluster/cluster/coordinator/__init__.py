@@ -6,6 +6,11 @@ from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.cluster.coordinator.read.shard_routes import ShardDirectory
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.cluster.coordinator.tables.correction_findings import (
+    backup_warnings,
+    correction_findings,
+    corrections_of,
+)
 from iotdb_cluster.cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.cluster.coordinator.write.writer import BlockWriter
 
@@ -16,4 +21,7 @@ __all__ = [
     "DatabaseLoader",
     "SchemaChanges",
     "ShardDirectory",
+    "backup_warnings",
+    "correction_findings",
+    "corrections_of",
 ]

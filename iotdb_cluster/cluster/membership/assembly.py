@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.membership.reconfiguration import Reconfiguration
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.remaining_work import RemainingWork
 from iotdb_cluster.cluster.membership.shard_recovery import ShardRecovery
+from iotdb_cluster.cluster.membership.statement_driver import RowChanger
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import NodePeers
@@ -38,9 +39,10 @@ class Membership:
         moves: Callable[[], Awaitable[list[MoveProgress]]],
         known_nodes: KnownNodes,
         guard: UpgradeGuard,
+        change_rows: RowChanger,
     ) -> None:
         self.reconfiguration = Reconfiguration(node)
-        self.reconcilers = Reconcilers(node, Registration(node, identity, guard))
+        self.reconcilers = Reconcilers(node, Registration(node, identity, guard), change_rows)
         self.controller = MembershipController(node, peers)
         remaining = RemainingWork(node, self.controller.slot_usage, moves)
         api = MembershipApi(node, peers, self.controller, moves, remaining)

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
-from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
+from iotdb_cluster.cluster.membership.statement_driver import RowChanger, StatementDriver
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -41,9 +41,10 @@ ACTIONS_MAX = 64  # proposals for open deletes that a group's leader has in flig
 class Reconcilers:
     """Runs a node's reconciliation steps: registration, slot decisions, deletes, drops and table statements."""
 
-    def __init__(self, node: NodeContext, registration: Registration) -> None:
+    def __init__(self, node: NodeContext, registration: Registration, change_rows: RowChanger) -> None:
         self._node = node
         self._registration = registration
+        self._change_rows = change_rows
         self._changed = asyncio.Event()
         self._progress: dict[int, tuple[int, DeleteProgress]] = {}
         self._statements: dict[int, StatementDriver] = {}  # by database id
@@ -104,7 +105,8 @@ class Reconcilers:
                     steps.append((("slots", group.id), partial(self._reconcile_slots, group)))
                 steps.append((("deletes", group.id), partial(self._drive_deletes, group)))
                 for table in self._node.machines[group.id].data.tables_with_statements():
-                    driver = self._statements[table] = drivers.get(table) or StatementDriver(self._node, table)
+                    driver = drivers.get(table) or StatementDriver(self._node, table, self._change_rows)
+                    self._statements[table] = driver
                     steps.append((("statements", table), partial(driver.advance, group)))
         return steps
 

@@ -11,6 +11,7 @@ from typing import Any
 from msgspec import to_builtins
 
 from iotdb_cluster.cluster.config import comparable_values
+from iotdb_cluster.cluster.coordinator import correction_findings
 from iotdb_cluster.cluster.operations.creation_gaps import creation_gaps
 from iotdb_cluster.cluster.operations.mqtt_findings import mqtt_findings
 from iotdb_cluster.cluster.operations.sickness_report import SicknessReport
@@ -101,6 +102,7 @@ class Checkup:
             line_findings=[
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *mqtt_findings(node, self._published),
+                *correction_findings(node),
             ],
         )
 

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import INSERTS, decode_header, has_points
 from iotdb_cluster.runtime.world import World
 
@@ -110,6 +111,10 @@ class AdmissionControl:
         kind, header = decode_header(payload)
         if kind in INSERTS:
             self._check_points(len(payload), voters, header.database_id)
+        elif kind is EntryKind.STAGE_ROWS:
+            self._check_points(len(payload), voters)
+        elif kind is EntryKind.CHANGE_ROWS:  # may use the disk reserve, because deletes wait for committed steps
+            self._check_points(len(payload), ())
 
     def check_insert(self, size: int, group: RaftGroup) -> None:
         """Check that an insert of `size` bytes may be proposed immediately, or raise CallerError (413)."""

@@ -159,7 +159,7 @@ class WriteServing:
             shards = [
                 shard
                 for payload, kind, head in heads
-                if kind in INSERTS
+                if kind in INSERTS or kind is EntryKind.CHANGE_ROWS
                 for shard in shard_headers(kind, head, payload)
             ]
             delays = [slowed.get(shard.slot, 0.0) for shard in shards]

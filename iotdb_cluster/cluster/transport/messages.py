@@ -15,6 +15,7 @@ import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
 from iotdb_cluster.common.postgres.queries import BackendActivity
+from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.set_lookups import SetLookup
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
@@ -306,11 +307,12 @@ class MoveProgress(msgspec.Struct, rename={"source": "giver", "target": "receive
     since_ms: float = 0.0  # by the clock of the node that drives the move
 
 
-class BackedUpGroup(FileListing, frozen=True, kw_only=True):
-    """The files of a group's backup, as of log position (index, term)."""
+class BackedUpGroup(FileListing, frozen=True, kw_only=True, omit_defaults=True):
+    """The files of a group's backup, as of log position (index, term), and its corrections that were half done."""
 
     index: int
     term: int
+    corrections: tuple[PartialCorrection, ...] = ()
 
 
 class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):

@@ -121,7 +121,9 @@ def login_of(caller: CallContext, session_id: int) -> LoginState:
 
 
 def success_status(result: Completion | None = None) -> Any:
-    return status(Status.SUCCESS, EXECUTED if result is None else result.message)
+    if result is None or not result.summary:
+        return status(Status.SUCCESS, EXECUTED if result is None else result.message)
+    return status(Status.SUCCESS, result.summary + ("" if result.message == EXECUTED else f" {result.message}"))
 
 
 async def with_query_timeout(timeout_ms: int, call: Awaitable[T]) -> T:

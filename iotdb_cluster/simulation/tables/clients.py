@@ -9,17 +9,26 @@ from contextlib import closing, contextmanager
 from itertools import count
 from unittest.mock import patch
 
-from iotdb_cluster.cluster.coordinator.tables import dropped_columns, statement_queue, steps
+from iotdb_cluster.cluster.coordinator.tables import (
+    correction_reads,
+    corrections,
+    dropped_columns,
+    statement_queue,
+    steps,
+)
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.tables.models import MODELS, TableWorkload
+from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
+from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS, STATEMENT_MODELS, TableWorkload
 from iotdb_cluster.simulation.tables.sessions import SimulatedTableSession
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 from iotdb_cluster.tables.parsing.parser import table_parser
 
+MODELS = (*STATEMENT_MODELS, *ROLLUP_MODELS)  # a seed draws from these, so adding one would change known seeds
+FOCUSED_MODELS = {"rollups": ROLLUP_MODELS, "corrections": CORRECTION_MODELS}  # by the option that selects them
 MODELS_PER_SEED = 2
-ROLLUP_BURSTS = 24  # in a run that has only the workloads of materialized views
+FOCUSED_BURSTS = 24  # in a run whose workloads are selected
 CLIENTS = 3  # they run the same workload at the same time, so that their requests race
 REQUESTS_MAX = 3  # per client and burst
 CRASH_SHARE = 0.25  # fraction of the bursts that crash a coordinator
@@ -33,6 +42,8 @@ def small_steps() -> Iterator[None]:
     with (
         patch.multiple(steps, PATTERNS_PER_DELETE=2, ENTRY_BYTES=200),
         patch.multiple(statement_queue, STEPS_PER_ENTRY=2),
+        patch.multiple(corrections, PART_BYTES=400, STAGE_BYTES=300),
+        patch.multiple(correction_reads, STEP_ROWS_MAX=4),
         patch.multiple(dropped_columns, SWEEP_INTERVAL_S=5),
     ):
         yield

@@ -23,7 +23,7 @@ EXPIRED_S = 7  # until each group has had a round of expiry
 DROPPED_S = 2  # until all groups have applied a drop
 
 
-def _require(condition: bool, problem: str, *evidence: object) -> None:
+def require(condition: bool, problem: str, *evidence: object) -> None:
     if not condition:
         raise AssertionError("\n".join([problem, *map(str, evidence)]))
 
@@ -98,7 +98,7 @@ class RowWorkload(TableWorkload):
         rows = await session.select("SELECT k, time, v FROM plant.readings")
         values = {(device, time): value for device, time, value in rows}
         is_valid = len(values) == len(rows) and values.keys() <= set(product(DEVICES, self._times))
-        _require(is_valid and None not in values.values(), "a query returned rows that no client wrote", rows)
+        require(is_valid and None not in values.values(), "a query returned rows that no client wrote", rows)
         for device, history in self._histories.items():
             read = ReadCells(0, tuple(values.get((device, time)) for time in self._times))
             history.operations.append(ClientOperation(session.node, invoked, next(session.events), read))
@@ -128,14 +128,14 @@ class UpdateWorkload(TableWorkload):
 
     async def check(self, session: SimulatedTableSession) -> None:
         rows = await session.select("SELECT trail FROM plant.assets")
-        _require(rows == rows[:1] * len(DEVICES), "an UPDATE changed only some devices", rows)
+        require(rows == rows[:1] * len(DEVICES), "an UPDATE changed only some devices", rows)
         trail = rows[0][0].split()
         for number, update in self._updates.items():
             executions = trail.count(number)
             is_possible = update.succeeded <= executions <= update.may_take_effect
-            _require(is_possible, f"an UPDATE took effect {executions} times", update)
+            require(is_possible, f"an UPDATE took effect {executions} times", update)
         for first, second in combinations(map(self._updates.__getitem__, trail), 2):
-            _require(not second.precedes(first), "two UPDATEs took effect in the wrong order", first, second)
+            require(not second.precedes(first), "two UPDATEs took effect in the wrong order", first, second)
 
 
 class DeleteWorkload(TableWorkload):
@@ -161,8 +161,8 @@ class DeleteWorkload(TableWorkload):
         for batch, delete in self._deletes.items():
             possible = (0,) if delete.succeeded else (0, 3) if delete.may_take_effect else (3,)
             left = rows[batch, batch]
-            _require(left in possible, f"a delete left {left} of 3 rows", delete)
-            _require(not rows[batch, None], f"acknowledged rows of batch {batch} lack their attribute")
+            require(left in possible, f"a delete left {left} of 3 rows", delete)
+            require(not rows[batch, None], f"acknowledged rows of batch {batch} lack their attribute")
 
 
 class RenameWorkload(TableWorkload):
@@ -189,7 +189,7 @@ class RenameWorkload(TableWorkload):
             rows = await session.select(f"SELECT * FROM rotated.{table}")
             values.update(cell for row in rows for cell in row if isinstance(cell, float))
         for number, write in self._writes.items():
-            _require(write.succeeded <= values[number] <= 1, f"a line is stored {values[number]} times", write)
+            require(write.succeeded <= values[number] <= 1, f"a line is stored {values[number]} times", write)
 
 
 class DropWorkload(TableWorkload):
@@ -215,14 +215,14 @@ class DropWorkload(TableWorkload):
 
     async def check(self, session: SimulatedTableSession) -> None:
         last = await session.write_lines("scratch", "samples,k=a v=0,w=0 0")
-        _require(last.succeeded, "a write failed after the faults", last)
+        require(last.succeeded, "a write failed after the faults", last)
         for field, drops in self._drops.items():
             values = {value for (value,) in await session.select(f"SELECT {field} FROM scratch.samples")}
             for number, write in self._writes.items():
                 if any(drop.succeeded and write.precedes(drop) for drop in drops):
-                    _require(number not in values, f"a value of {field} survived a drop", write, *drops)
+                    require(number not in values, f"a value of {field} survived a drop", write, *drops)
                 elif write.succeeded and all(drop.precedes(write) for drop in drops):
-                    _require(number in values, f"an acknowledged value of {field} is lost", write, *drops)
+                    require(number in values, f"an acknowledged value of {field} is lost", write, *drops)
 
 
 class ChurnWorkload(TableWorkload):
@@ -244,7 +244,7 @@ class ChurnWorkload(TableWorkload):
     async def check(self, session: SimulatedTableSession) -> None:
         rows = set(await session.select("SELECT time, k, v FROM plant.pods"))
         for time, write in self._kept.items():
-            _require((time, f"p{time - 1}", 1.0) in rows or not write.succeeded, "an acknowledged row is lost", write)
+            require((time, f"p{time - 1}", 1.0) in rows or not write.succeeded, "an acknowledged row is lost", write)
 
 
 class RollupWorkload(TableWorkload):
@@ -288,7 +288,7 @@ class RollupWorkload(TableWorkload):
             if rng.random() < REFRESH_SHARE:
                 await self._check_refresh(session, rng.choice(times))
             visible = await session.select("SELECT time, n FROM plant.fine WHERE k = 'fixed'")
-            _require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
+            require(visible == [(0, 1)], "a refresh has hidden an unchanged row", visible)
 
     async def _change_history(self, session: SimulatedTableSession, rng: random.Random) -> None:
         start = 3 * self._width * rng.randint(-1, 1)
@@ -309,11 +309,11 @@ class RollupWorkload(TableWorkload):
                 if not (await session.execute(text)).succeeded:
                     return
             stored = await session.select(f"SELECT time, n FROM plant.fine WHERE k = '{device}'")
-            _require(stored == expected, "REFRESH has missed an acknowledged change", statement, stored)
+            require(stored == expected, "REFRESH has missed an acknowledged change", statement, stored)
 
     async def check(self, session: SimulatedTableSession) -> None:
         refresh = await session.execute(f"REFRESH MATERIALIZED VIEW plant.coarse WHERE time < {self._frozen_before}")
-        _require(refresh.succeeded, "a refresh fails after the faults", refresh)
+        require(refresh.succeeded, "a refresh fails after the faults", refresh)
         groups: dict[tuple[object, ...], list[tuple[float | None, float | None]]] = {}
         totals = Counter[int]()
         for time, device, kind, v, w in await session.select("SELECT * FROM plant.raw"):
@@ -327,7 +327,7 @@ class RollupWorkload(TableWorkload):
             stored = await session.select(f"SELECT * FROM plant.{view}")
             if view == "coarse":  # frozen windows keep the rows whose source rows are gone
                 stored = [row for row in stored if row[0] in totals or row[0] >= self._frozen_before]
-            _require(Counter(stored) == Counter(expected), f"the view {view} differs from its query", stored, expected)
+            require(Counter(stored) == Counter(expected), f"the view {view} differs from its query", stored, expected)
         await self._check_refresh(session, 1)  # no concurrent change can conceal a missed one now
         for view in ("coarse", "fine"):
             await session.execute(f"DROP MATERIALIZED VIEW plant.{view}")  # the final checks need an idle cluster
@@ -405,8 +405,8 @@ class RollupExpiryWorkload(TableWorkload):
         """Return the devices in each window of a view, after checking what must hold at any time."""
         windows = [text.split() for (text,) in await session.select(f"SELECT devices FROM plant.{view} ORDER BY time")]
         is_complete = [devices.count("fixed") for devices in windows] == [len(self.ROW_DAYS)] * self.WINDOWS
-        _require(is_complete, f"the view {view} has lost expired rows", windows)
-        _require(view == "kept" or "secret" not in str(windows), "a view has rows that its owner may not read", windows)
+        require(is_complete, f"the view {view} has lost expired rows", windows)
+        require(view == "kept" or "secret" not in str(windows), "a view has rows that its owner may not read", windows)
         return windows
 
     async def check(self, session: SimulatedTableSession) -> None:
@@ -420,11 +420,11 @@ class RollupExpiryWorkload(TableWorkload):
             await self._insert(session, window, self.ROW_DAYS[-1])
         await session.execute_all("REFRESH MATERIALIZED VIEW plant.kept")
         for required, devices in zip(self._required, await self._read(session, "kept"), strict=True):
-            _require(required <= set(devices), "a row expired before it reached the view", sorted(required), devices)
+            require(required <= set(devices), "a row expired before it reached the view", sorted(required), devices)
         await self._read(session, "shared")
         await session.execute_all("DROP MATERIALIZED VIEW plant.kept", "DROP MATERIALIZED VIEW plant.shared")
         await asyncio.sleep(DROPPED_S)
 
 
 ROLLUP_MODELS = (RollupWorkload, RollupExpiryWorkload)
-MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload, *ROLLUP_MODELS)
+STATEMENT_MODELS = (RowWorkload, ChurnWorkload, UpdateWorkload, DeleteWorkload, RenameWorkload, DropWorkload)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from iotdb_cluster.cluster.coordinator.tables.correction_findings import correction_findings
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import PER_MS
@@ -95,6 +96,13 @@ class SimulatedTableSession:
             raise AssertionError(f"{statement} failed with an internal error: {status.message}")
         outcome = outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry)
         return self._finish(statement, invoked, outcome, status.message or "", may_be_rejected)
+
+    def correction_findings(self) -> Iterator[tuple[str, str]]:
+        """Yield what `iotdb doctor` says about corrections, each with the precision of the cluster's timestamps."""
+        for name, node in self._nodes.items():
+            if self._simulation.is_running(name) and node.serving:
+                for _, description, _ in correction_findings(node.context):
+                    yield node.context.settings.timestamp_precision, description
 
     async def write_lines(self, database: str, lines: str) -> FinishedRequest:
         """Write lines whose timestamps have the cluster's precision."""

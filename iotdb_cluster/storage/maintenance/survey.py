@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
@@ -71,15 +72,25 @@ class _ColumnExtents:
         """Estimate the share of the points in `info`'s time range that are hidden, assuming evenly spaced points."""
         first, last = np.maximum(self._first, float(info.first_time)), np.minimum(self._last, float(info.last_time))
         length = np.maximum(last - first + 1, 0)
-        hidden = np.zeros_like(length)
+        hidden, listed_points = np.zeros_like(length), 0
         for tombstone in tombstones:
+            if tombstone.rows is not None:
+                listed_points += len(tombstone.rows) * sum(map(tombstone.covers, self._endings))
+                continue
             if tombstone.pattern not in self._covered:
                 self._covered[tombstone.pattern] = self._covered_shares(tombstone)
             overlap = np.minimum(last, float(tombstone.high)) - np.maximum(first, float(tombstone.low)) + 1
             hidden += np.maximum(overlap, 0) * self._covered[tombstone.pattern]
         density = self._points / (self._last - self._first + 1)
         total = float((length * density).sum())
-        return float((np.minimum(hidden, length) * density).sum()) / total if total else 0.0
+        hidden_points = float((np.minimum(hidden, length) * density).sum()) + listed_points
+        return min(1.0, hidden_points / total) if total else 0.0
+
+    @cached_property
+    def _endings(self) -> set[str]:
+        """The file's measurements, each after a dot."""
+        names = {name for _, (name, _) in self._columns} | {path.rpartition(".")[2] for path in self._paths}
+        return {f".{name}" for name in names}
 
 
 class SurveyTarget(NamedTuple):

@@ -118,7 +118,7 @@ class Memtable:
     def add_tombstone(self, tombstone: Tombstone) -> None:
         self.touch(tombstone.position)
         self.tombstones.append(tombstone)
-        self.bytes += TABLET_OVERHEAD_BYTES
+        self.bytes += TABLET_OVERHEAD_BYTES + (0 if tombstone.rows is None else tombstone.rows.nbytes)
 
     def write(self, position: Position, blocks: Sequence[Block], sequence: int) -> int:
         """Append blocks, giving block i the sequence number `sequence` + i. Return the memory added, in bytes."""
@@ -332,7 +332,7 @@ class Memtable:
         for tombstone in tombstones:
             covered = [number for number, (name, _) in enumerate(wanted) if tombstone.covers(f"{device}.{name}")]
             for rows, written in zip(row_sets, sequences, strict=True) if covered else ():
-                _delete(rows, covered, written, tombstone)
+                _delete(device, rows, covered, written, tombstone)
         return row_sets[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(row_sets, sequences)[0]
 
 
@@ -359,10 +359,12 @@ def _visible(run: SortedRun, rows: slice, limit: int, low: int, high: int) -> Ro
     return index if len(index) else None
 
 
-def _delete(rows: RowSet, columns: Sequence[int], sequences: Int64Array, tombstone: Tombstone) -> None:
+def _delete(device: str, rows: RowSet, columns: Sequence[int], sequences: Int64Array, tombstone: Tombstone) -> None:
     """Make the cells of these columns null in the rows that a tombstone hides."""
     within = slice(rows.times.searchsorted(tombstone.low), rows.times.searchsorted(tombstone.high, "right"))
     survives = sequences[within] >= tombstone.sequence
+    if tombstone.rows is not None:
+        survives |= ~np.isin(rows.times[within], tombstone.rows.times_of(device))
     for number in () if survives.all() else columns:
         if (column := rows.columns[number]) is not None:
             valid = column.mask().copy()

@@ -31,6 +31,8 @@ def with_deletion_mask(located: LocatedDevices, wanted: Sequence[SeriesKey]) -> 
     source, group = located.source, located.source.device_set
     if not source.deletions or not isinstance(group, MultiDeviceGroup) or source.kept_rows is not None:
         return located
+    if any(deletion.tombstone.rows is not None for deletion in source.deletions):
+        return located
     share = source.share * len(located.indexes) / len(group.devices)
     if share < MASKED_SHARE_MIN or group.starts.item(-1) > MASKED_ROWS_MAX:
         return located

@@ -288,11 +288,17 @@ class ScanSource:
         masks: dict[int, BoolArray] = {}
         for tombstone, times, sequence in interruptible(self.deletions):
             covered = self.device_set.names.covered(tombstone, numbers, measurements)
+            listed = None  # a tombstone with rows covers the same devices in all its columns
             for number, (segments, column) in enumerate(zip(covered, piece.columns, strict=True)):
                 if column is None or not len(segments):
                     continue
                 rows = row_ranges(begins[segments], piece.counts[segments])
                 deleted = times.mask(piece.times[rows])
+                if tombstone.rows is not None:
+                    if listed is None:
+                        devices = self.device_set.names.indexes_in(tombstone.rows.devices, numbers[segments])
+                        listed = tombstone.rows.contains(devices.repeat(piece.counts[segments]), piece.times[rows])
+                    deleted &= listed
                 if not isinstance(piece.ranks, int):
                     deleted &= piece.ranks[rows] < sequence
                 if deleted.any():
@@ -359,13 +365,14 @@ class FileUse:
         return [ScanSource(group, self.readers, deletions, None, spans, ranks, share) for group in groups]
 
     def _deletions(self, low: int, high: int) -> list[ScanDeletion]:
-        by_pattern: dict[str | None, tuple[Tombstone, list[tuple[int, int]]]] = {}
+        by_pattern: dict[tuple[str | None, int], tuple[Tombstone, list[tuple[int, int]]]] = {}
         for reader, (part, _) in zip(self.readers, self.parts, strict=True):
             for tombstone in reader.snapshot.tombstones:
                 # The range is not clipped to the query's, so that queries can share a deletion mask.
                 first, last = max(tombstone.low, part.info.first_time), min(tombstone.high, part.info.last_time)
                 if tombstone.position > applied_position(part.info) and max(first, low) <= min(last, high):
-                    by_pattern.setdefault(tombstone.pattern, (tombstone, []))[1].append((first, last))
+                    key = tombstone.pattern, id(tombstone.rows)
+                    by_pattern.setdefault(key, (tombstone, []))[1].append((first, last))
         return [ScanDeletion(tombstone, TimeRangeSet(ranges)) for tombstone, ranges in by_pattern.values()]
 
 

@@ -81,10 +81,20 @@ class DeviceNames:
             numbers[begin : begin + len(step)] = np.fromiter(matches, np.int64, len(step))
         return numbers
 
+    def indexes_in(self, devices: Sequence[str], numbers: Int64Array) -> Int64Array:
+        """Return for each device number the index of its name in a non-empty list of distinct names, or -1."""
+        listed = self.find_all(devices)
+        order = np.argsort(listed)
+        indexes = order.take(listed[order].searchsorted(numbers), mode="clip")
+        return np.where(listed[indexes] == numbers, indexes, -1)
+
     def covered(self, tombstone: Tombstone, numbers: Int64Array, measurements: Sequence[str]) -> list[Int64Array]:
         """Return for each measurement the indexes in `numbers` of the devices whose series a tombstone covers."""
         if tombstone.pattern is None:
             return [np.arange(len(numbers))] * len(measurements)
+        if tombstone.rows is not None:
+            listed = np.flatnonzero(self.indexes_in(tombstone.rows.devices, numbers) >= 0)
+            return [listed if tombstone.covers(f".{measurement}") else NO_DEVICES for measurement in measurements]
         candidates = self._candidates_of(tombstone.pattern, tombstone.prefixes)
         candidate_indexes = candidates.searchsorted(numbers)
         indexes = (

@@ -48,7 +48,7 @@ def active_tombstones(tombstones: Iterable[Tombstone], infos: Iterable[FileInfo]
             break
         if tombstone.pattern in highest_by_pattern and tombstone.high <= highest_by_pattern[tombstone.pattern]:
             continue
-        if tombstone.low == INT64_MIN:
+        if tombstone.low == INT64_MIN and tombstone.rows is None:
             highest_by_pattern[tombstone.pattern] = tombstone.high
         kept.append(tombstone)
     return kept[::-1]

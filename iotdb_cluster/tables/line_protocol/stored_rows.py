@@ -14,10 +14,11 @@ from iotdb_cluster.common.blocks import Devices, Tablet, device_numbers
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.widened_series import earlier_series
 from iotdb_cluster.query.devices.pages import device_of_rows
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
-from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, earlier_series
+from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
 
 MIXED = -1  # the remainder of a row whose values have different original timestamps
 SPANS_MAX = 8  # time ranges that are read for one tablet

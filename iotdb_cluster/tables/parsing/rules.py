@@ -127,6 +127,13 @@ class RowRules:
     def delete(self, table: GrantScope, where: str | None) -> st.Delete:
         return st.Delete(table, where)
 
+    def forget_corrections(
+        self, kind: st.RelationKind | None, if_exists: bool, table: GrantScope
+    ) -> st.ForgetCorrections:
+        if if_exists or kind in (st.RelationKind.VIEW, st.RelationKind.MATERIALIZED_VIEW):
+            raise syntax_error("expected ALTER TABLE name FORGET CORRECTIONS")
+        return st.ForgetCorrections(table)
+
     def delete_devices(self, table: GrantScope, where: str | None) -> st.DeleteDevices:
         return st.DeleteDevices(table, where)
 

@@ -48,7 +48,7 @@ class _RowKeys:
     """Numbers the rows of a view by device and time. Equal `keys` mean the same row, and keys sort by device first."""
 
     def __init__(self, view: Table, times: Int64Array, tags: Sequence[Column]) -> None:
-        groups, examples = _group_rows(tags, len(times))
+        groups, examples = group_rows(tags, len(times))
         self.devices = devices_of_tags(view.storage_path, [tag[examples] for tag in tags], len(examples)).names
         encoded = to_arrow(Column(DataType.INT64, times), ClientType.INT64).dictionary_encode()
         self.times, ranks = np.unique(to_int64(encoded.dictionary), return_inverse=True)
@@ -84,7 +84,7 @@ def _codes(column: Column, kind: ClientType) -> Int64Array:
     return to_int64(to_arrow(column, kind).dictionary_encode(null_encoding="encode").indices)
 
 
-def _group_rows(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int64Array]:
+def group_rows(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int64Array]:
     """Number the distinct combinations of tags in `count` rows. Return each row's number, and a row for each number."""
     groups: Int64Array = _codes(tags[0], ClientType.STRING) if tags else np.zeros(count, np.int64)
     for tag in tags[1:]:
@@ -97,7 +97,7 @@ def _group_rows(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int64Ar
 def _group_cutoffs(plan: RollupPlan, cutoffs: Cutoffs, rows: RowBatch) -> tuple[Int64Array, list[int]]:
     """Group a view's rows by the source's tags. Return each row's group, and each group's cutoff."""
     tags = [rows.columns[index] for index in plan.tag_columns.values()]
-    groups, examples = _group_rows(tags, len(rows))
+    groups, examples = group_rows(tags, len(rows))
     values = [to_arrow(tag[examples], ClientType.STRING).to_pylist() for tag in tags]
     return groups, list(cutoffs.of_groups(list(plan.tag_columns), zip(*values, strict=True) if tags else [()]))
 

@@ -48,7 +48,7 @@ def test_database_drop_reaches_a_group_created_during_the_drop() -> None:
             meta=SimpleNamespace(state=state, leads=True, propose=propose),
             proposals=SimpleNamespace(propose_when_ready=propose_when_ready),
         )
-        reconcilers = Reconcilers(node, SimpleNamespace(register=register))  # type: ignore[arg-type]
+        reconcilers = Reconcilers(node, SimpleNamespace(register=register), None)  # type: ignore[arg-type]
         running = asyncio.create_task(reconcilers.run())
         await asyncio.sleep(1)
         await cancel_and_wait(running)

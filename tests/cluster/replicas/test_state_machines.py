@@ -562,7 +562,7 @@ def reconcilers(
         meta=SimpleNamespace(state=state, leads=drop is not None),
         proposals=SimpleNamespace(propose_when_ready=propose_when_ready),
     )
-    return Reconcilers(node, SimpleNamespace(register=register))  # type: ignore[arg-type]
+    return Reconcilers(node, SimpleNamespace(register=register), None)  # type: ignore[arg-type]
 
 
 def test_slow_reconciler_does_not_block_the_others() -> None:

@@ -225,7 +225,7 @@ class Repository:
 
     def index(self, files: Iterable[ArchivedFile]) -> ArchiveIndex:
         """Read and combine the indexes of some groups."""
-        index = ArchiveIndex()
+        index = ArchiveIndex({}, [])
         for file in files:
             index.extend(msgspec.msgpack.decode(self.get_compressed(file), type=ArchiveIndex))
         return index

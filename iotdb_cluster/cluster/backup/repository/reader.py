@@ -72,7 +72,7 @@ class SnapshotArchive:
     def __init__(self, repository: Repository, snapshot: BackupSnapshot) -> None:
         self._repository = repository
         self.fingerprint = snapshot.id
-        self.index = ArchiveIndex()
+        self.index = ArchiveIndex({}, [])
         self.damage = ArchiveDamage()
         try:
             self.meta = MetaState.load(repository.get_compressed(snapshot.meta))

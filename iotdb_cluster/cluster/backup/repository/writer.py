@@ -43,7 +43,7 @@ class _GroupUpload:
         files = copy.files()
         shards = [index_shard(files, path, manifest) for path, manifest in manifests.items()]
         pinned = index_group(files, shards).only(database.id for database in capture.meta.databases(hidden=True))
-        self._unchanged, self._changed = [], ArchiveIndex(pinned.schemas)
+        self._unchanged, self._changed = [], ArchiveIndex(pinned.schemas, [])
         for shard in pinned.shards:
             if same_shard := base.same_shard(shard):
                 self._unchanged.append(same_shard)
@@ -61,7 +61,8 @@ class _GroupUpload:
             for shard in self._changed.shards
         ]
         schemas = {database_id: self.stored[file] for database_id, file in self._changed.schemas.items()}
-        return ArchiveIndex(schemas, sorted([*self._unchanged, *changed], key=lambda shard: shard.id))
+        shards = sorted([*self._unchanged, *changed], key=lambda shard: shard.id)
+        return ArchiveIndex(schemas, shards, list(self.copy.listing.corrections))
 
 
 class SnapshotWriter:

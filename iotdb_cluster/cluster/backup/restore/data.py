@@ -24,7 +24,7 @@ from iotdb_cluster.cluster.backup.restore.salvage import RebuiltSchema, intact_s
 from iotdb_cluster.cluster.backup.restore.scratch import open_shards, readable_together
 from iotdb_cluster.cluster.backup.restore.summary import RestoreSummary
 from iotdb_cluster.cluster.backup.workers import blocking
-from iotdb_cluster.cluster.coordinator import DatabaseLoader
+from iotdb_cluster.cluster.coordinator import DatabaseLoader, backup_warnings
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
@@ -181,6 +181,10 @@ class DataRestore:
                 may_be_done = not rows.checksum  # a step without points reveals no progress
             counts.add(rows.counts)
         await self._compare(name, target, None, checksum)
+        corrections = [item for item in self.archive.index.corrections if item.database_id == source.id]
+        self._summary.warnings += backup_warnings(self.archive.meta, corrections)
+        for correction in corrections if len(schema) and node.meta.state.features.corrections else ():
+            await loader.record_correction(correction)
         self._summary.series += await blocking(node.world, _count_series, schema, fields)
         # Without this, a new materialized view would include a window of which expiry has erased a part.
         if (erased := self.archive.meta.grace.erased.get(source.id)) and node.meta.state.features.expiry_grace:

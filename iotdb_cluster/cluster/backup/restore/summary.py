@@ -24,6 +24,7 @@ class RestoreSummary:
         self.series = 0
         self.resumed_points = 0
         self.left_out: set[TypedSeries] = set()
+        self.warnings: list[str] = []
 
     def report(self, missing: Sequence[MissingData]) -> dict[str, Any]:
         """Return the result of the job. Takes long if many series were skipped."""
@@ -50,6 +51,7 @@ class RestoreSummary:
             ],
             "left_out": [names.of(path) for path in skipped[:LEFT_OUT_SHOWN_MAX]],
             "left_out_count": len(skipped),
+            **({"warnings": self.warnings} if self.warnings else {}),
         }
 
 

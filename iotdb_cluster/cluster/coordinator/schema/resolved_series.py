@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeVar
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.data.correction_entries import RowChange
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema import accepts_type
 
@@ -50,6 +51,7 @@ class WriteOptions(NamedTuple):
     compared: bool = False  # rows have remainders, and fail if they would overwrite a value of another timestamp
     cached_types: bool = False  # the rows' types are from the series cache, so they fail if it no longer has them
     shared: bool = False  # the rows are from several calls, so they fail with `RetrySeparately` instead of waiting
+    change: RowChange | None = None  # the rows are this step of a correction
 
     @property
     def is_lenient(self) -> bool:

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
-from functools import partial
+from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.cluster.coordinator.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.cluster.coordinator.read.queries import StatementCall, advance
 from iotdb_cluster.cluster.coordinator.read.statement_reads import ReadServices, StatementReads
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.coordinator.tables.corrections import CorrectionStatements
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
@@ -33,12 +35,14 @@ from iotdb_cluster.data.entries import IntentKind
 from iotdb_cluster.data.statement_steps import StatementStep
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.query import Steps
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.corrections import RowCorrection
 from iotdb_cluster.tables.deletes import deleted_ranges, device_pattern
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.layout import attribute_key
@@ -59,23 +63,34 @@ def _strings(array: Any) -> Column:
     return from_arrow(array, ClientType.STRING)
 
 
-def _check_assignments(table: Table, statement: st.Update) -> None:
+def _assigned_category(table: Table, statement: st.Update) -> Category:
+    """Return whether an UPDATE sets fields or attributes. Raises CallerError for other columns, and for both."""
     for name, _ in statement.assignments:
         if name not in table.by_name:
             raise unknown_column(name)
-        if table.by_name[name].category is not Category.ATTRIBUTE:
-            raise semantic_error(f"UPDATE can only set attributes, and '{name}' is not one: use INSERT")
+        if table.by_name[name].category not in (Category.FIELD, Category.ATTRIBUTE):
+            advice = "copy the rows with INSERT ... SELECT, and delete the old ones"
+            raise semantic_error(f"UPDATE cannot set '{name}', because the time and the tags identify a row: {advice}")
+    category, *others = {table.by_name[name].category for name, _ in statement.assignments}
+    if others:
+        raise semantic_error("UPDATE sets either fields of rows or attributes of devices: use two statements")
+    return category
 
 
 class DeviceStatements:
     """Executes UPDATE, DELETE and the DEVICES statements. The caller must first bring the meta replica up to date."""
 
-    def __init__(self, services: ReadServices, changes: SchemaChanges, queries: TableQueries) -> None:
+    def __init__(
+        self, services: ReadServices, changes: SchemaChanges, queries: TableQueries, privileges: PrivilegeChecker
+    ) -> None:
         self._services = services
         self._node = services.node
         self._changes = changes
         self._queue = StatementQueue(services.node, services.catalog, changes)
         self._queries = queries
+        self._corrections = CorrectionStatements(
+            services.node, services.catalog, changes, self._queue, queries, privileges
+        )
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -169,24 +184,44 @@ class DeviceStatements:
             current_definition(self._node, table)
             raise
 
-    async def update(self, call: StatementCall, statement: st.Update) -> None:
+    async def update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
-        _check_assignments(table, statement)
-        async with self._storage(table) as storage:
-            await self._queue.execute(storage, partial(self._plan_update, call, table, statement))
+        if _assigned_category(table, statement) is Category.FIELD:
+            if not self._node.meta.state.features.corrections:
+                raise semantic_error("UPDATE can set fields once all nodes are upgraded: until then, use INSERT")
+            assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
+            return await self._correct(call, RowCorrection(table, assignments, statement.where), context)
+        count = 0
 
-    async def _plan_update(
-        self, call: StatementCall, table: Table, statement: st.Update
-    ) -> AsyncIterator[Iterable[StatementStep]]:
-        async for devices in self._list_devices(call, table, latest=True):
-            yield await self._update_steps(call, devices, statement)
+        async def plan() -> AsyncIterator[Iterable[StatementStep]]:
+            nonlocal count
+            async for devices in self._list_devices(call, table, latest=True):
+                selected, steps = await self._update_steps(call, devices, statement)
+                count += selected
+                yield steps
+
+        async with self._storage(table) as storage:
+            await self._queue.execute(storage, plan)
+        return Completion(EXECUTED, counts={"devices": count})
+
+    async def _correct(self, call: StatementCall, correction: RowCorrection, context: ParseContext) -> Completion:
+        async with self._storage(correction.table) as storage:
+            count, notice = await self._corrections.execute(call, correction, storage, context)
+        return Completion(notice or EXECUTED, counts={"deleted" if correction.deletes else "updated": count})
+
+    async def forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.ALTER)
+        if self._node.meta.state.features.corrections:  # otherwise there are none
+            async with self._storage(table) as storage:
+                await self._corrections.forget(storage)
 
     async def _update_steps(
         self, call: StatementCall, devices: DeviceList, statement: st.Update
-    ) -> Iterable[StatementStep]:
+    ) -> tuple[int, Iterable[StatementStep]]:
+        """Return the number of devices that an UPDATE of attributes selects, and the steps that change them."""
         names, expressions = zip(*statement.assignments, strict=True)
         table = devices.table
-        _check_assignments(table, statement)
+        _assigned_category(table, statement)  # a column may have been dropped meanwhile
         positions, results = await self._queries.evaluate(call, devices, statement.where, expressions)
         for name, (kind, _) in zip(names, results, strict=True):
             if kind not in (None, ClientType.STRING, ClientType.TEXT):
@@ -194,19 +229,39 @@ class DeviceStatements:
         selected = await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
         old = {attribute_key(column): selected.labels[column.name] for column in table.attributes}
         new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
-        return update_steps(selected.fleet.devices, old, new)
+        return len(selected), update_steps(selected.fleet.devices, old, new)
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
         access = TableAccess(self._node, call.session)
         if (table := access.table(statement.table, TablePrivilege.DELETE)).rollup is None:
             table = access.stored_table(statement.table, TablePrivilege.DELETE)
-        ranges = await self._ranges(table, statement.where, context)
+        try:
+            ranges = await self._ranges(table, statement.where, context)
+        except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
+            if table.rollup is not None:
+                raise
+            if not self._node.meta.state.features.corrections:
+                text = f"{error.message} (DELETE accepts any condition once all nodes are upgraded)"
+                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
+        else:
+            return await self._delete_ranges(call, table, statement.where, ranges, context)
+        return await self._correct(call, RowCorrection(table, (), statement.where), context)
+
+    async def _delete_ranges(
+        self,
+        call: StatementCall,
+        table: Table,
+        where: str | None,
+        ranges: dict[tuple[int, int], list[PathPattern]],
+        context: ParseContext,
+    ) -> Completion | None:
         if table.rollup and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
             raise semantic_error(
                 f"'{table.full_name}' is a materialized view: delete from its source, or limit the time to windows "
                 "before its frozen_before (see SHOW MATERIALIZED VIEWS)"
             )
         steps = list(range_steps(ranges, self._node.partition_interval))
+        count = await self._corrections.count_rows(call, table, where, context.now_ms) if steps else 0
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
             yield steps
@@ -216,9 +271,9 @@ class DeviceStatements:
                 await self._changes.delete_in(storage, steps[0], self._deadline())
             elif steps:
                 await self._queue.execute(storage, plan)
-        return (
-            table_delete_warning(self._node, call.session, table, max(high for _, high in ranges)) if ranges else None
-        )
+        last = max((high for _, high in ranges), default=None)
+        warning = None if last is None else table_delete_warning(self._node, call.session, table, last)
+        return warning if count is None else replace(warning or Completion(EXECUTED), counts={"deleted": count})
 
     async def _ranges(
         self, table: Table, where: str | None, context: ParseContext

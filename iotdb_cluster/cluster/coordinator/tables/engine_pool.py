@@ -27,6 +27,7 @@ MODULES = (
     "iotdb_cluster.tables.select.execute.fragment_execution",
     "iotdb_cluster.cluster.coordinator.tables.small_queries",
     "iotdb_cluster.cluster.coordinator.tables.reader",
+    "iotdb_cluster.cluster.coordinator.tables.correction_reads",
 )
 SPILL_PREFIX = "query-spill-"
 SPILL_MARGIN_BYTES = 128 * MIB  # left free above the disk reserve, for the writes that arrive meanwhile

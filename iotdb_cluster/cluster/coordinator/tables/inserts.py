@@ -15,18 +15,19 @@ from iotdb_cluster.cluster.coordinator.tables.writer import AutoCreate, TableWri
 from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.columns import Column, RowBatch, as_type
+from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
-from iotdb_cluster.schema import accepts_type
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.assignments import assigned_values
 from iotdb_cluster.tables.catalog import Table, TableColumn
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.inserts import cell_of, inserted_columns, literal_rows, rows_of
+from iotdb_cluster.tables.merged_rows import MergedRowCounter
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 
@@ -41,7 +42,10 @@ class TableInserts:
         self._writer = writer
         self._queries = queries
 
-    async def execute(self, call: StatementCall, statement: TableInsertStatement, context: ParseContext) -> None:
+    async def execute(
+        self, call: StatementCall, statement: TableInsertStatement, context: ParseContext
+    ) -> dict[str, int]:
+        """Execute an INSERT, and return the numbers of its written and merged rows."""
         node = self._node
         await self._writer.widenings.catch_up()
         local_table = node.meta.state.tables.get(*statement.table)
@@ -50,12 +54,17 @@ class TableInserts:
         table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
-            await self._insert_select(replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS), table, columns)
-            return
+            query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)
+            return await self._insert_select(query, table, columns)
         arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
         cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
         _raise_failure(await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._deadline()), invalid)
+        if len(rows.times) == 1:
+            return {"written": 1, "merged": 0}
+        counter = MergedRowCounter(table)
+        await run_by_cost(node.world.workers, cost, counter.add, rows)
+        return await run_by_cost(node.world.workers, cost, counter.counts)
 
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
@@ -77,12 +86,16 @@ class TableInserts:
                 values[CellKind.EXPRESSION, text] = cell_of(column.tolist()[0], ClientType[kind])
         return values
 
-    async def _insert_select(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> None:
+    async def _insert_select(
+        self, query: StatementCall, table: Table, columns: Sequence[TableColumn]
+    ) -> dict[str, int]:
         """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
         result = await self._queries.execute(query, target_id=table.id)
-        written, has_begun = 0, False
+        workers = self._node.world.workers
+        counter = MergedRowCounter(table)
+        has_begun = False
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
             if len(kinds) != len(columns):
@@ -92,16 +105,17 @@ class TableInserts:
                 failures = await self._writer.write_to(query.session, table, rows, self._deadline())
                 has_begun = True
                 _raise_failure(failures)
-                written += len(batch)
+                await workers.run(counter.add, rows, pool=Pool.SHORT)
         except CallerError as error:
             if not has_begun:
                 raise
-            text = f"{error.message} (INSERT ... SELECT stopped after at least {written} rows)"
+            text = f"{error.message} (INSERT ... SELECT stopped after at least {counter.total} rows)"
             if outcome_of(error).is_final:
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
             raise OutcomeUnknown(text) from None  # an automatic retry would read the rows that are already written
         finally:
             await result.close()
+        return await workers.run(counter.counts, pool=Pool.LONG)
 
 
 def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None = None) -> None:
@@ -109,32 +123,13 @@ def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None
         raise error
 
 
-def _rounded_to_float(selected: Column, target: TableColumn) -> Column:
-    """Round DOUBLE values, such as means, as the literals of an INSERT are rounded."""
-    with np.errstate(over="ignore"):
-        rounded = as_type(selected, ClientType.DOUBLE, ClientType.FLOAT)
-    if (np.isinf(np.asarray(rounded.values)) & np.isfinite(np.asarray(selected.values)) & selected.mask()).any():
-        message = f"the query returns a value that is too large for the FLOAT column '{target.name}'"
-        raise table_error(TableStatus.TYPE_MISMATCH, message)
-    return rounded
-
-
 def _selected_rows(
     table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch
 ) -> TableRows:
-    values: dict[TableColumn, Column] = {}
-    for column, kind, selected in zip(columns, kinds, batch.columns, strict=True):
-        if accepts_type(column.type, kind, CURRENT_DIALECT):
-            values[column] = as_type(selected, kind, column.type)
-        elif kind is ClientType.DOUBLE and column.type is ClientType.FLOAT:
-            values[column] = _rounded_to_float(selected, column)
-        elif selected.mask().any():
-            text = (
-                f"column '{column.name}' has the type {column.type.name}, but the query returns {kind.name}: use CAST"
-            )
-            raise table_error(TableStatus.TYPE_MISMATCH, text)
-        else:
-            values[column] = Column.nulls(column.type.stored_type, len(batch))
+    values = {
+        column: assigned_values(selected, kind, column, "the query")
+        for column, kind, selected in zip(columns, kinds, batch.columns, strict=True)
+    }
     times = values.pop(table.time)
     if not times.mask().all():
         raise semantic_error(f"the query returns a null for the column '{table.time.name}'")

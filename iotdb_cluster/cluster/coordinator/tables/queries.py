@@ -98,16 +98,22 @@ class TableQueries:
         return result, run.execution
 
     async def execute_in_range(
-        self, call: StatementCall, reader_at: Callable[[int], TableReader], time_range: tuple[int, int]
+        self,
+        call: StatementCall,
+        reader_at: Callable[[int], TableReader],
+        time_range: tuple[int, int],
+        now_ms: int | None = None,
     ) -> ResultSet:
-        """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(now_ms)`."""
+        """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(start_ms)`.
+
+        `now_ms` replaces the query's start as the value of now().
+        """
 
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
             from iotdb_cluster.tables.select.execute.execution import Execution
 
-            return Execution(
-                connection, reader_at(start_ms), self._options(call, start_ms, time_range=time_range), read
-            )
+            options = self._options(call, start_ms if now_ms is None else now_ms, time_range=time_range)
+            return Execution(connection, reader_at(start_ms), options, read)
 
         result, _ = await self._execute(call, create, needs_latest=True)
         return result

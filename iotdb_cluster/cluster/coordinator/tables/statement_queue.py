@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
@@ -38,16 +39,20 @@ def _encode_steps(steps: Iterable[StatementStep], size: int) -> list[str]:
         encoded.append(step)
         size += len(step)
         if size > STAGED_BYTES_MAX or len(step) > STEP_BYTES_MAX:
-            raise semantic_error("the statement changes too much at once: divide it into several with WHERE conditions")
+            raise too_many_changes()
     return encoded
 
 
-def _not_executed(reason: str) -> CallerError:
+def too_many_changes() -> CallerError:
+    return semantic_error("the statement changes too much at once: divide it into several with WHERE conditions")
+
+
+def not_executed(reason: str) -> CallerError:
     return CallerError(Status.STORAGE_GROUP_NOT_READY, f"the statement changed nothing, try again: {reason}")
 
 
 class StatementQueue:
-    """Runs a table's multi-step statements one at a time. Each node queues at most one, so nodes take turns."""
+    """Runs a table's multi-step statements one at a time. A node has one uncommitted, so nodes take turns."""
 
     def __init__(self, node: NodeContext, catalog: SchemaCatalog, changes: SchemaChanges) -> None:
         self._node = node
@@ -63,16 +68,55 @@ class StatementQueue:
 
         The steps are iterated on a worker thread. After any CallerError but OutcomeUnknown, nothing has changed.
         """
+        async with self.turn(storage) as statement_id:
+            steps = await self._plan_steps(plan)  # even without rows, an invalid statement must fail
+            if statement_id is None:
+                return
+            if not steps:
+                await self._abort(storage, statement_id)
+                return
+            await self._commit(storage, statement_id, steps)
+        try:
+            await self._changes.wait_until_retired(storage, statement_id, self._deadline(len(steps)))
+        except CallerError:
+            raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
+
+    @asynccontextmanager
+    async def turn(self, storage: DatabaseRef) -> AsyncIterator[int | None]:
+        """Queue a statement, and yield its number when all earlier ones have ended. A CallerError aborts it.
+
+        Yields None if the table has never had a row, and therefore has no queue.
+        """
         lock, deadline = self._locks.setdefault(storage.id, asyncio.Lock()), self._deadline()
         try:
             async with deadline.timeout():
                 await lock.acquire()
         except TimeoutError:
-            raise _not_executed("an earlier statement is still changing the table") from None
+            raise not_executed("an earlier statement is still changing the table") from None
         try:
-            await self._run_queued(storage, plan, deadline)
+            if not (queued := await self._begin(storage, deadline)):
+                yield None
+                return
+            *earlier, statement_id = queued
+            renewal = asyncio.create_task(self._renew(storage, statement_id))
+            try:
+                await self._wait_for_turn(storage, earlier, deadline)
+                yield statement_id
+            except CallerError:
+                await self._abort(storage, statement_id)
+                raise
+            finally:
+                renewal.cancel()
         finally:
             lock.release()
+
+    async def _begin(self, storage: DatabaseRef, deadline: Deadline) -> list[int]:
+        try:
+            return list(await self._catalog.propose_at_schema_slot(storage, BeginStatement(), deadline))
+        except CallerError as error:
+            if error.code != Status.TIMESERIES_NOT_EXIST:
+                raise not_executed(error.message) from None
+            return []
 
     async def _plan_steps(self, plan: StepPlanner) -> list[str]:
         encoded: list[str] = []
@@ -80,38 +124,12 @@ class StatementQueue:
             encoded += await self._node.world.workers.run(_encode_steps, steps, sum(map(len, encoded)), pool=Pool.SHORT)
         return encoded
 
-    async def _run_queued(self, storage: DatabaseRef, plan: StepPlanner, deadline: Deadline) -> None:
-        try:
-            *earlier, statement_id = await self._catalog.propose_at_schema_slot(storage, BeginStatement(), deadline)
-        except CallerError as error:
-            if error.code != Status.TIMESERIES_NOT_EXIST:
-                raise _not_executed(error.message) from None
-            await self._plan_steps(plan)  # the table has never had a row, but an invalid statement must still fail
-            return
-        renewal = asyncio.create_task(self._renew(storage, statement_id))
-        try:
-            await self._wait_for_turn(storage, earlier, deadline)
-            steps = await self._plan_steps(plan)
-            await self._commit(storage, statement_id, steps)
-        except CallerError:
-            await self._abort(storage, statement_id)
-            raise
-        finally:
-            renewal.cancel()
-        if not steps:
-            await self._abort(storage, statement_id)
-            return
-        try:
-            await self._changes.wait_until_retired(storage, statement_id, self._deadline(len(steps)))
-        except CallerError:
-            raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
-
     async def _wait_for_turn(self, storage: DatabaseRef, earlier: list[int], deadline: Deadline) -> None:
         try:
             for statement_id in earlier:
                 await self._changes.wait_until_retired(storage, statement_id, deadline)
         except CallerError:
-            raise _not_executed("an earlier statement is still changing the table") from None
+            raise not_executed("an earlier statement is still changing the table") from None
 
     async def _commit(self, storage: DatabaseRef, statement_id: int, steps: list[str]) -> None:
         for start in range(0, len(steps), STEPS_PER_ENTRY):
@@ -122,7 +140,7 @@ class StatementQueue:
             except CallerError as error:
                 if body.commit:
                     raise
-                raise _not_executed(error.message) from None
+                raise not_executed(error.message) from None
 
     async def _renew(self, storage: DatabaseRef, statement_id: int) -> None:
         while True:

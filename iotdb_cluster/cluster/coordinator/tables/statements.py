@@ -91,7 +91,7 @@ class TableStatements:
         self.writer = TableWriter(services, privileges, writes, attributes)
         self.queries = TableQueries(services, queries)
         self._inserts = TableInserts(node, self.writer, self.queries)
-        self._devices = DeviceStatements(services, schema, self.queries)
+        self._devices = DeviceStatements(services, schema, self.queries, privileges)
         self.dropped_columns = DroppedColumnPurger(node, services.catalog, schema, attributes)
         refreshing = RefreshServices(
             node, scheduler, queries, self.queries, services.catalog, schema, writes, next_query_id
@@ -155,8 +155,7 @@ class TableStatements:
             case st.TableSelect(text):
                 return await self.queries.execute(replace(call, text=text))
             case st.TableInsertStatement():
-                await self._inserts.execute(call, statement, context)
-                return None
+                return Completion(EXECUTED, counts=await self._inserts.execute(call, statement, context))
             case st.ShowCurrent(subject):
                 return results.current_result(call.session, subject, context.now)
             case st.SetDialect(tables):
@@ -189,7 +188,9 @@ class TableStatements:
             case st.Delete():
                 return await self._run_audited(call, statement, self._devices.delete, context)
             case st.Update():
-                await self._run_audited(call, statement, self._devices.update)
+                return await self._run_audited(call, statement, self._devices.update, context)
+            case st.ForgetCorrections():
+                await self._run_audited(call, statement, self._devices.forget_corrections)
             case st.Define():
                 return await self._run_audited(call, statement, self._define)
             case st.CreateMaterializedView():

@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.data.correction_entries import PartialCorrection, RestoreCorrection
 from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.meta import DatabaseRecord
 from iotdb_cluster.schema import SeriesSpec
@@ -59,6 +60,11 @@ class DatabaseLoader:
         for error in await create_declared(self._catalog, self._catalog.target(), specs, self._node.deadline(STEP_MS)):
             if error is not None and error.code not in (Status.PATH_ALREADY_EXIST, Status.ALIAS_ALREADY_EXIST):
                 raise error
+
+    async def record_correction(self, correction: PartialCorrection) -> None:
+        """Record that the table has only a part of a correction's changes."""
+        body = RestoreCorrection(correction.source, correction.remaining_from)
+        await self._catalog.propose_at_schema_slot(self._catalog.target(), body, self._node.deadline(STEP_MS))
 
     async def insert(self, tablets: Sequence[Tablet]) -> None:
         """Insert rows, retrying while the cluster is overloaded."""

@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.coordinator.write.block_resolver import (
     RoutedRows,
     convert_block,
 )
+from iotdb_cluster.cluster.coordinator.write.change_entries import ChangeEntries
 from iotdb_cluster.cluster.coordinator.write.compared_entries import ComparedEntries
 from iotdb_cluster.cluster.coordinator.write.hot_devices import HotDeviceCounter
 from iotdb_cluster.cluster.coordinator.write.joined_calls import (
@@ -45,8 +46,10 @@ from iotdb_cluster.cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
 from iotdb_cluster.common.blocks import Block, span_of, times_of
-from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema
-from iotdb_cluster.data.splitting import Batch, BlockPiece, nulls_in
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
+from iotdb_cluster.data.correction_entries import RowChange
+from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.turns import next_turn
 
@@ -61,6 +64,10 @@ class TypesNotCached(StaleSchema):
     """The failure of rows with `WriteOptions.cached_types` whose series must be looked up again."""
 
 
+def _unless_expired(failures: Sequence[WriteFailure]) -> list[CallerError]:
+    return [failure.error for failure in failures if failure.error.code is not Status.OUT_OF_TTL]
+
+
 class BlockWriter:
     """Writes blocks to the groups that own their slots."""
 
@@ -73,6 +80,7 @@ class BlockWriter:
         self.destinations = DestinationPredictor(node, self.cache, self._shards.layouts)
         self._entries = SharedEntries(node, self._shards.open)
         self._compared = ComparedEntries(node, self._shards.open)
+        self._changes = ChangeEntries(node, self._shards.open)
         self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
         self.latencies = node.write_latencies
@@ -98,6 +106,12 @@ class BlockWriter:
         finally:
             self.latencies.add(deadline.log_if_slow("an insert"))
 
+    async def change_rows(self, change: RowChange, blocks: Sequence[Block], deadline: Deadline) -> None:
+        """Apply a step of a correction, except to rows that have expired. After a CallerError, repeat the call."""
+        options, now_ms = WriteOptions(CURRENT_DIALECT, change=change), self._node.world.clock.wall_ms()
+        if errors := _unless_expired(await self._insert(batch_of(blocks), now_ms, deadline, options, StartPolicy.NOW)):
+            raise errors[0]
+
     async def _insert_calls(
         self, destination: WriteDestination, calls: Sequence[JoinableCall], deadline: Deadline
     ) -> list[list[WriteFailure]]:
@@ -117,6 +131,8 @@ class BlockWriter:
             slots_version, losses = self._catalog.slots_version, self._clear_caches_after_loss()
             parts, refused = await self._plan(batch, now_ms, deadline, options)
             failures += refused
+            if options.change is not None and _unless_expired(refused):  # a shard accepts only one entry for a step
+                return failures
             batch, moved = [], False
             for wave in split_into_waves(parts):
                 for part, error in await self._write(wave, losses, options, deadline, start):
@@ -275,6 +291,8 @@ class BlockWriter:
         if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
             error = StaleSchema("data loss was accepted during the write: try again")
             return [(part, error) for part in parts]
+        if options.change is not None:
+            return [*outcomes, *await self._changes.write(located, options.change, deadline)]
         if options.compared:
             return [*outcomes, *await self._compared.write(located, deadline)]
         by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}

@@ -11,6 +11,7 @@ import msgspec
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import ClientHandler, Completion, InsertKind, Session
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
@@ -59,7 +60,8 @@ def _status_json(code: int, message: str) -> bytes:
     return msgspec.json.encode({"code": code, "message": message})
 
 
-SUCCESS = _status_json(200, "SUCCESS_STATUS")
+_SUCCESS_MESSAGE = "SUCCESS_STATUS"
+SUCCESS = _status_json(200, _SUCCESS_MESSAGE)
 
 
 def failure(error: CallerError) -> bytes:
@@ -71,7 +73,10 @@ def failure(error: CallerError) -> bytes:
 
 
 def success(done: Completion | None) -> bytes:
-    return SUCCESS if done is None else _status_json(200, done.message)
+    if done is None or done.counts is None:
+        return SUCCESS if done is None else _status_json(200, done.message)
+    message = _SUCCESS_MESSAGE if done.message == EXECUTED else done.message
+    return msgspec.json.encode({"code": 200, "message": message, "counts": done.counts, "summary": done.summary})
 
 
 def read_statement(version: RestVersion, data: bytes) -> str:

@@ -14,6 +14,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.scans import DeviceList, TableReader
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
@@ -198,6 +199,23 @@ def _materialize(sql: str) -> str:
     return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
 
 
+def compile_row_expression(table: Table, times: ParseContext, text: str, clause: str) -> SqlValue:
+    """Translate an expression over one row of a table, whose column i is `c<i>`. Raises CallerError."""
+    fields = [
+        RelationField(column.name, SqlValue(ColumnRef(f"c{index}"), column.type), (table.database, table.name))
+        for index, column in enumerate(table.columns)
+    ]
+    workspace = TableQueryOptions(times).workspace(split_statement(f"SELECT {text}"))
+    try:
+        node = parse(workspace.statement)
+        is_bare = isinstance(node, exp.Select) and not any(v for part, v in node.args.items() if part != "expressions")
+        if not is_bare or len(node.expressions) != 1 or isinstance(node.expressions[0], exp.Alias):
+            raise syntax_error(f"expected one expression, not: {shorten(text)}")
+        return SqlCompiler(workspace, ColumnScope(fields), clause).value(node.expressions[0])
+    except RecursionError:
+        raise too_complex() from None
+
+
 def evaluate_devices(
     connection: EngineConnection,
     times: ParseContext,
@@ -210,26 +228,11 @@ def evaluate_devices(
 
     Raises `unreadable` if any column is read: even an error or a row count would reveal its values.
     """
-    table, labels, fields = devices.table, {}, []
-    for index, column in enumerate(table.columns):
-        fields.append(
-            RelationField(column.name, SqlValue(ColumnRef(f"c{index}"), column.type), (table.database, table.name))
-        )
-        if column.name in devices.labels:
-            labels[f"c{index}"] = column.name
+    table = devices.table
+    labels = {f"c{index}": column.name for index, column in enumerate(table.columns) if column.name in devices.labels}
 
     def compile_expression(text: str) -> SqlValue:
-        workspace = TableQueryOptions(times).workspace(split_statement(f"SELECT {text}"))
-        try:
-            node = parse(workspace.statement)
-            is_bare = isinstance(node, exp.Select) and not any(
-                v for part, v in node.args.items() if part != "expressions"
-            )
-            if not is_bare or len(node.expressions) != 1 or isinstance(node.expressions[0], exp.Alias):
-                raise syntax_error(f"expected one expression, not: {shorten(text)}")
-            value = SqlCompiler(workspace, ColumnScope(fields), "an expression over devices").value(node.expressions[0])
-        except RecursionError:
-            raise too_complex() from None
+        value = compile_row_expression(table, times, text, "an expression over devices")
         if unreadable is not None and value.sql.columns:
             raise unreadable
         for name in set(value.sql.columns) - labels.keys():

@@ -16,15 +16,18 @@ import { databaseAfter, hasPassword, isRepeatable, locateError, split } from "./
 import { sqlName, vocabularyOf } from "./vocabulary.js";
 
 const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
+const PLAIN_SUCCESS = "SUCCESS_STATUS";
+const SUMMARIES_MAX = 10;
 
-/** Executes a statement and returns its rows, or null if it is not a query. */
-async function executeStatement({ sql, database }, limit, signal) {
+/** Executes a statement and returns its rows, or null if it is not a query. Adds its row count to `summaries`. */
+async function executeStatement({ sql, database }, limit, signal, summaries) {
   try {
     return await rows(sql, limit, signal, database);
   } catch (error) {
     if (!(error instanceof RequestError) || error.code !== NOT_A_QUERY) throw error;
   }
-  await executeUpdate(sql, database); // a write is not cancelled once it has started
+  const { summary, message } = await executeUpdate(sql, database); // a write is not cancelled once it has started
+  if (summary) summaries.push(message === PLAIN_SUCCESS ? summary : `${summary} ${message}`);
   return null;
 }
 
@@ -195,10 +198,11 @@ export function showQuery(view, params, updateUrl) {
     let hasChanges = false;
     try {
       let result = null;
+      const summaries = [];
       for (; index < statements.length; index++) {
         const statement = statements[index];
         addToHistory(statement);
-        result = await executeStatement(statement, limit, running.signal);
+        result = await executeStatement(statement, limit, running.signal, summaries);
         if (!result) [hasChanges, database] = [true, databaseAfter(statement)];
       }
       closeResult();
@@ -219,6 +223,7 @@ export function showQuery(view, params, updateUrl) {
           resultPanel,
           empty(
             "Done",
+            ...summaries.slice(-SUMMARIES_MAX).map((summary) => make("p", {}, summary)),
             make("p", { class: "soft" }, `${countOf(statements.length, "statement")} in ${elapsed()}`),
             database && make("p", { class: "soft" }, `The current database is ${database}.`),
           ),

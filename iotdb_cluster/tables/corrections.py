@@ -1,0 +1,99 @@
+"""Translates a correction into the query that computes it, and divides a large one by time.
+
+A correction is an UPDATE of fields, or a DELETE whose condition is not a set of time ranges and tags.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from hashlib import sha256
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.parsing.lexer import STRING, TOKEN
+
+SAMPLES_MAX = 65_536
+_WRITTEN_AS_STRINGS = (ClientType.DATE, ClientType.TIMESTAMP)
+_STRING = re.compile(STRING)
+
+
+@dataclass(frozen=True, slots=True)
+class RowCorrection:
+    """The new values of some fields, as SQL, for the rows that meet a condition. Without any, the rows are deleted."""
+
+    table: Table
+    assignments: tuple[tuple[TableColumn, str], ...]
+    where: str | None
+
+    @property
+    def deletes(self) -> bool:
+        return not self.assignments
+
+    @property
+    def expressions(self) -> list[str]:
+        return [text for _, text in self.assignments] + ([] if self.where is None else [self.where])
+
+    @property
+    def clauses(self) -> str:
+        """The text of the statement after the table's name."""
+        values = ", ".join(f"{_shown_name(field.name)} = {text}" for field, text in self.assignments)
+        return " ".join(filter(None, [values and f"SET {values}", self.where and f"WHERE {self.where}"]))
+
+    @property
+    def key(self) -> str:
+        """A digest of the statement that ignores spaces, comments and the case of words."""
+        return sha256(repr(list(_tokens(self.clauses))).encode()).hexdigest()
+
+    @property
+    def query(self) -> str:
+        """The query that returns the time, the tags and the new values of each selected row."""
+        table = self.table
+        columns = [quote_name(column.name) for column in (table.time, *table.tags)]
+        for number, (field, text) in enumerate(self.assignments):
+            is_date = field.type in _WRITTEN_AS_STRINGS and _STRING.fullmatch(text)
+            value = f"CAST({text} AS {field.type.name})" if is_date else f"({text})"
+            columns.append(f'{value} AS "new value {number + 1}"')
+        return select_from(table, ", ".join(columns), self.where)
+
+
+def select_from(table: Table, columns: str, where: str | None) -> str:
+    condition = "" if where is None else f" WHERE ({where})"
+    return f"SELECT {columns} FROM {quote_name(table.database)}.{quote_name(table.name)}{condition}"
+
+
+def _shown_name(name: str) -> str:
+    return name if name.isidentifier() else quote_name(name)
+
+
+def _tokens(text: str) -> Iterator[str]:
+    position = 0
+    while (match := TOKEN.match(text, position)) is not None:
+        token, position = match[match.lastgroup or 0], match.end()
+        yield token if match.lastgroup == "STRING" else token.lower()
+
+
+class TimeSample:
+    """An evenly spaced sample of the times of a query's rows, in bounded memory."""
+
+    def __init__(self) -> None:
+        self._times: Int64Array = np.empty(0, np.int64)
+        self._stride = 1
+        self._rows = 0
+
+    def add(self, times: Int64Array) -> None:
+        self._times = np.concatenate((self._times, np.sort(times)[-self._rows % self._stride :: self._stride]))
+        self._rows += len(times)
+        while len(self._times) > SAMPLES_MAX:
+            self._times = np.sort(self._times)[::2]
+            self._stride *= 2
+
+    def bounds(self, rows: int) -> list[int]:
+        """Return ascending times, all after the first row's, that divide the rows into parts of about this size."""
+        bounds: list[int] = np.unique(np.sort(self._times)[:: max(1, rows // self._stride)])[1:].tolist()
+        return bounds
