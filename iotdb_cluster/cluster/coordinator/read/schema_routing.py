@@ -202,7 +202,8 @@ async def count_nodes(routing: RoutingContext, request: requests.CountNodes) -> 
         count = await _count_nodes(routing, schema_reads.NodeCount(glob, choice, request.level))
     else:  # only the nodes that have a readable series
         read = schema_reads.SeriesCountByLevel(glob, choice, request.level)
-        count = len(await _read_merged(routing, read, prefix_globs(prefix)))
+        counts = await _read_merged(routing, read, prefix_globs(prefix))
+        count = len(counts)
     return None if not count and await _is_missing(routing, prefix) else count
 
 
