@@ -2,6 +2,8 @@
 
 import math
 import random
+from collections import defaultdict
+from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -170,6 +172,42 @@ def test_operators_that_combine_devices_get_all_rows(db, query):
     for plan in checked_plans(db, query):
         assert "Batches of devices" not in plan
         assert "Pushed window" not in plan
+
+
+@pytest.mark.parametrize(
+    ("zone", "key", "first_hour", "change", "is_pushed"),
+    [
+        ("America/St_Johns", "date_trunc('day', time)", 0, "2010-11-07T02:31Z", False),
+        ("America/St_Johns", "CAST(time AS DATE)", 0, "2010-11-07T02:31Z", False),
+        ("America/St_Johns", "date_trunc('day', time)", 0, "2025-11-02T04:30Z", True),
+        ("America/Havana", "CAST(time AS DATE)", 0, "2025-11-02T05:00Z", True),
+        (
+            "Europe/Berlin",
+            "time_bucket('1 day', time, 'Europe/Berlin', INTERVAL '150 minutes')",
+            2.5,
+            "2025-10-26T01:00Z",
+            False,
+        ),
+        (
+            "Europe/Berlin",
+            "time_bucket('1 day', time, 'Europe/Berlin', INTERVAL '3 hours')",
+            3,
+            "2025-10-26T01:00Z",
+            True,
+        ),
+    ],
+)
+def test_a_day_that_resumes_after_a_clock_change_spans_all_its_readings(zone, key, first_hour, change, is_pushed):
+    middle = int(datetime.fromisoformat(change).timestamp())
+    rows = [((middle + minutes * 60) * 1_000, "m", float(minutes)) for minutes in range(-181, 181, 10)]
+    days = defaultdict(list)
+    for time, _, kwh in rows:
+        days[(datetime.fromtimestamp(time / 1_000, ZoneInfo(zone)) - timedelta(hours=first_hour)).date()].append(kwh)
+    db = MemoryTables().create("readings", "meter STRING TAG, kwh DOUBLE", rows)
+    query = f"SELECT increase(kwh) FROM readings WHERE time > '{change[:4]}-01-01' GROUP BY {key} ORDER BY min(time)"
+    for run, text in in_dialects(db, query):
+        assert run(text, zone=ZoneInfo(zone))[1] == [(day[-1] - day[0],) for day in days.values()]
+        assert ("Pushed window" in str(run(f"EXPLAIN {text}", zone=ZoneInfo(zone)))) == is_pushed
 
 
 def test_a_window_over_filtered_windows_sees_only_the_remaining_rows(db):

@@ -10,8 +10,8 @@ from typing import TypeAlias
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate
 from iotdb_cluster.tables.select.expressions.neighbor_rows import NeedsSortError
 from iotdb_cluster.tables.select.expressions.temporal.keys import TimeKeys
-from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US
 from iotdb_cluster.tables.select.expressions.tree import Sql
+from iotdb_cluster.tables.select.expressions.variables import assume
 from iotdb_cluster.tables.select.optimize.neighbor_columns import CallNeighbors, NeighborScan
 from iotdb_cluster.tables.select.optimize.reductions import push_rewritten
 from iotdb_cluster.tables.select.plan.nodes import (
@@ -132,12 +132,10 @@ def _periods(time_keys: TimeKeys, source: NeighborScan, node: Aggregate) -> Sequ
     periods = []
     for name, key in node.keys.items():
         if not source.scan.is_per_device(sql := source.inline(node.key_sql[name])):
-            time = time_keys.dates.get(key.sql)
-            bins = time_keys.bins.get(key.sql)
-            # A shorter window of the wall clock recurs when the clock goes back.
-            if bins is not None and (bins.keeps_offset or not bins.span_us % DAY_US):
-                time = bins.source
-            if time is None or not source.is_time(time) or node.has_subtotals:
+            bins = (time_keys.steps if key.sql in time_keys.dates else time_keys.bins).get(key.sql)
+            if bins is None or not source.is_time(bins.source) or node.has_subtotals:
+                raise NeedsSortError
+            if assume(bins.may_recur, source.scan.late("low"), source.scan.late("high")):
                 raise NeedsSortError
             periods.append(sql)
     return periods

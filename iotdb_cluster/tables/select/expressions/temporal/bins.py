@@ -29,6 +29,9 @@ UNROLLED_WINDOWS_MAX = 50_000
 YEAR_2000_US = 10_957 * DAY_US
 MONDAY_US = YEAR_2000_US + 2 * DAY_US
 _YEAR_US = 366 * DAY_US
+# No zone changed its clocks before 1840, and the changes after 2040 repeat the times of day of earlier ones.
+_FIRST_CHANGE_US = -130 * _YEAR_US
+_REGULAR_CHANGES_US = 70 * _YEAR_US
 
 
 def shift_months(local: int, months: Int64Array) -> Int64Array:
@@ -85,6 +88,21 @@ class Bins:
         if self.months:
             return bool(other.months) and not (other.months % self.months or shift)
         return not ((other.span_us or DAY_US) % self.span_us or shift % self.span_us)
+
+    def may_recur(self, low: int, high: int) -> bool:
+        """Return whether a window can resume after a later one in a time range, because the clock goes back into it."""
+        if self.width or self.keeps_offset:
+            return False
+        if self.span_us % DAY_US:
+            return True
+        calendar = self.calendar
+        first = min(max(calendar.micros_of(low), _FIRST_CHANGE_US), _REGULAR_CHANGES_US)
+        last = min(calendar.micros_of(high), _REGULAR_CHANGES_US + _YEAR_US)
+        for change in clock_changes(calendar.zone, first, last):
+            before, after = (time + offset_at(calendar.zone, time) - self.origin for time in (change - 1, change))
+            if after // DAY_US < before // DAY_US:
+                return True
+        return False
 
     def count(self, low: int, high: int) -> int:
         """Return the number of windows that overlap a time range; for calendar windows, a high estimate."""
