@@ -74,9 +74,10 @@ def _query(tokens: TokenStream) -> commands.RunQuery:
 
 def _remaining_query(tokens: TokenStream) -> commands.RunQuery:
     first = tokens.peek()
-    return commands.RunQuery(
-        tokens.source_until(), tokens.names_among(SESSION_VIEWS), first.text == "explain", first.start
-    )
+    text = tokens.source_until()
+    if tokens.hint not in text:  # it stood before the query's first token or after its last
+        text = f"{text} {tokens.hint}"
+    return commands.RunQuery(text, tokens.names_among(SESSION_VIEWS), first.text == "explain", first.start)
 
 
 def _copy(tokens: TokenStream) -> SessionCommand:

@@ -16,28 +16,33 @@ T = TypeVar("T")
 def split_statements(text: str) -> Iterator[TokenStream]:
     """Yield the tokens of each statement that is not empty."""
     tokens: list[SqlToken] = []
+    hint = ""
     for count, token in enumerate(interruptible(tokenize(text))):
         if count >= 4 * STATEMENT_TOKENS_MAX:  # spaces and comments count too
             raise PostgresError(
                 SqlState.LIMIT_EXCEEDED, "the query has too many tokens: split it, or use an array parameter"
             )
-        if token.kind in ("space", "hint"):
+        if token.kind == "space":
             continue
-        if token.text != ";":
+        if token.kind == "hint":
+            hint = token.text
+        elif token.text != ";":
             tokens.append(token)
         elif tokens:
-            yield TokenStream(text, tokens)
+            yield TokenStream(text, tokens, hint)
             tokens = []
+            hint = ""
     if tokens:
-        yield TokenStream(text, tokens)
+        yield TokenStream(text, tokens, hint)
 
 
 class TokenStream:
-    """The tokens of one statement, which a parser consumes from left to right."""
+    """The tokens of one statement, which a parser consumes from left to right. `hint` is its planner hint, if any."""
 
-    def __init__(self, text: str, tokens: list[SqlToken]) -> None:
+    def __init__(self, text: str, tokens: list[SqlToken], hint: str) -> None:
         self._text = text
         self._tokens = tokens
+        self.hint = hint
         self.position = 0
 
     @property
@@ -101,7 +106,7 @@ class TokenStream:
         """Consume tokens up to `stop` outside brackets, and return them as a statement of their own."""
         first = self.position
         self.source_until(stop)
-        return TokenStream(self._text, self._tokens[first : self.position])
+        return TokenStream(self._text, self._tokens[first : self.position], self.hint)
 
     def source_until(self, *stops: str) -> str:
         """Consume tokens up to the end, or up to one of `stops` outside brackets, and return their source text."""

@@ -230,3 +230,13 @@ def test_a_cancel_request_is_not_lost_between_the_statements_of_a_pipeline(
 def test_a_login_with_another_encoding_is_told_what_to_set(node: PostgresNode) -> None:
     with pytest.raises(psycopg.OperationalError, match="PGCLIENTENCODING=UTF8"):
         node.connect(client_encoding="WIN1252")
+
+
+@pytest.mark.parametrize("text", ["{hint} EXPLAIN {query}", "EXPLAIN {hint} {query}", "EXPLAIN {query} {hint}"])
+def test_a_hint_applies_anywhere_in_its_statement_and_to_no_other(node: PostgresNode, text: str) -> None:
+    query = "SELECT sum(n) FROM numbers"
+    with node.connect() as connection:
+        cursor = connection.execute(text.format(hint="/*+ NO_PUSHDOWN */", query=query) + f"; EXPLAIN {query}")
+        assert "Pushed aggregates" not in str(cursor.fetchall())
+        assert cursor.nextset()
+        assert "Pushed aggregates" in str(cursor.fetchall())
