@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from tests.support.memory_tables import NOW_MS, MemoryTables
 
 BERLIN, HOUR = ZoneInfo("Europe/Berlin"), 3_600_000
@@ -90,3 +91,11 @@ def test_counters_keep_devices_apart_after_unions_and_groups(run, rows, factor):
     steps = [(before[2], after[2]) for device in METERS.values() for before, after in pairwise(device)]
     total = factor * sum(after if after < before else after - before for before, after in steps)
     assert run(f"SELECT increase(kwh), sum(counter_diff(kwh)) FROM ({rows}) AS combined") == [(total, total)]
+
+
+@pytest.mark.parametrize("call", ["increase(kwh{})", "sum(counter_diff(kwh{}))"])
+def test_the_error_for_a_counter_over_a_join_names_the_argument_that_corrects_it(run, call):
+    rows = "meters m JOIN (SELECT DISTINCT ON (meter) meter, time FROM meters) installed USING (meter)"
+    with pytest.raises(CallerError, match=r"pass one as the last argument, such as m\.time"):
+        run(f"SELECT {call.format('')} FROM {rows}")
+    assert run(f"SELECT {call.format(', m.time')} FROM {rows}") == run("SELECT increase(kwh) FROM meters")

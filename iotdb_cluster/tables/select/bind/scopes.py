@@ -117,10 +117,16 @@ class ColumnScope:
     def time(self, function: str) -> SqlValue:
         """Return the time column, for a function that orders by it."""
         times = [column for column in self.fields if column.is_time and not column.hidden]
-        match = times[0] if len(times) == 1 else only_field(self.fields, TIME_COLUMN)
-        if match is None:
+        if len(times) != 1:
+            times = [column for column in self._by_name.get(TIME_COLUMN, ()) if column.belongs_to(())]
+        if not times:
             raise semantic_error(f"{function} needs a time column: select one, or pass it as the last argument")
-        return match.value
+        if any(column.value.sql != times[0].value.sql for column in times):
+            example = shorten(".".join((*times[0].qualifier[-1:], TIME_COLUMN)))
+            raise semantic_error(
+                f"the time column of {function} is ambiguous: pass one as the last argument, such as {example}", "42702"
+            )
+        return times[0].value
 
 
 class GroupedSelect(NamedTuple):
