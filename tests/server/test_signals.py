@@ -16,8 +16,7 @@ PROGRAM = f"""
 import fcntl, queue, signal, sys, termios
 from iotdb_cluster.server import signals
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
-if sys.argv[1] == "nohup":
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+signal.signal(signal.SIGHUP, signal.SIG_IGN if sys.argv[1] == "nohup" else signal.SIG_DFL)  # not as inherited
 signals.TERMINAL_CHECK_S = 0.02
 signals.HANGUP_S_MAX = {HANGUP_S}
 signals.block()

@@ -69,7 +69,7 @@ class BackupSource(Capturer):
             moves=(),
             move=lambda _: None,
         )
-        data = SimpleNamespace(number=7, slots=dict, imports=dict, outgoing_moves=list)
+        data = SimpleNamespace(number=7, slots=dict, schemas=dict, imports=dict, outgoing_moves=list)
         self.context = context_of(
             world_of(1),
             settings=Settings(address=HERE, seeds=(HERE,), directory="/d"),
