@@ -20,6 +20,8 @@ NUMBER = re.compile(r"[-+]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?"
 Record: TypeAlias = dict[str, Any]
 
 _CONTROL = re.compile(r"[\x00-\x08\x0e-\x1a]")
+# The closing quote is optional, so that an unfinished string is scanned only once.
+_STRING_OR_NAN = re.compile(r'("(?>[^"\\]++|\\.)*+"?)|-?\bnan\b', re.IGNORECASE | re.DOTALL)
 _WORDS = {"true": True, "false": False, "nan": None, "": None}
 _CONTAINERS = frozenset((dict, list))
 _decode_json = msgspec.json.Decoder().decode
@@ -69,8 +71,10 @@ def _decode_leniently(payload: bytes) -> Any:
         raise invalid_payload("the payload is binary: send JSON or text in UTF-8")
     if not text.startswith(("{", "[")):
         return float(text) if NUMBER.fullmatch(text) else _WORDS.get(text.lower(), text)
+    if "nan" in text.lower():  # firmware that prints a failed reading writes nan, -nan or NaN
+        text = _STRING_OR_NAN.sub(lambda match: match[1] or "null", text)
     try:
-        document = json.loads(text, strict=False, parse_constant=lambda word: None if word == "NaN" else float(word))
+        document = json.loads(text, strict=False)
         json.dumps(document, ensure_ascii=False).encode()  # raises for half a surrogate pair
     except ValueError as error:
         raise invalid_payload(f"the payload is not valid JSON ({error})") from None
