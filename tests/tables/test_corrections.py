@@ -187,6 +187,29 @@ def test_invalid_statement_changes_nothing(trial: Trial, sql: SqlSession, statem
     assert not findings(trial)
 
 
+@pytest.mark.parametrize(
+    ("statement", "ending"),
+    [
+        ("UPDATE m SET t = 1 WEHRE k = 'a'", "syntax error at or near: k = 'a'"),
+        ("UPDATE m SET t = o.t FROM o WHERE o.k = m.k", "expected one expression, not: o.t FROM o"),
+        ("UPDATE m SET t = (SELECT max(t) FROM m) WHERE t > 95 OR", "syntax error at or near: OR"),
+        ("DELETE FROM m WHERE t > 95 k", "expected one expression, not: t > 95 k"),
+    ],
+)
+def test_syntax_error_quotes_only_the_statement(sql: SqlSession, statement: str, ending: str) -> None:
+    with pytest.raises(CallerError) as failure:
+        sql(statement)
+    assert failure.value.code == Status.SQL_PARSE_ERROR
+    assert failure.value.message.endswith(ending)
+    assert stored(sql) == ROWS
+
+
+def test_delete_by_value_from_a_materialized_view_points_to_the_source(sql: SqlSession) -> None:
+    sql("CREATE MATERIALIZED VIEW peaks AS SELECT date_bin(1s, time) AS time, max(t) AS t FROM m GROUP BY 1")
+    with pytest.raises(CallerError, match="is a materialized view; its source accepts any condition"):
+        sql("DELETE FROM peaks WHERE t > 95")
+
+
 def test_table_without_rows_still_checks_the_statement(sql: SqlSession) -> None:
     sql("CREATE TABLE empty (t DOUBLE)")
     assert sql.counts("UPDATE empty SET t = 1") == {"updated": 0}

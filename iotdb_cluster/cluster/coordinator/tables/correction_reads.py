@@ -30,7 +30,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.rollups.differences import group_rows
 from iotdb_cluster.tables.rows import stored_shape
-from iotdb_cluster.tables.select.execute.execution import compile_row_expression
+from iotdb_cluster.tables.select.execute.execution import check_expression_syntax, compile_row_expression
 
 STEP_ROWS_MAX = 32_768
 STEP_DEVICES_MAX = 5_000
@@ -65,6 +65,8 @@ class ComputedRows:
 
 
 def _count_columns(correction: RowCorrection, times: ParseContext) -> int | None:
+    for text in correction.expressions:  # the query's syntax error would quote SQL that the user did not write
+        check_expression_syntax(text)
     try:
         values = [compile_row_expression(correction.table, times, text, "a row") for text in correction.expressions]
     except CallerError:
@@ -89,7 +91,8 @@ class CorrectionReads:
     async def count_columns(self, correction: RowCorrection, times: ParseContext) -> int | None:
         """Count the columns that a correction's expressions name, or return None unless each depends on one row only.
 
-        That excludes subqueries and window functions. It also excludes invalid expressions, which the query reports.
+        That excludes subqueries and window functions. It also excludes invalid expressions, which the query reports,
+        except that a syntax error is raised here.
         """
         return await self._node.world.workers.run(_count_columns, correction, times, pool=Pool.ENGINE)
 

@@ -239,7 +239,8 @@ class DeviceStatements:
             ranges = await self._ranges(table, statement.where, context)
         except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
             if table.rollup is not None:
-                raise
+                text = f"{error.message} ('{table.full_name}' is a materialized view; its source accepts any condition)"
+                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
             if not self._node.meta.state.features.corrections:
                 text = f"{error.message} (DELETE accepts any condition once all nodes are upgraded)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None

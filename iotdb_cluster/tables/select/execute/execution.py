@@ -199,6 +199,20 @@ def _materialize(sql: str) -> str:
     return f"SELECT * EXCLUDE (result_row) FROM ({numbered}) ORDER BY result_row"
 
 
+def _only_expression(query: exp.Expr, text: str) -> exp.Expr:
+    """Return the expression of the query `SELECT text`. Raises CallerError if the query has anything else."""
+    is_bare = isinstance(query, exp.Select) and not any(v for part, v in query.args.items() if part != "expressions")
+    if not is_bare or len(query.expressions) != 1 or isinstance(query.expressions[0], exp.Alias):
+        raise syntax_error(f"expected one expression, not: {shorten(text)}")
+    expression: exp.Expr = query.expressions[0]
+    return expression
+
+
+def check_expression_syntax(text: str) -> None:
+    """Raise CallerError unless a text is exactly one expression, which may contain subqueries."""
+    _only_expression(parse(split_statement(f"SELECT {text}")), text)
+
+
 def compile_row_expression(table: Table, times: ParseContext, text: str, clause: str) -> SqlValue:
     """Translate an expression over one row of a table, whose column i is `c<i>`. Raises CallerError."""
     fields = [
@@ -207,11 +221,8 @@ def compile_row_expression(table: Table, times: ParseContext, text: str, clause:
     ]
     workspace = TableQueryOptions(times).workspace(split_statement(f"SELECT {text}"))
     try:
-        node = parse(workspace.statement)
-        is_bare = isinstance(node, exp.Select) and not any(v for part, v in node.args.items() if part != "expressions")
-        if not is_bare or len(node.expressions) != 1 or isinstance(node.expressions[0], exp.Alias):
-            raise syntax_error(f"expected one expression, not: {shorten(text)}")
-        return SqlCompiler(workspace, ColumnScope(fields), clause).value(node.expressions[0])
+        node = _only_expression(parse(workspace.statement), text)
+        return SqlCompiler(workspace, ColumnScope(fields), clause).value(node)
     except RecursionError:
         raise too_complex() from None
 
