@@ -56,7 +56,7 @@ env:             ## create the virtual environments for the tests
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the quick tests of every package: about three minutes on 2 cores
+test: env        ## the quick tests of every package: five to ten minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
 # Three workers, because many of these tests wait for timeouts.
