@@ -7,9 +7,13 @@ import pytest
 from iotdb_cluster.simulation.swarm import run_seed
 from tests.simulation.seeds import part
 
-pytestmark = pytest.mark.slow(seconds=43)
+pytestmark = pytest.mark.slow(seconds=47)
 
 
 @pytest.mark.parametrize("seed", part(0))
 def test_cluster_stays_linearizable_under_random_faults(seed: int) -> None:
     run_seed(seed)
+
+
+def test_a_node_that_stops_during_a_ping_leaves_no_unretrieved_failure() -> None:
+    run_seed(2166)

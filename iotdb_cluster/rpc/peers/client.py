@@ -248,6 +248,8 @@ class PeerClient:
             self._keepalive_timer.cancel()
         if self._connecting is not None:
             await cancel_and_wait(self._connecting)
+        if self._ping is not None:  # the loop may end before a callback could retrieve its failure
+            self._ping.cancel()
         if self._stream is not None:
             self._stream.transport.abort()
             self._stream.on_close(None)
