@@ -157,13 +157,13 @@ def wrong_clocks(node: LoopbackNode, rng: random.Random) -> Client:
             query = f"SELECT v FROM cpu WHERE collector = 'broken' AND time = {current}"
             lines = "\n".join(f"cpu,collector=broken v=1i {t}" for t in times)
             status, body = web.call(WRITE_PATH, lines)
-            expect(query, web.sql(query), [[1]])
             for _ in range(STRAY_RETRIES_MAX if count == STRAY_LINES_FIRST else 0):
                 if status == 503:  # opening that many partitions can take longer than the write timeout
                     print(f"repeating {count} stray lines after {body[:100]!r}", flush=True)
                     status, body = web.call(WRITE_PATH, lines)
             if status not in (400, 422):
                 raise RequestFailed(f"lines with wrong times: {status} {body[:300]!r} instead of a partial write")
+            expect(query, web.sql(query), [[1]])
             yield 2
 
 
