@@ -81,6 +81,10 @@ class TableCatalog:
     def by_id(self, database: str, table_id: int) -> Table | None:
         return next((table for table in self._tables.get(database, {}).values() if table.id == table_id), None)
 
+    def stored_at(self, storage_path: str) -> list[Table]:
+        """Return the table whose rows are in the hidden database with this path, or nothing."""
+        return [table for table in self.all_tables() if table.storage_path == storage_path]
+
     def materialized_views(self) -> list[Table]:
         """Return the materialized views of all databases, oldest first."""
         views = [table for tables in self._tables.values() for table in tables.values() if table.rollup is not None]

@@ -64,7 +64,7 @@ class RebuiltSchema:
     def __init__(self, backup: MetaState, database: DatabaseRecord) -> None:
         self.tree = SchemaTree(database.path)
         self._templates = backup.templates
-        tables = [table for table in backup.tables.all_tables() if table.storage_path == database.path]
+        tables = backup.tables.stored_at(database.path)
         self._is_table = bool(tables)
         self._types = field_series(*(field for table in tables for field in table.fields))
 

@@ -29,7 +29,7 @@ async def is_still_valid(node: NodeContext, database: DatabaseRef, request: Poin
     columns = await node.world.workers.run(_columns, request, pool=Pool.SHORT)
     if is_table_path(database.path):
         await node.meta.barrier(deadline)
-        tables = [table for table in node.meta.state.tables.all_tables() if table.storage_path == database.path]
+        tables = node.meta.state.tables.stored_at(database.path)
         names = INTERNAL_SERIES.union(*(field_series(*table.fields) for table in tables))
         return all(names.issuperset(types) for types, _ in columns)
     for types, devices in columns:

@@ -47,9 +47,7 @@ def _with_tables(
     """Pair each correction with its table, omitting those of dropped tables."""
     for correction in corrections:
         if (database := state.database(correction.database_id)) is not None:
-            yield from (
-                (table, correction) for table in state.tables.all_tables() if table.storage_path == database.path
-            )
+            yield from ((table, correction) for table in state.tables.stored_at(database.path))
 
 
 def _describe(state: MetaState, table: Table, correction: PartialCorrection) -> str:

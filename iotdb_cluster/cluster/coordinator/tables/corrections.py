@@ -129,10 +129,7 @@ class CorrectionStatements:
                 await _commit_all(reads, correction, parts, start.remaining_from, is_divisible=columns is not None)
             except CallerError as error:
                 raise parts.explain(error) from None
-        try:
-            await self._changes.wait_until_retired(storage, number, parts.deadline())
-        except CallerError:
-            raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
+        await self._queue.wait_until_complete(storage, number, parts.deadline())
         if start.remaining_from == INT64_MIN:
             return parts.rows, ""
         first = time_text(start.remaining_from, node.settings.timestamp_precision)

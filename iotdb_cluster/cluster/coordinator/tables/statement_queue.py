@@ -76,8 +76,12 @@ class StatementQueue:
                 await self._abort(storage, statement_id)
                 return
             await self._commit(storage, statement_id, steps)
+        await self.wait_until_complete(storage, statement_id, self._deadline(len(steps)))
+
+    async def wait_until_complete(self, storage: DatabaseRef, statement_id: int, deadline: Deadline) -> None:
+        """Wait until all steps of a committed statement have run. Raises OutcomeUnknown."""
         try:
-            await self._changes.wait_until_retired(storage, statement_id, self._deadline(len(steps)))
+            await self._changes.wait_until_retired(storage, statement_id, deadline)
         except CallerError:
             raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
 
