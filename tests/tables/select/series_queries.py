@@ -17,7 +17,7 @@ class SeriesQueries(CombinedQueries):
     def query(self) -> str:
         forms = (self.readings, self.readings, self.over_neighbors, self.over_neighbors, self.over_neighbors)
         forms += (self.percentiles, self.filled_series, self.joined_series, self.end_rows, self.lateral, self.nearest)
-        return self.rng.choice((*forms, self.members))()
+        return self.rng.choice((*forms, self.members, self.superseded))()
 
     def some_where(self, *tables: str) -> str:
         """Return a WHERE clause that leaves most series several rows, or none."""
@@ -120,6 +120,25 @@ class SeriesQueries(CombinedQueries):
         )
         columns = pick(("a.time, a.site, a.unit, a.d", "count(*), sum(a.i)"))
         return f"SELECT {columns} FROM {source}{pick(('', '', ' AND ' + self.test('a')))}"
+
+    def superseded(self) -> str:
+        """Return a query that finds end rows through a window's first value or the absence of other rows."""
+        pick = self.rng.choice
+        keys = ", ".join(pick(PARTITIONS))
+        frame = pick(("", "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING", pick(ROW_FRAMES)))
+        window = f"OVER (PARTITION BY {keys} ORDER BY time{pick(('', ' DESC'))}, site, unit {frame})"
+        call = pick((f"first_value({self.number()})", f"last_value({self.number()})", "max(time)"))
+        others = f"{self.same_keys('c', 'a')} AND {pick(('c.time > a.time', self.near_times('c', 'a')))}"
+        test = pick(("a.site IS NOT NULL AND a.unit IS NOT NULL", self.test("a")))
+        columns = pick(("a.time, a.site, a.unit, a.d", "count(*), max(a.time)"))
+        return pick(
+            (
+                f"SELECT DISTINCT {keys}, {call} {window} FROM m{self.some_where()}",
+                f"SELECT {columns} FROM m a WHERE NOT EXISTS (SELECT {pick('1*')} FROM m c WHERE {others}) AND {test}",
+                f"SELECT {columns} FROM {pick('mmn')} a LEFT JOIN m c ON {others} "
+                f"WHERE c.{pick(('time', 'time', 'site', 'd'))} IS NULL AND {test}",
+            )
+        )
 
     def lateral(self) -> str:
         pick = self.rng.choice

@@ -20,6 +20,11 @@ LAST_TIMES = "SELECT device, max(time) AS time FROM readings GROUP BY 1"
 LAST_TIME = "(SELECT max(time) FROM readings)"
 SPAN = "INTERVAL '25 ms'"
 NAMED = "name = 'Pump 3'"
+DISTINCT_WINDOW = "SELECT DISTINCT device, {} OVER (PARTITION BY device {}) FROM readings"
+AT_WINDOW_TIME = "SELECT * FROM (SELECT *, {} AS t FROM readings) r WHERE time = t"
+WHOLE_FRAME = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
+NO_OTHER_ROW = f"SELECT * FROM readings d WHERE NOT EXISTS (SELECT 1 {OF_DEVICE} AND {{}})"
+UNMATCHED = "SELECT d.* FROM readings d LEFT JOIN readings r ON r.device = d.device AND r.time > d.time WHERE {}"
 
 # fmt: off
 # Each query has the most devices that any scan of the readings may select, and the most rows that it may return.
@@ -109,6 +114,23 @@ LATEST_ROWS = {
         "WHERE n = 1",
         "SELECT DISTINCT ON (device) time, temp FROM readings WHERE temp IS NOT NULL ORDER BY device, time DESC",
         "SELECT DISTINCT ON (name) temp FROM readings r JOIN devices USING (device) ORDER BY name, r.time DESC",
+        DISTINCT_WINDOW.format("first_value(temp)", "ORDER BY time DESC"),
+        DISTINCT_WINDOW.format("first_value(temp * 2)", "ORDER BY time ROWS UNBOUNDED PRECEDING"),
+        DISTINCT_WINDOW.format("last_value(temp)", f"ORDER BY time {WHOLE_FRAME}"),
+        DISTINCT_WINDOW.format("max(time)", ""),
+        AT_WINDOW_TIME.format("max(time) OVER (PARTITION BY device)"),
+        AT_WINDOW_TIME.format("min(time) OVER ()"),
+        AT_WINDOW_TIME.format("first_value(time) OVER (PARTITION BY device ORDER BY time DESC)") + " AND temp > 1",
+        "table: SELECT * FROM readings QUALIFY time = max(time) OVER (PARTITION BY device)",
+        NO_OTHER_ROW.format("r.time > d.time"),
+        NO_OTHER_ROW.format("d.time > r.time LIMIT 1").replace("SELECT 1", "SELECT *"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.time < @500") + " AND time < @500",
+        UNMATCHED.format("r.time IS NULL"),
+        UNMATCHED.format("r.device IS NULL"),
+        f"SELECT name FROM devices d WHERE NOT EXISTS (SELECT 1 {OF_DEVICE} AND r.time > @100)",
+        f"SELECT code FROM alarms d WHERE EXISTS (SELECT * {OF_DEVICE} AND r.time >= d.time + {SPAN})",
+        "SELECT name FROM devices LEFT JOIN readings r USING (device) WHERE r.time IS NULL",
+        "SELECT count(*), max(temp) FROM devices LEFT JOIN readings r USING (device) WHERE r.device IS NULL",
     ), (DEVICES, DEVICES)),
     **dict.fromkeys((
         f"SELECT temp FROM readings JOIN ({LAST_TIMES}) t USING (device, time)",
@@ -205,6 +227,33 @@ def test_query_reads_only_what_it_needs(db, query):
         "SELECT count(*) FROM readings WHERE time < (SELECT max(r.time) FROM readings r JOIN alarms ON kwh = code)",
         "SELECT count(*) FROM readings r WHERE EXISTS (SELECT count(*) FROM alarms WHERE device = r.device)",
         "SELECT count(*) FROM readings r WHERE NOT EXISTS (SELECT 1 FROM alarms WHERE device = r.device)",
+        DISTINCT_WINDOW.format("last_value(temp)", "ORDER BY time"),
+        DISTINCT_WINDOW.format("max(time)", "ORDER BY time"),
+        DISTINCT_WINDOW.format("max(time) FILTER (WHERE temp < 2)", ""),
+        DISTINCT_WINDOW.format("kwh, max(time)", ""),
+        DISTINCT_WINDOW.format("count(*) OVER (), max(time)", ""),
+        DISTINCT_WINDOW.format("min(time) OVER (), max(time)", ""),
+        DISTINCT_WINDOW.format("max(time)", ", temp"),
+        DISTINCT_WINDOW.format("first_value(kwh)", "ORDER BY time ROWS 2 PRECEDING"),
+        DISTINCT_WINDOW.format("first_value(kwh)", "ORDER BY time ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING"),
+        "table: " + DISTINCT_WINDOW.format("first_value(temp) IGNORE NULLS", "ORDER BY time"),
+        "postgres: " + DISTINCT_WINDOW.format("max(time)", f"ORDER BY time {WHOLE_FRAME} EXCLUDE CURRENT ROW"),
+        AT_WINDOW_TIME.format("first_value(time) OVER (ORDER BY device, time DESC)"),
+        AT_WINDOW_TIME.format(f"max(time) OVER () - 2 * {SPAN}"),
+        AT_WINDOW_TIME.format("max(time) OVER ()") + " OR kwh = 3",
+        NO_OTHER_ROW.format("r.time > d.time").replace("NOT ", ""),
+        NO_OTHER_ROW.format(f"r.time > d.time + {SPAN}"),
+        NO_OTHER_ROW.format(f"r.time > d.time AND r.time < d.time + {SPAN}"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.time < @500"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.time > @500"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.time < (SELECT max(time) FROM alarms)"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.device = 'd1'"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.device > 'd1'"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.temp > d.temp"),
+        NO_OTHER_ROW.format("r.time > d.time AND r.temp > 20"),
+        NO_OTHER_ROW.format("r.time > d.time OFFSET 1"),
+        NO_OTHER_ROW.format("r.time > d.time").replace("readings r", "alarms r"),
+        UNMATCHED.format("r.temp IS NULL"),
         *(
             f"postgres: SELECT count(*) FROM readings WHERE time {symbol} {LAST_TIME} - interval '{micros} us'"
             for symbol in ("<", "<=", "=", ">=", ">")
@@ -215,6 +264,12 @@ def test_query_reads_only_what_it_needs(db, query):
 def test_similar_query_keeps_the_rows_that_it_needs(db, query):
     for run, text in in_dialects(db, query):
         check_without_pushdown(run, text)
+
+
+@pytest.mark.parametrize("query", [NO_OTHER_ROW.format("r.time > d.time"), UNMATCHED.format("r.time IS NULL")])
+def test_no_row_supersedes_one_with_a_null_tag(query):
+    db = MemoryTables().create("readings", "device STRING TAG", [(1, None), (2, None), (3, "d1"), (4, "d1")])
+    assert db.query(f"{query} ORDER BY 1")[1] == [(1, None), (2, None), (4, "d1")]
 
 
 def test_lookups_at_different_times_share_a_row(db):

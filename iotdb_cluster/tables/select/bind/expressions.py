@@ -15,7 +15,7 @@ from iotdb_cluster.tables.select.bind.arrays.expansion import RowSet
 from iotdb_cluster.tables.select.bind.constants import literal_of, literal_value
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.scopes import ColumnScope, Relation, RelationField, Workspace, only_field
-from iotdb_cluster.tables.select.bind.windows import Over, ordering, over_clause
+from iotdb_cluster.tables.select.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions import operators
 from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall, SqlFunctionKind, TableSqlFunction
@@ -311,6 +311,8 @@ def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
         return value
     test = value.facts.null_test
     facts = NO_FACTS if test is None else ConditionFacts(null_test=(test[0], not test[1]))
+    if value.facts.existing_rows:
+        facts = ConditionFacts(missing_rows=value.facts.existing_rows)
     return computed_value(Sql("NOT {}", condition(value, "NOT")), BOOLEAN, facts)
 
 
@@ -582,7 +584,7 @@ def _apply_aggregate(
     if over is not None:
         from_neighbors = function.neighbor_form(call, value.type)
         window = WindowColumn(pick or value.sql, over.partition, function.ranks, over.order, over.frame, from_neighbors)
-        return _window_column(compiler, value, window)
+        return _window_column(compiler, value, window._replace(leading=leading_row(function, call, over)))
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.

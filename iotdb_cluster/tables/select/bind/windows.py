@@ -9,6 +9,7 @@ from sqlglot import exp
 
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.errors import shorten, unsupported
+from iotdb_cluster.tables.select.expressions.calls import SqlCall, TableSqlFunction
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import POINTS, add_interval, negate_interval
@@ -33,6 +34,7 @@ from iotdb_cluster.tables.select.expressions.types import (
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, comparison_key
 from iotdb_cluster.tables.select.parse.parser import allow_only
+from iotdb_cluster.tables.select.plan.nodes import LeadingRow
 
 _PARTS = ("partition_by", "order", "spec")
 _UNITS = ("ROWS", "RANGE", "GROUPS")
@@ -47,6 +49,23 @@ class Over(NamedTuple):
     partition: Sequence[SqlValue]
     order: Sequence[OrderTerm]
     frame: tuple[int, int] | None = None
+    has_first_row: bool = False  # every frame includes the first row of its partition
+    has_last_row: bool = False
+
+
+def leading_row(function: TableSqlFunction, call: SqlCall, over: Over) -> LeadingRow | None:
+    """Return the one row of each partition from which a call takes its result, or None if there is no such row."""
+    if not function.end or call.filter or call.ignore_nulls or call.order:
+        return None
+    (value,) = call.values
+    is_last = function.end == "last"
+    if function.is_extreme:
+        is_whole = over.has_first_row and over.has_last_row
+        return LeadingRow([OrderTerm(value.sql, value.type, descending=is_last)], value.sql) if is_whole else None
+    if not is_last:
+        return LeadingRow(over.order, value.sql) if over.has_first_row else None
+    reverse = [key._replace(descending=not key.descending, nulls_first=not key.nulls_first) for key in over.order]
+    return LeadingRow(reverse, value.sql) if over.has_last_row else None
 
 
 def ordering(key: exp.Ordered, value: SqlValue) -> OrderTerm:
@@ -86,14 +105,23 @@ def over_clause(
     keys = [ordering(key, value(key.this)) for key in (parts["order"].expressions if "order" in parts else ())]
     sql = Sql("PARTITION BY {}", compared) if partition else EMPTY
     if "spec" not in parts:
-        return Over(Sql(" OVER ({}{})", sql, order_by(keys)), partition, keys)
+        sql = Sql(" OVER ({}{})", sql, order_by(keys))
+        return Over(sql, partition, keys, has_first_row=True, has_last_row=not keys)
     if rules.conventions.computes_in_micros and parts["spec"].text("kind").upper() == "RANGE":
         keys = [
             key._replace(sql=rules.calendar.to_micros(key.sql), type=MICRO_TIMESTAMP) if key.type is TIMESTAMP else key
             for key in keys
         ]
     sql = Sql(" OVER ({}{}{})", sql, order_by(keys), _frame(parts["spec"], keys, value, rules))
-    return Over(sql, partition, keys, _row_offsets(parts["spec"], value))
+    return Over(sql, partition, keys, _row_offsets(parts["spec"], value), *_reached_ends(parts["spec"]))
+
+
+def _reached_ends(frame: exp.Expr) -> tuple[bool, bool]:
+    """Return whether a valid frame always includes the first row of its partition, and whether the last."""
+    start, end = (frame.text(f"{name}_side").upper() for name in ("start", "end"))
+    if frame.text("exclude") or start == "FOLLOWING" or end == "PRECEDING":  # it may be empty
+        return False, False
+    return frame.args.get("start") == "UNBOUNDED", frame.args.get("end") == "UNBOUNDED"
 
 
 def _row_offsets(frame: exp.Expr, value: Callable[[exp.Expr], SqlValue]) -> tuple[int, int] | None:

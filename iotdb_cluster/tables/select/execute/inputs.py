@@ -73,7 +73,7 @@ class SparseWindowsError(Exception):
 
 
 class DeclinedScansError(Exception):
-    """The rows of the scans `names` do not suit a fragment that aggregates them or reads their neighbors."""
+    """The data of the scans `names` does not suit the way in which the plan reduces their rows."""
 
     def __init__(self, names: frozenset[str]) -> None:
         super().__init__(names)
@@ -211,6 +211,8 @@ def open_input(
     tested += plan.neighbors.partition if plan.neighbors else ()
     wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *plan.batch_labels, *tested}, plan.low, plan.high)
     devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
+    if any(devices.labels[label].null_count for label in plan.required_labels):
+        raise DeclinedScansError(frozenset([plan.name]))
     labels = {name: column for name, column in columns.items() if column in devices.labels}
     lookups = {name: devices.labels[label] for name, label in labels.items()}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)

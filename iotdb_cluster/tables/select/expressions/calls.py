@@ -253,6 +253,7 @@ class TableSqlFunction:
     has_longer_forms: bool = False  # PostgreSQL takes further arguments, which are refused as unsupported
     joins_strings: bool = False  # an aggregate whose result grows with its group
     is_extreme: bool = False  # an aggregate that returns the least or greatest of its values
+    end: str = ""  # "first" or "last" if it returns that value of its frame, or of its sorted values if it `is_extreme`
     ranks: Ranks | None = None
     reads_previous_row: bool = False
     fills_gaps: bool = False

@@ -72,8 +72,8 @@ class ConditionFacts:
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
     limits of numeric columns, which may be wider than the condition's. `null_test` is set if the condition only tests
-    that a column is null (True) or is not (False). `existing_rows` is a subquery that must have rows. If the condition
-    is a BETWEEN, `between` is the column that it tests.
+    that a column is null (True) or is not (False). `existing_rows` is a subquery that must have rows, and
+    `missing_rows` one that must not. If the condition is a BETWEEN, `between` is the column that it tests.
     """
 
     ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
@@ -83,6 +83,7 @@ class ConditionFacts:
     bounds: Mapping[str, Late[tuple[float, float]]] = field(default_factory=dict)
     null_test: tuple[str, bool] | None = None
     existing_rows: Sql = EMPTY
+    missing_rows: Sql = EMPTY
     between: str = ""
 
     def equivalent_comparisons(self, column: str) -> list[ColumnComparison]:

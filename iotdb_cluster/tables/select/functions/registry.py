@@ -308,9 +308,9 @@ _WINDOW = (
     _of_row("lead", _OFFSET, None, _offset("lead"), "x in a later row.",
             "lead(n, 1, 0) OVER (ORDER BY time) -> 4, 10, 0", from_neighbors=partial(offset_value, 1)),
     _of_row("first_value", (X,), None, "first_value", "x in the first row of the frame.",
-            "first_value(n) OVER (ORDER BY time) -> 4, 4, 4"),
+            "first_value(n) OVER (ORDER BY time) -> 4, 4, 4", end="first"),
     _of_row("last_value", (X,), None, "last_value", "x in the last row of the frame.",
-            "last_value(s) IGNORE NULLS OVER (ORDER BY time) -> 'pump', 'Fan', 'Fan'"),
+            "last_value(s) IGNORE NULLS OVER (ORDER BY time) -> 'pump', 'Fan', 'Fan'", end="last"),
     _of_row("nth_value", (X, _integer("n")), None, "nth_value", "x in row n of the frame, from 1.",
             "nth_value(x, 2) OVER (ORDER BY time) -> null, 0.0, 0.0"),
 )

@@ -19,7 +19,9 @@ from iotdb_cluster.tables.select.optimize.conditions import (
 )
 from iotdb_cluster.tables.select.optimize.direct_reads import bypass_engine, filter_without_engine
 from iotdb_cluster.tables.select.optimize.distinct import push_distinct
+from iotdb_cluster.tables.select.optimize.existence import decide_existence_by_end_rows
 from iotdb_cluster.tables.select.optimize.joined_aggregates import aggregate_before_joins
+from iotdb_cluster.tables.select.optimize.leading_rows import read_leading_rows
 from iotdb_cluster.tables.select.optimize.limits import push_limits
 from iotdb_cluster.tables.select.optimize.lookups import join_lookups
 from iotdb_cluster.tables.select.optimize.nearest_pairs import read_nearest_pairs
@@ -45,6 +47,8 @@ RULES: tuple[Rule, ...] = (
     resolve_time_bounds,
     # In which form the scans return them. These rules must see all conditions of a scan.
     read_end_rows,
+    read_leading_rows,
+    decide_existence_by_end_rows,
     push_distinct,
     aggregate_from_states,
     unroll_calendar_windows,

@@ -171,6 +171,13 @@ class Expand(UnaryNode):
         return (EXPANSION,)
 
 
+class LeadingRow(NamedTuple):
+    """A window function whose result for all rows of a partition is `value` in the first one in this `order`."""
+
+    order: Sequence[OrderTerm]
+    value: Sql
+
+
 class WindowColumn(NamedTuple):
     """An expression over the rows that have the same `partition` keys as the current one.
 
@@ -184,6 +191,7 @@ class WindowColumn(NamedTuple):
     order: Sequence[OrderTerm] = ()
     frame: tuple[int, int] | None = None
     from_neighbors: NeighborForm | None = None
+    leading: LeadingRow | None = None
 
 
 @dataclass(eq=False, slots=True)

@@ -22,7 +22,7 @@ class Fallbacks(NamedTuple):
     """What an earlier attempt to run a query found unsuitable for the data."""
 
     uses_states: bool = True
-    unreduced: frozenset[str] = frozenset()  # the scans whose fragments must neither aggregate nor read neighbors
+    unreduced: frozenset[str] = frozenset()  # the scans that were declined, and must return their rows
     resolves_bounds: bool = True  # whether probes may be exact
 
 

@@ -158,6 +158,7 @@ class ScanPlan:
     partials: StateScanPlan | None = None
     is_unordered: bool = False  # the rows may come in storage's order, which is cheaper for many
     batch_labels: frozenset[str] = frozenset()  # by which a stage may divide the devices, even if nothing reads them
+    required_labels: Sequence[str] = ()  # the scan is declined if any is null for one of its devices
     neighbors: NeighborPlan | None = None
     reduction: Reduction | None = None
     fragment: Fragment | None = None

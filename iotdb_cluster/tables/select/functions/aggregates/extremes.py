@@ -69,6 +69,7 @@ def _side(name: Literal["min", "max"], description: str, example: str, *table_al
         compares_values=True,
         result_size=chosen_size,
         is_extreme=True,
+        end="first" if name == "min" else "last",
         table_aliases=table_aliases,
     )
 
