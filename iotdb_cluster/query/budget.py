@@ -51,6 +51,7 @@ class NodeBudget:
 
     `shortages` counts reservations that did not fit for now. `headroom` returns how much the process may still grow.
     `on_drop` is called when a query ends and `DROP_BYTES` or more have been released since the previous call.
+    `on_pressure` asks for freed memory to be returned to the system without delay.
     """
 
     def __init__(self) -> None:
@@ -61,6 +62,7 @@ class NodeBudget:
         self.headroom: Callable[[], float] = lambda: math.inf
         self.lock = counter_lock()
         self.on_drop: Callable[[], None] = lambda: None
+        self.on_pressure: Callable[[], None] = lambda: None
         self._high_bytes = 0  # the highest total since the last `on_drop`
 
     def add(self, size: int) -> None:

@@ -15,7 +15,7 @@ from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import device_time_order
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DECLINED, DevicePart, Scan, Steps
-from iotdb_cluster.tables.arrays import integer_array, string_lengths, to_int64
+from iotdb_cluster.tables.arrays import column_of, integer_array, string_lengths, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import (
     DEVICE,
@@ -26,6 +26,7 @@ from iotdb_cluster.tables.fragments import (
     FragmentResponse,
     Spans,
     deserialize_table,
+    deserialize_together,
     serialize_batches,
 )
 from iotdb_cluster.tables.row_scans import (
@@ -119,10 +120,8 @@ class FragmentCursor:
             self._unread = [(np.array(indexes), times) for each in responses for indexes, times in each.unread]
             for response in responses:
                 self._collect_edges(response)
-            batches = [batch for each in responses for batch in deserialize_table(each.rows).to_batches()]
-            if not batches:
+            if (batch := deserialize_together([each.rows for each in responses])) is None:
                 return None
-            batch = pa.concat_batches(batches) if len(batches) > 1 else batches[0]
             batch = by_device_and_time(batch) if TIME in fragment.outputs else batch
         return renumber_devices(batch, leaders)
 
@@ -134,6 +133,11 @@ class FragmentCursor:
 
 def renumber_devices(batch: pa.RecordBatch, numbers: Int64Array) -> pa.RecordBatch:
     """Replace each device i in the first column of a batch with `numbers[i]`."""
+    if len(numbers) and (np.diff(numbers) == 1).all():  # adding is several times faster than looking up
+        if not (first := numbers.item(0)):
+            return batch
+        shifted = np.asarray(column_of(batch[DEVICE]).values) + first
+        return batch.set_column(0, DEVICE, integer_array(shifted, ClientType.INT32))
     return batch.set_column(0, DEVICE, integer_array(numbers, ClientType.INT32).take(batch[DEVICE]))
 
 

@@ -165,3 +165,10 @@ def serialize_batches(schema: pa.Schema, batches: Sequence[pa.RecordBatch]) -> m
 def deserialize_table(data: bytes | memoryview) -> pa.Table:
     """Decode an Arrow IPC stream. It is copied because DuckDB needs aligned buffers."""
     return pa.ipc.open_stream(bytes(data)).read_all()
+
+
+def deserialize_together(streams: Sequence[memoryview]) -> pa.RecordBatch | None:
+    """Decode Arrow IPC streams into one batch, or return None if they have none. Concatenating aligns the buffers."""
+    batches = [batch for data in streams for batch in pa.ipc.open_stream(pa.py_buffer(data))]
+    # Arrow need not copy a single batch.
+    return pa.concat_batches([*batches, batches[0].slice(0, 0)]) if batches else None

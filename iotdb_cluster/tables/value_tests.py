@@ -42,6 +42,7 @@ class ValueTest(msgspec.Struct, frozen=True, array_like=True):
 
 RowFilter: TypeAlias = tuple[tuple[ValueTest, ...], ...]
 """Alternatives. A row passes if it passes all tests of one."""
+ALL_ROWS: RowFilter = ((),)
 
 
 def passing_rows(alternatives: RowFilter, columns: Mapping[str, pa.Array] | pa.RecordBatch) -> Int64Array:

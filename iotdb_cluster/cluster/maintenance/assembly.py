@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.maintenance.cleanup import MetadataCleanup
 from iotdb_cluster.cluster.maintenance.clock_keeper import ClockKeeper
 from iotdb_cluster.cluster.maintenance.compaction import Compaction
 from iotdb_cluster.cluster.maintenance.expiry import Expiry
+from iotdb_cluster.cluster.maintenance.freed_memory import FreedMemory
 from iotdb_cluster.cluster.maintenance.freezing import stores_view
 from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
 from iotdb_cluster.cluster.maintenance.memory_pressure import MemoryPressure
@@ -49,6 +50,7 @@ class Maintenance:
         CensusServing(node)
         self.cleanup = MetadataCleanup(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
+        self.freed_memory = FreedMemory(node)
         self.memory_pressure = MemoryPressure(node, checkpointer.memory_bytes)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         links = self.links = Links(node)

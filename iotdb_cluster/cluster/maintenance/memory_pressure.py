@@ -88,7 +88,7 @@ class MemoryPressure:
         if self._high_bytes - held >= RELEASE_BYTES or (is_large and now_ms - self._released_ms >= RELEASE_EVERY_MS):
             self._high_bytes = held
             self._released_ms = now_ms
-            self._node.query_budget.on_drop()
+            self._node.query_budget.on_pressure()
 
     def _reclaim(self, excess: int) -> int:
         """Evict up to `excess` bytes from the caches, or else from the log's memory. Return the bytes evicted."""

@@ -6,7 +6,6 @@ as the oldest of too many. Pulling from a cursor that has ended is an error, so 
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
@@ -33,7 +32,6 @@ from iotdb_cluster.storage import ScanCounters
 
 logger = logging.getLogger(__name__)
 
-TRIM_DELAY_MS = 50
 SCARCE_IDLE_MS_MAX = 2_000  # while memory is scarce, idle cursors end early; the coordinator reopens them if needed
 _ONE_PULL = Pull((0,))
 
@@ -65,19 +63,6 @@ class PointServing:
         node.calls.serve(messages.READ_INDEX, self.read_index)
         node.calls.serve(messages.SCAN_PULL, self.pull)
         node.calls.serve(messages.SCAN_CLOSE, self.close_scans)
-        self._trimming = False
-        node.query_budget.on_drop = self._trim_soon
-
-    def _trim_soon(self) -> None:
-        if not self._trimming:
-            self._trimming = True
-            self._node.tasks.start(self._trim())
-
-    async def _trim(self) -> None:
-        """Return the memory of large queries to the system once their buffers are freed; malloc would keep it."""
-        await asyncio.sleep(TRIM_DELAY_MS / 1000)
-        self._trimming = False
-        await self._node.world.workers.run(self._node.world.release_memory)
 
     @property
     def open_cursors(self) -> int:

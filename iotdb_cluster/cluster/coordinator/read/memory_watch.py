@@ -125,7 +125,7 @@ class MemoryWatch:
         else:
             return
         self._cancelled_ms, self._cancelled_at_bytes = now_ms, size
-        self._node.query_budget.on_drop()
+        self._node.query_budget.on_pressure()
         large = [
             query for query in candidates if query.used_bytes > TENTATIVE_BYTES or growth.get(query, 0) > GROWTH_BYTES
         ]

@@ -45,7 +45,7 @@ from iotdb_cluster.tables.select.plan.operators import (
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.row_filters import plain_constant, row_filter, unwrapped
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
-from iotdb_cluster.tables.value_tests import ValueTest
+from iotdb_cluster.tables.value_tests import ALL_ROWS, ValueTest
 
 NODES_MAX = 12
 SORT_KEYS_MAX = 8
@@ -62,6 +62,8 @@ def filter_without_engine(plan: QueryPlan) -> None:
     for scan in plan.scans():
         if scan.reduction is None and scan.top is None and scan.neighbors is None:
             scan.row_filter = row_filter([condition.sql for condition in scan.filters])
+            if scan.is_unordered and not scan.filters:
+                scan.row_filter = ALL_ROWS
 
 
 def bypass_engine(plan: QueryPlan) -> None:
