@@ -41,6 +41,12 @@ def is_inline() -> bool:
     return isinstance(_thread.work, InlineWork)
 
 
+def renew_inline_limit() -> None:
+    """Give the next step of inline work the full limit of CPU time. The caller must bound the time of earlier steps."""
+    if isinstance(work := _thread.work, InlineWork):
+        work.renew()
+
+
 def counter_lock() -> AbstractContextManager[Any]:
     """Return a lock for updates of counters, which are so short that even the event loop may wait for them.
 
@@ -102,24 +108,26 @@ class Work:
 class InlineWork(Work):
     """Work on the event loop, which is abandoned at the first interruption point after `limit_ms` of CPU time.
 
-    Reading the CPU time costs a system call, so the first half of the limit is measured in wall time. The second half
-    is measured in CPU time, so that work is not abandoned merely because other processes delayed it.
+    Waits for other threads and processes do not count. Reading the CPU time costs a system call, so it is read again
+    only when enough wall time has passed to use up the rest.
     """
 
     def __init__(self, limit_ms: float) -> None:
         super().__init__()
-        self._half_s = limit_ms / 2_000
-        self._until = time.perf_counter() + self._half_s
-        self._cpu_until = 0.0
+        self._limit_s = limit_ms / 1_000
+        self.renew()
+
+    def renew(self) -> None:
+        """Count the CPU time from now on."""
+        self._check_at = time.perf_counter() + self._limit_s
+        self._cpu_until = thread_seconds() + self._limit_s
 
     def pause(self) -> None:
-        if time.perf_counter() < self._until:
+        if (now := time.perf_counter()) < self._check_at:
             return
-        now = thread_seconds()
-        if not self._cpu_until:
-            self._cpu_until = now + self._half_s
-        elif now > self._cpu_until:
+        if (remaining_s := self._cpu_until - thread_seconds()) < 0:
             raise Abandoned
+        self._check_at = now + remaining_s
 
 
 class Lane:

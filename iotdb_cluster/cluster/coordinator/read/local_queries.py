@@ -28,7 +28,7 @@ from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Request
-from iotdb_cluster.runtime.cancellation import Abandoned
+from iotdb_cluster.runtime.cancellation import Abandoned, renew_inline_limit
 from iotdb_cluster.runtime.turns import TurnGate
 from iotdb_cluster.runtime.world import Clock
 from iotdb_cluster.sql.ast.queries import Query
@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
 SLICE_MS = 2  # after this long, a query lets other tasks run before its next request or step
-SLICES_MAX = 8  # each has its own limit of CPU time
+SLICES_MAX = 8
 _LITERAL = re.compile(r"\d+|'[^']*'")
 
 
@@ -124,6 +124,7 @@ class _Attempt(Generic[T]):
                     self._request = None
                 if self._clock.monotonic_ms() >= until_ms:
                     return False
+                renew_inline_limit()
         except BarrierNeeded:
             return True
         except StopIteration as stop:
