@@ -1,8 +1,8 @@
 """Local time windows and intervals in table sessions, compared with zoneinfo, and their pushdown."""
 
 import re
-from collections import Counter
-from datetime import datetime, timedelta
+from collections import Counter, defaultdict
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from zoneinfo import ZoneInfo
 
@@ -176,3 +176,43 @@ def test_time_keys_and_computed_bounds_are_pushed_down(db, method, key, window):
 def test_local_dates_limit_the_scanned_times(db, test):
     assert db.query(f"SELECT v FROM t WHERE {test}", zone=BERLIN)[1] == [(2,)]
     assert db.requests[-1].high - db.requests[-1].low < 15 * 86_400_000
+
+
+PERIOD_NAMES = {
+    "to_char(time, 'YYYY-MM-DD')": lambda local: local.strftime("%Y-%m-%d"),
+    "to_char(time, 'MM/YYYY')": lambda local: local.strftime("%m/%Y"),
+    "to_char(time AT TIME ZONE 'UTC', 'YYYY-MM')": lambda local: local.astimezone(UTC).strftime("%Y-%m"),
+    "to_char(time, 'MM')": lambda local: local.strftime("%m"),
+    "date_trunc('month', time)::date": lambda local: local.date().replace(day=1),
+    "date_trunc('week', time)::date": lambda local: local.date() - timedelta(local.weekday()),
+    "time::date": lambda local: local.date(),
+    "extract(hour FROM time)::int": lambda local: local.hour,
+}
+
+
+@pytest.mark.slow(seconds=6)
+@pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
+def test_local_keys_and_filters_in_fragments_match_zoneinfo(name, change, precision):
+    zone = ZoneInfo(name)
+    middle = int(datetime.fromisoformat(change).timestamp())
+    steps = 900, 82_800, 30_000_000  # the last leaves the years whose offsets are listed
+    seconds = sorted({middle + n * step - early for n in range(-7, 7) for step in steps for early in (0, 1)})
+    tables = MemoryTables().create("t", "v INT64", [(second * PER_SECOND[precision], second) for second in seconds])
+    tables.now = (middle + 86_400) * 1_000
+    query = partial(tables.postgres_query, zone=zone, precision=precision)
+    for key, name_of in PERIOD_NAMES.items():
+        groups = defaultdict(list)
+        for second in seconds:
+            if (local := datetime.fromtimestamp(second, zone)).hour != 3:
+                groups[name_of(local)].append(second)
+        rows = "FROM t WHERE extract(hour FROM time) <> 3 GROUP BY 1"
+        assert dict(query(f"SELECT {key}, count(*) {rows}")[1]) == {each: len(groups[each]) for each in groups}, key
+        increases = f"SELECT {key}, increase(v) {rows}"
+        assert dict(query(increases)[1]) == dict(query(increases, pushdown=False)[1]), key
+
+
+@pytest.mark.parametrize("key", ["to_char(time, 'YYYY-MM')", "date_trunc('month', time)::date", "time::date"])
+def test_data_groups_compute_the_increase_of_each_named_period(key):
+    tables = MemoryTables().create("t", "v INT64", [(0, 1)])
+    _, lines = tables.postgres_query(f"EXPLAIN SELECT {key}, increase(v) FROM t GROUP BY 1", zone=BERLIN)
+    assert "Pushed aggregates" in str(lines)

@@ -92,7 +92,7 @@ class Calendar:
         """Return SQL for the wall-clock time of a timestamp, as DuckDB's TIMESTAMP in microseconds."""
         micros = self.to_micros(timestamp)
         if isinstance(self.zone, ZoneInfo) and fixed_offset(self.zone) is None:
-            return Sql("timezone({}, make_timestamptz({}))", Literal(self.zone.key), micros)
+            return Sql("(timezone({}, make_timestamptz({})))", Literal(self.zone.key), micros)
         return Sql("make_timestamp({} + {})", micros, self._offset)
 
     def instant(self, local: SqlText) -> Sql:

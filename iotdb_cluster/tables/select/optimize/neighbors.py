@@ -133,6 +133,9 @@ def _periods(time_keys: TimeKeys, source: NeighborScan, node: Aggregate) -> Sequ
     for name, key in node.keys.items():
         if not source.scan.is_per_device(sql := source.inline(node.key_sql[name])):
             bins = (time_keys.steps if key.sql in time_keys.dates else time_keys.bins).get(key.sql)
+            if (period := time_keys.named_periods.get(key.sql)) is not None:
+                bins = period.bins
+                sql = source.inline(period.number)
             if bins is None or not source.is_time(bins.source) or node.has_subtotals:
                 raise NeedsSortError
             if assume(bins.may_recur, source.scan.late("low"), source.scan.late("high")):

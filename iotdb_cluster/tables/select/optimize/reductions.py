@@ -11,8 +11,10 @@ from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
 from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Sql
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
+    INT64,
     SQL_TYPES,
     STRING,
+    TIMESTAMP,
     Type,
     client_type,
 )
@@ -52,7 +54,7 @@ def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     if any(value.type is None for value in values):
         return
     splitter = _Splitter(plan.names)
-    key_sql = {name: key.sql if rows.is_per_device(key.sql) else splitter.key(key) for name, key in keys.items()}
+    key_sql = {name: _split_key(plan, rows, splitter, key, node.keys[name].sql) for name, key in keys.items()}
     merged = [call.pick or call.sql if ignores_repeats(call, rows) else splitter.split(call) for call in node.calls]
     if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
         return
@@ -62,6 +64,18 @@ def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     node.columns = dict(zip(node.columns, filter(None, merged), strict=True))
     node.windows = splitter.windows
     node.step = AggregateStep.MERGE
+
+
+def _split_key(plan: QueryPlan, rows: TableRows, splitter: _Splitter, key: SqlValue, written: Sql) -> Sql:
+    """Group a fragment's rows by a key, which the query has `written` so, and return its SQL over the results."""
+    if rows.is_per_device(key.sql):
+        return key.sql
+    time = rows.scan.time
+    if (period := plan.time_keys.named_periods.get(written)) is None or written.columns != (time,):
+        return splitter.key(key)
+    # Naming a period costs more than aggregating a row, so it is done after the fragment.
+    splitter.key(SqlValue(period.number, INT64))
+    return written.with_columns({time: splitter.aggregate(Sql("min({})", ColumnRef(time)), TIMESTAMP)})
 
 
 def push_rewritten(

@@ -33,6 +33,7 @@ from iotdb_cluster.tables.select.optimize.stages import run_by_devices
 from iotdb_cluster.tables.select.optimize.states import aggregate_from_states
 from iotdb_cluster.tables.select.optimize.time_bounds import resolve_time_bounds
 from iotdb_cluster.tables.select.optimize.value_counts import count_values
+from iotdb_cluster.tables.select.optimize.zone_offsets import unroll_zone_offsets
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 
 Rule: TypeAlias = Callable[[QueryPlan], None]
@@ -61,6 +62,7 @@ RULES: tuple[Rule, ...] = (
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
     push_neighbors,  # removes windows, which have kept conditions and probes from the scan
+    unroll_zone_offsets,
     run_by_devices,
     filter_without_engine,
     bypass_engine,

@@ -66,6 +66,11 @@ from iotdb_cluster.tables.select.expressions.values import (
 )
 
 PATTERN_CHARS_MAX = 200
+_NAMED_PERIODS = {  # by the fields of a pattern
+    frozenset(fields): unit
+    for month in ("MM", "MON", "MONTH")
+    for unit, fields in {"year": ["YYYY"], "month": ["YYYY", month], "day": ["YYYY", month, "DD"]}.items()
+}
 
 # The SQL and the number of digits of each numeric field of the wall-clock time or interval `w`.
 _CLOCK_NUMBERS = {
@@ -176,6 +181,9 @@ def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     result = with_repeatable([value], build)
     if names & {"SS", "SSSS", "SSSSS", *_FRACTION_DIGITS} or not result.sql.is_portable:
         return result
+    is_padded = not any("FM" in token[0].upper() for token in tokens)  # otherwise 111 may be two dates
+    if is_padded and (period := _NAMED_PERIODS.get(frozenset(names))):
+        return compiler.workspace.time_keys.record_name(result, value, period, calendar)
     unit = "minute" if "MI" in names else "hour" if names & _HOUR_FIELDS else "day"
     return compiler.workspace.time_keys.record_steps(result, value, unit_bins(unit, calendar, value.sql))
 

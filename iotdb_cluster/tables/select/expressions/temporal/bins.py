@@ -188,7 +188,7 @@ class Bins:
             + [(last + 1, Sql("NULL"))] * (last < high)
         )
         merged = [periods[0], *(period for before, period in pairwise(periods) if period[1] != before[1])]
-        sql = _search_sql(self.source, merged)
+        sql = search_sql(self.source, merged)
         return sql if (first, last) == (low, high) else Sql("coalesce({}, {})", sql, general)
 
     def _periods(self, low: int, high: int) -> list[tuple[int, Sql]]:
@@ -272,9 +272,9 @@ def _floor_sql(time: Sql, width: int, origin: int) -> Sql:
     return Sql("{} - {}", time, floor_mod(Sql("({} - {})", time, shift) if shift else time, width))
 
 
-def _search_sql(time: Sql, periods: Sequence[tuple[int, Sql]]) -> Sql:
+def search_sql(time: Sql, periods: Sequence[tuple[int, Sql]]) -> Sql:
     """Return a binary search for the SQL of the period that contains a time."""
     if not (middle := len(periods) // 2):
         return periods[0][1]
-    earlier, later = _search_sql(time, periods[:middle]), _search_sql(time, periods[middle:])
+    earlier, later = search_sql(time, periods[:middle]), search_sql(time, periods[middle:])
     return Sql("CASE WHEN {time} < {} THEN {earlier} ELSE {later} END", time, periods[middle][0], earlier, later)

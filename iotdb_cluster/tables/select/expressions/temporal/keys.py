@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.select.expressions.operators import MIRRORED, any_of, narrow_bounds
@@ -15,6 +16,20 @@ from iotdb_cluster.tables.select.expressions.tree import Sql
 from iotdb_cluster.tables.select.expressions.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import NULL, ConditionFacts, SqlValue
 from iotdb_cluster.tables.select.expressions.variables import assume, derive
+
+_DATE_UNITS = ("day", "week", "month", "quarter", "year")
+
+
+class NamedPeriod(NamedTuple):
+    """Calendar windows of one unit, each of which has its own value of some expression, such as '2025-03'."""
+
+    unit: str
+    bins: Bins
+
+    @property
+    def number(self) -> Sql:
+        """A cheap integer that tells the same windows apart."""
+        return Sql("(epoch_us(date_trunc('{}', {})))", self.unit, self.bins.calendar.local(self.bins.source))
 
 
 @dataclass(slots=True)
@@ -31,6 +46,7 @@ class TimeKeys:
     epochs: dict[Sql, SqlValue] = field(default_factory=dict)
     local_times: dict[Sql, tuple[Sql, Calendar]] = field(default_factory=dict)
     dates: dict[Sql, Sql] = field(default_factory=dict)
+    named_periods: dict[Sql, NamedPeriod] = field(default_factory=dict)
     needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
 
     def common_windows(self, sql: Sql, time: str) -> tuple[Bins | None, Sql]:
@@ -54,12 +70,22 @@ class TimeKeys:
             self.steps[value.sql] = replace(bins, calendar=calendar, source=source)
         return value
 
+    def record_name(self, value: SqlValue, time: SqlValue, unit: str, calendar: Calendar) -> SqlValue:
+        """Record that each day, month or year of a time has its own value of an expression, and return that."""
+        self.record_steps(value, time, unit_bins(unit, calendar, time.sql))
+        if value.sql in self.steps:
+            self.named_periods[value.sql] = NamedPeriod(unit, self.steps[value.sql])
+        return value
+
     def record_cast(self, value: SqlValue, source: SqlValue, calendar: Calendar) -> SqlValue:
         """Record a cast of a time to a date or to a wall-clock time, and return its result."""
         if source.type is TIMESTAMP and value.type is LOCAL_TIMESTAMP:
             self.local_times[value.sql] = source.sql, calendar
         if source.type is TIMESTAMP and value.type is DATE:
             self.dates[value.sql] = source.sql
+            if source.sql in self.bins and (bins := self.steps.get(source.sql)) is not None:
+                for unit in (unit for unit in _DATE_UNITS if bins == unit_bins(unit, calendar, bins.source)):
+                    self.named_periods[value.sql] = NamedPeriod(unit, bins)
         elif source.type is LOCAL_TIMESTAMP and value.type is DATE and source.sql in self.dates:
             self.dates[value.sql] = self.dates[source.sql]
         return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
