@@ -21,6 +21,7 @@ HANDSHAKE = b"\x16"  # the first byte of TLS; frames of Thrift and lines of JSON
 PAUSE_S = 1.0  # pause after `accept` fails for lack of file descriptors
 FAILURE_LOG_INTERVAL_S = 60.0  # minimum interval between log lines about failed handshakes
 _VALIDITY_ERRORS = (9, 10)  # OpenSSL's codes for a certificate that is not valid yet, and for one that has expired
+_NAME_ERRORS = (62, 64)  # OpenSSL's codes for a host name, and for an IP address, that the certificate does not list
 
 
 class TlsRefused(OSError):
@@ -63,6 +64,8 @@ def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, hos
         advice = "--ca FILE specifies the certificate authority"
         if error.verify_code in _VALIDITY_ERRORS:
             advice = "check this machine's clock, or renew it: docs/security.md, Renewing certificates"
+        elif error.verify_code in _NAME_ERRORS:
+            advice = "connect to a name or address in its subjectAltName: docs/security.md, TLS"
         raise TlsRefused(f"its certificate is not accepted: {reason} ({advice})") from None
     except ssl.SSLError as error:
         raise TlsRefused(f"this port does not use TLS; connect without --ca and --tls: {error.reason}") from None

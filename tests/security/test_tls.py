@@ -5,8 +5,10 @@ import functools
 import json
 import re
 import shutil
+import socket
 import ssl
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -114,6 +116,18 @@ def test_clients_connect_only_over_tls_with_a_trusted_certificate(
         assert without.returncode == 1
         assert "passwords only over TLS: connect with TLS" in without.stdout
         assert cluster.complaints() == []
+
+
+@pytest.mark.parametrize("host", ["other.invalid", "127.0.0.2"])
+def test_name_mismatch_points_to_the_names_of_the_certificate(files: dict[str, Path], host: str) -> None:
+    server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server_context.load_cert_chain(files["certificate"], files["key"])
+    trusting = tls.create_context(ssl.Purpose.SERVER_AUTH, str(files["ca"]))
+    client, server = socket.socketpair()
+    with ThreadPoolExecutor(1) as pool, client, server:
+        pool.submit(server_context.wrap_socket, server, server_side=True)
+        with pytest.raises(tls.TlsRefused, match="connect to a name or address in its subjectAltName"):
+            tls.wrap_client_socket(client, trusting, host)
 
 
 def test_certificates_are_renewed_while_the_node_serves(

@@ -125,7 +125,7 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
     click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
     steps = [
-        name_of("sql") + first.port_option,
+        name_of("sql") + first.port_option + first.tls_option,
         f"{name_of('nodetool')} -p {first.nodetool_port} status",
         name_of("stop") + data_option,
     ]

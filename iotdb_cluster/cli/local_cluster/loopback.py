@@ -102,6 +102,13 @@ class LoopbackNode:
         return "" if self.client_port == PORT_RANGES["cluster_rpc_port"].first else f" --port {self.client_port}"
 
     @property
+    def tls_option(self) -> str:
+        """The option that makes a client command use TLS, or "" if the node accepts logins without it."""
+        keys = _configured_keys(self)
+        is_optional = keys.get("rpc_tls_optional", "").lower() == "true"
+        return " --ca FILE" if keys.get("rpc_tls_certificate") and not is_optional else ""
+
+    @property
     def postgres_port(self) -> str | None:
         """The PostgreSQL port from the node's property files or else from its offset, or None if it is disabled."""
         keys = _configured_keys(self)

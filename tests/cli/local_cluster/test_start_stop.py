@@ -179,6 +179,25 @@ def test_start_only_warns_if_nodetool_port_is_in_use(tmp_path: Path, capsys: pyt
     assert member.pid is None
 
 
+@pytest.mark.parametrize(
+    ("properties", "option"),
+    [
+        ("", ""),
+        ("rpc_tls_certificate=node.pem", " --ca FILE"),
+        ("rpc_tls_certificate=node.pem\nrpc_tls_optional=true", ""),
+    ],
+)
+def test_suggested_command_has_ca_option_if_tls_is_required(tmp_path: Path, properties: str, option: str) -> None:
+    cluster = LoopbackCluster(tmp_path / "data")
+    cluster.configure(1, None, 8_000)
+    (member,) = cluster.members
+    conf = member.directory / "conf"
+    conf.mkdir(parents=True)
+    (conf / "iotdb-cluster.properties").touch()
+    (conf / "iotdb-engine.properties").write_text(properties)
+    assert member.tls_option == option
+
+
 def test_start_fails_early_on_insufficient_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = namedtuple("usage", "total used free")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage(1 << 40, 0, 1 << 20))
