@@ -28,7 +28,9 @@ def docs(page: str | None, search: str | None) -> None:
     if page is not None:
         page = page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
         if page not in pages:
-            raise click.ClickException(f"there is no page {page}; `iotdb docs` lists the pages")
+            raise click.ClickException(
+                f"there is no page {page}; `iotdb docs` lists the pages, and `iotdb docs --search TEXT` searches them"
+            )
     selected = {name: text.splitlines() for name, text in pages.items() if (name == page if page else "/" not in name)}
     if search is not None:
         matches = [

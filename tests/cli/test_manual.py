@@ -20,7 +20,7 @@ def test_pages_are_listed_and_searched() -> None:
     assert re.search(r"^backup +Backup and restore$", run_iotdb("docs").stdout, re.MULTILINE)
     assert "backup:1: # Backup and restore" in run_iotdb("docs", "--search", "BACKUP AND").stdout
     assert run_iotdb("docs", "backup", "--search", "no such text").returncode == 1
-    assert "there is no page" in run_iotdb("docs", "bakup").stderr
+    assert re.search(r"there is no page .* --search", run_iotdb("docs", "bakup").stderr)
 
 
 def test_an_edited_file_is_replaced_only_with_force(tmp_path: Path) -> None:
