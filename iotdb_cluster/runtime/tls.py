@@ -68,7 +68,8 @@ def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, hos
             advice = "connect to a name or address in its subjectAltName: docs/security.md, TLS"
         raise TlsRefused(f"its certificate is not accepted: {reason} ({advice})") from None
     except ssl.SSLError as error:
-        raise TlsRefused(f"this port does not use TLS; connect without --ca and --tls: {error.reason}") from None
+        advice = "check the port number, or connect without --ca and --tls"
+        raise TlsRefused(f"this port does not use TLS; {advice}: {error.reason}") from None
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:

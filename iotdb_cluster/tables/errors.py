@@ -97,12 +97,16 @@ def unknown_database(name: str) -> CallerError:
     return table_error(TableStatus.DATABASE_NOT_EXIST, f"database '{name}' does not exist")
 
 
-def unknown_table(database: str, name: str) -> CallerError:
-    return table_error(TableStatus.TABLE_NOT_EXIST, f"table '{database}.{name}' does not exist")
+def unknown_table(database: str, name: str, advice: str = "") -> CallerError:
+    return table_error(TableStatus.TABLE_NOT_EXIST, _with_advice(f"table '{database}.{name}' does not exist", advice))
 
 
-def unknown_column(name: str) -> CallerError:
-    return table_error(TableStatus.COLUMN_NOT_EXIST, f"column '{name}' does not exist")
+def unknown_column(name: str, advice: str = "") -> CallerError:
+    return table_error(TableStatus.COLUMN_NOT_EXIST, _with_advice(f"column '{name}' does not exist", advice))
+
+
+def _with_advice(message: str, advice: str) -> str:
+    return f"{message}: {advice}" if advice else message
 
 
 def time_collision() -> CallerError:

@@ -129,7 +129,7 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
         f"{name_of('nodetool')} -p {first.nodetool_port} status",
         name_of("stop") + data_option,
     ]
-    if CHECKOUT is not None:
+    if CHECKOUT is not None and not first.tls_option:  # the example cannot use TLS
         example = f"{_display_path(sys.executable)} {_display_path(CHECKOUT / 'examples' / 'quickstart.py')}"
         steps.insert(0, example + first.port_option)
     click.echo("next:  " + "\n       ".join(steps))

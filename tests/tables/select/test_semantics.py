@@ -235,3 +235,12 @@ def test_month_bins_and_date_casts_use_session_time_zone(zone, precision, per_se
     text = "SELECT date_bin(2mo, time, 2024-01-31T06:00:00), count(*) FROM t GROUP BY 1 ORDER BY 1"
     counts = [(start, expected.count(start)) for start in sorted(set(expected))]
     assert db.query(text, zone=zone, precision=precision)[1] == counts
+
+
+def test_a_value_in_double_quotes_gets_advice(db):
+    for run in (db.query, db.postgres_query):
+        for test in ('k = "a"', 'k IN ("a", "b")'):
+            with pytest.raises(CallerError, match="column 'a' does not exist: put a string in single quotes"):
+                run(f"SELECT v FROM m WHERE {test}")
+        with pytest.raises(CallerError, match=r"column 'key' does not exist$"):
+            run("""SELECT v FROM m WHERE "key" = 'a'""")

@@ -99,5 +99,5 @@ class PostgresReader(ClusterTableReader):
     def table(self, database: str | None, name: str) -> Table:
         """Return a table. `database` is the name of its schema, if the query has one."""
         if database not in (None, "public"):
-            raise unknown_table(database, name)
+            raise unknown_table(database, name, "the tables of the connected database are in the schema public")
         return super().table(None, name)

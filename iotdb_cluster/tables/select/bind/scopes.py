@@ -112,7 +112,9 @@ class ColumnScope:
             if match is not None:
                 return match
             scope = scope.outer
-        raise unknown_column(shorten(".".join((*qualifier, node.name))))
+        may_be_string = node.this.quoted and not qualifier and node.arg_key != "this"
+        advice = "put a string in single quotes" if may_be_string and isinstance(node.parent, exp.Predicate) else ""
+        raise unknown_column(shorten(".".join((*qualifier, node.name))), advice)
 
     def time(self, function: str) -> SqlValue:
         """Return the time column, for a function that orders by it."""
