@@ -10,12 +10,13 @@ import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.rows import part_rows
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost
-from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_int64
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
 from iotdb_cluster.tables.row_scans import column_array, key_of, source_keys
@@ -57,6 +58,29 @@ class InputSlice(NamedTuple):
         ]
 
 
+class _GroupColumn:
+    """The group of each device, in the type by which DuckDB groups fastest.
+
+    It hashes neither single bytes nor the rows of a small dictionary that is the only key.
+    """
+
+    def __init__(self, groups: Int64Array, is_only_key: bool) -> None:
+        is_byte = groups.max() <= np.iinfo(np.uint8).max
+        self._groups = groups.astype(np.uint8 if is_byte else np.int32)
+        self._is_encoded = is_only_key and not is_byte
+        plain = pa.from_numpy_dtype(self._groups.dtype)
+        self.type = pa.dictionary(pa.int32(), plain) if self._is_encoded else plain
+
+    def of_runs(self, devices: Int64Array, counts: Int64Array) -> pa.Array:
+        """Return the group of `devices[i]` `counts[i]` times."""
+        groups = self._groups[devices]
+        if self._is_encoded:
+            runs = integer_array(np.arange(len(devices), dtype=np.int32).repeat(counts), ClientType.INT32)
+            return pa.DictionaryArray.from_arrays(runs, integer_array(groups, ClientType.INT32), safe=False)
+        repeated = groups.repeat(counts)
+        return pa.Array.from_buffers(self.type, len(repeated), [None, pa.py_buffer(repeated)])
+
+
 class FragmentInput:
     """Reads the rows that a fragment request selects from a data group's shards."""
 
@@ -74,14 +98,12 @@ class FragmentInput:
         self._spans = [request.spans[span[0]] for span, _ in numbers]
         self._indexes = [indexes for _, indexes in numbers]
         self._labels = {name: devices[name] for name in devices.schema.names[1:]}
-        groups = to_int64(devices[DEVICE])
-        # DuckDB groups by one byte without hashing, which is more than twice as fast.
-        self._groups = groups.astype(np.uint8 if groups.max() <= np.iinfo(np.uint8).max else np.int32)
+        self._groups = _GroupColumn(to_int64(devices[DEVICE]), fragment.is_grouped and not fragment.has_keys)
         columns = [
             (name, LABEL_TYPE if name in self._labels else ARROW_TYPES[column.type])
             for name, column in fragment.inputs.items()
         ]
-        self.schema = pa.schema([(DEVICE, pa.from_numpy_dtype(self._groups.dtype)), *columns])
+        self.schema = pa.schema([(DEVICE, self._groups.type), *columns])
         self._keys = {
             name: source_keys(column) for name, column in fragment.inputs.items() if column.category is Category.FIELD
         }
@@ -153,8 +175,7 @@ class FragmentInput:
     def _batch(self, region: InputRegion, rows: DeviceRows, indexes: Int64Array) -> pa.RecordBatch:
         counts = np.diff(rows.starts)
         columns = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
-        groups = pa.py_buffer(self._groups[indexes].repeat(counts))
-        arrays = [pa.Array.from_buffers(self.schema.field(0).type, len(rows), [None, groups])]
+        arrays = [self._groups.of_runs(indexes, counts)]
         arrays += [
             labels_at(self._labels[name], indexes, counts)
             if name in self._labels

@@ -11,6 +11,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.storage.read import device_scan
 from iotdb_cluster.tables import fragment_scans, state_scans
 from iotdb_cluster.tables.fragments import FragmentConditions
 from iotdb_cluster.tables.select.execute import fragment_execution, inputs
@@ -187,6 +188,18 @@ def test_only_a_scan_with_about_one_group_per_row_is_grouped_at_the_coordinator(
     assert sorted(sql(coarse)) == expected[-2:]
     for text, expected in full_scans(rows).items():
         assert sql(text) == expected, text
+
+
+def test_fragments_tell_hundreds_of_groups_apart(plant, monkeypatch):
+    monkeypatch.setattr(device_scan, "UNCACHED_ROWS_MIN", 1)
+    sql = SqlSession(plant[0])
+    days = 0, 1, 2, 8, 9, 10
+    rows = [(day * DAY, site, f"{n:03}", n * day, 0.5) for day in days for site in "ns" for n in range(300)]
+    sql.insert("many", COLUMNS, rows)
+    sql("FLUSH")
+    for call, factor in (("sum(a * b)", sum(days)), ("increase(a)", 2 * days[-1])):
+        expected = [(f"{n:03}", n * factor) for n in range(300)]
+        assert sql(f"SELECT unit, {call} FROM many GROUP BY 1 ORDER BY 1") == expected
 
 
 def test_a_repeated_device_filter_sees_new_devices_and_attributes(plant):

@@ -7,6 +7,7 @@ overlap. A device that has row groups, or more rows than a slice holds, is merge
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -30,7 +31,7 @@ from iotdb_cluster.storage.read.sources import (
 )
 from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_shards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
-from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges
+from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional, concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -38,6 +39,7 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
 DIRECT_SHARDS_MAX = 2  # one device is read from this many shards without planning a scan
 COMBINED_CELLS_MAX = 1 << 16  # of its pages that are combined into a slice
+UNCACHED_ROWS_MIN = 1 << 16  # that a slice reads from one group
 _ONE_STREAMED = np.ones(1, np.bool_)
 LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
 SCANNED_WINDOW_ROWS_MAX = 8_192  # with fewer rows per window, the window edges touch every page anyway
@@ -248,7 +250,10 @@ def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
             first, last = positions.searchsorted((begin, end)).tolist()
             if first < last:
                 selected = positions[first:last], indexes[first:last]
-                piece = source.read(*selected, read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete))
+                with _bypassing_cache_if_large(scan, source.device_set, selected[1]):
+                    piece = source.read(
+                        *selected, read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete)
+                    )
                 if piece is not None:
                     pieces.append(piece)
                     distinct = distinct and source.distinct
@@ -259,6 +264,18 @@ def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
             columns, full = iter(merged.columns), Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
             merged.columns = [full if key in complete else next(columns) for key in scan.wanted]
         yield merged
+
+
+def _bypassing_cache_if_large(
+    scan: MultiDeviceScan, device_set: DeviceSetRows, indexes: Int64Array
+) -> AbstractContextManager[None]:
+    """Let a read of many pages decode them directly into its slice, without evicting the pages of small queries."""
+    has_all_times = scan.low <= device_set.first_time and device_set.last_time <= scan.high
+    if has_all_times and len(indexes) > 1 and isinstance(device_set, MultiDeviceGroup):
+        starts = device_set.starts
+        if (starts[1:][indexes] - starts[indexes]).sum() >= UNCACHED_ROWS_MIN:
+            return device_set.sequential(cached=False, single_read=True)
+    return nullcontext()
 
 
 def _complete_columns(scan: MultiDeviceScan) -> set[SeriesKey]:
