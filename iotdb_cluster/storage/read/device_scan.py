@@ -28,6 +28,7 @@ from iotdb_cluster.storage.read.sources import (
     file_uses,
     reporting_corruption,
     scan_sources,
+    zero_times,
 )
 from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_shards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
@@ -363,21 +364,26 @@ def merge_pieces(pieces: Sequence[ScanPiece], *, distinct: bool = True) -> ScanP
     return ScanPiece(owners[starts[:-1]], np.diff(starts), rows.times, rows.columns, 0)
 
 
-def in_device_order(pieces: Sequence[ScanPiece]) -> ScanPiece | None:
-    """Concatenate pieces of rows by device without sorting by time. Return None if a device's times do not ascend."""
+def in_device_order(pieces: Sequence[ScanPiece], *, with_times: bool = True) -> ScanPiece | None:
+    """Concatenate pieces of rows by device without sorting by time. Return None if a device's times do not ascend.
+
+    Unless `with_times` is set, the times are ignored and become zeros.
+    """
     positions = np.concatenate([piece.positions for piece in pieces])
     counts = np.concatenate([piece.counts for piece in pieces])
-    times = np.concatenate([piece.times for piece in pieces])
     order = positions.argsort(kind="stable")
     positions, begins, counts = positions[order], offsets_of(counts)[order], counts[order]
-    (continued,) = (positions[1:] == positions[:-1]).nonzero()
-    if (times[begins[continued] + counts[continued] - 1] >= times[begins[continued + 1]]).any():
-        return None
+    if with_times:
+        times = np.concatenate([piece.times for piece in pieces])
+        (continued,) = (positions[1:] == positions[:-1]).nonzero()
+        if (times[begins[continued] + counts[continued] - 1] >= times[begins[continued + 1]]).any():
+            return None
     rows, firsts = row_ranges(begins, counts), group_starts(positions)[:-1]
+    times = times[rows] if with_times else zero_times(int(counts.sum()))
     lengths, by_column = [len(piece.times) for piece in pieces], zip(*(piece.columns for piece in pieces), strict=True)
     joined = (concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column)
     columns = [None if column is None else column[rows] for column in joined]
-    return ScanPiece(positions[firsts], np.add.reduceat(counts, firsts), times[rows], columns, 0)
+    return ScanPiece(positions[firsts], np.add.reduceat(counts, firsts), times, columns, 0)
 
 
 def _output_column(kind: DataType, column: Column | None, count: int) -> Column:

@@ -191,7 +191,6 @@ class _ShardScan:
             order = indexes.argsort()
             positions, indexes = positions[order], indexes[order]
         cells, end = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)]))), 0
-        with_times = self._with_times or cells.item(-1) < SMALL_PIECE_CELLS  # small pieces are combined by time
         with (
             source.device_set.sequential(cached=cached, single_read=cells.item(-1) <= self._slice_cells)
             if isinstance(source.device_set, MultiDeviceGroup)
@@ -202,12 +201,12 @@ class _ShardScan:
                 end = int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1
                 selected = positions[begin:end], indexes[begin:end]
                 piece = source.read(
-                    *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times
+                    *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=self._with_times
                 )
                 if piece is not None and is_shuffled:
-                    piece = in_device_order([piece])
+                    piece = in_device_order([piece], with_times=self._with_times)
                 if piece is not None:
-                    yield from self._emit(piece) if with_times else (DeviceRows.of(piece, scan.wanted),)
+                    yield from self._emit(piece)
 
     def _emit(self, piece: ScanPiece) -> Iterator[DeviceRows]:
         """Yield a batch of scanned rows or, if it is small, buffer it to be combined with other small batches."""
@@ -223,4 +222,6 @@ class _ShardScan:
     def _flush(self) -> Iterator[DeviceRows]:
         pieces, self._small, self._small_cells = self._small, [], 0
         if pieces:
-            yield DeviceRows.of(merge_pieces(pieces), self._skipper.wanted)
+            # No two pieces have the same row, so only the order of times can require a merge.
+            joined = None if self._with_times or len(pieces) == 1 else in_device_order(pieces, with_times=False)
+            yield DeviceRows.of(joined or merge_pieces(pieces), self._skipper.wanted)

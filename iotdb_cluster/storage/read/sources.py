@@ -90,7 +90,7 @@ class ScanPiece:
         if len(dropped) in (0, len(keep)):
             return None if len(dropped) else self
         counts = self.counts - np.diff(dropped.searchsorted(offsets_of(self.counts)))
-        times = self.times[keep] if with_times else _zero_times(len(keep) - len(dropped))
+        times = self.times[keep] if with_times else zero_times(len(keep) - len(dropped))
         columns = [None if column is None else column[keep] for column in self.columns]
         ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[keep]
         return ScanPiece(self.positions[counts > 0], counts[counts > 0], times, columns, ranks)
@@ -183,7 +183,7 @@ class ScanSource:
                 return None
             count, times = row_count(rows.index), rows.times
             if times is None:
-                times = device_set.times(rows.index) if with_times or self.deletions else _zero_times(count)
+                times = device_set.times(rows.index) if with_times or self.deletions else zero_times(count)
             if unread := [key for key in wanted if key not in presence_only and key not in rows.columns]:
                 rows.columns.update(zip(unread, device_set.columns(unread, rows.index), strict=True))
             columns = [
@@ -308,7 +308,7 @@ class ScanSource:
                     masks[number][rows] &= ~deleted
 
 
-def _zero_times(count: int) -> Int64Array:
+def zero_times(count: int) -> Int64Array:
     return _ZERO_TIMES[:count] if count <= len(_ZERO_TIMES) else np.zeros(count, np.int64)
 
 
