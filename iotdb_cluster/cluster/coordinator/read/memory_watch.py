@@ -25,6 +25,7 @@ SHORTAGE_MS = 1_000  # pressure lasts this long after a refused reservation
 SETTLE_MS = 300  # time for a cancelled query's memory to return to the system
 RETURN_CHECKS = 20  # memory that other accounts free stays resident for up to this many checks
 GROWTH_BYTES = 32 * MIB  # smaller growth of the process is not attributed to a running query
+UNTRIMMED_BYTES_MAX = 192 * MIB  # growth after which freed memory is returned while queries still run
 
 
 class MemoryWatch:
@@ -38,7 +39,7 @@ class MemoryWatch:
         self._other_accounts = deque[int](maxlen=RETURN_CHECKS)  # their total at the latest checks
         self._shortages = 0
         self._shortage_ms = self._cancelled_ms = -math.inf
-        self._cancelled_at_bytes = self._trimmed_bytes = 0
+        self._cancelled_at_bytes = self._dropped_at_bytes = self._trimmed_at_bytes = 0
 
     def headroom_bytes(self) -> float:
         """Return how much more the node can give to queries, if it shrinks its caches. Safe on any thread."""
@@ -110,10 +111,7 @@ class MemoryWatch:
             for query in self._queries
             if query.idle_since_ms is None and query not in self._queue.waiting
         }
-        self._trimmed_bytes = min(self._trimmed_bytes, size)
-        if size - self._trimmed_bytes >= DROP_BYTES and previous.keys() - self._baselines.keys():
-            self._trimmed_bytes = size
-            self._node.query_budget.on_drop()
+        self._return_freed_memory(size, has_call_ended=bool(previous.keys() - self._baselines.keys()))
         if now_ms - self._cancelled_ms < SETTLE_MS and size < self._cancelled_at_bytes + GROWTH_BYTES:
             return
         unreturned = max(self._other_accounts) - self._other_accounts[-1]
@@ -132,6 +130,17 @@ class MemoryWatch:
         if running := [query for query in large if query.failure is None]:
             largest = max(running, key=lambda query: max(query.used_bytes, growth.get(query, 0)) + query.used_bytes)
             self._cancel(largest, key, is_cause=len(large) == 1 and growth.get(largest, 0) > GROWTH_BYTES)
+
+    def _return_freed_memory(self, size: int, *, has_call_ended: bool) -> None:
+        """Trim the heap after it has grown, so that no query is cancelled for gaps that the allocator cannot reuse."""
+        self._dropped_at_bytes = min(self._dropped_at_bytes, size)
+        self._trimmed_at_bytes = min(self._trimmed_at_bytes, size)
+        if size - self._trimmed_at_bytes >= UNTRIMMED_BYTES_MAX:
+            self._trimmed_at_bytes = size
+            self._node.query_budget.on_pressure()
+        if size - self._dropped_at_bytes >= DROP_BYTES and has_call_ended:
+            self._dropped_at_bytes = size
+            self._node.query_budget.on_drop()
 
     def _growth_bytes_max(self, calls: int) -> int:
         """Return how much the process may gain during a call, which catches allocations that the estimates miss."""

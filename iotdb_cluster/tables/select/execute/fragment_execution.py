@@ -129,7 +129,7 @@ class _Runs:
     def run(self, connection: EngineConnection) -> None:
         """Pass the next rows through the fragment, and close the connection. Raises CallerError."""
         count, size = len(self._results), self._held.size
-        edge_count = 0 if self._neighbors is None or not self._is_paged else len(self._neighbors.edges)
+        edge_count = 0 if self._neighbors is None else len(self._neighbors.edges)
         try:
             fits = self._filter(self._fragment.row_filter) if self._fragment.row_filter else self._collect(connection)
         except CallerError:
@@ -139,8 +139,10 @@ class _Runs:
         finally:
             connection.close()
             self._built.release()
-        if not fits and self._neighbors is not None:
-            self._neighbors.keep_edges(edge_count)
+        if fits and self._neighbors is not None:
+            self._neighbors.combine_edges(edge_count)
+        elif self._neighbors is not None:
+            self._neighbors.keep_edges(edge_count if self._is_paged else 0)
         is_sample, self._is_sampling = self._is_sampling and self._slice is not None, False
         if is_sample and (not fits or ROWS_PER_GROUP_MIN * sum(map(len, self._results)) > SAMPLE_ROWS):
             self._decline()

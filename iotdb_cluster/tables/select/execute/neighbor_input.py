@@ -55,6 +55,11 @@ class NeighborInput:
         del self.edges[count:]
         self._held.resize(sum(batch.get_total_buffer_size() for batch in self.edges))
 
+    def combine_edges(self, first: int) -> None:
+        """Join the batches of edges from this index on. Small ones keep malloc from reusing the space between them."""
+        if len(self.edges) > first + 1:
+            self.edges[first:] = [pa.concat_batches(self.edges[first:])]
+
     def serialized_edges(self) -> memoryview:
         self._held.add(2 * self._held.size)
         return serialize_batches(self._edge_schema, self.edges)

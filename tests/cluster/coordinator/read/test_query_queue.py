@@ -176,3 +176,12 @@ async def test_memory_watch_limits_unreserved_growth_excluding_memtables(node_qu
     assert await node.grow_to(1_700) == [query]
     assert query.failure.code is Status.QUERY_PROCESS_ERROR
     assert query.failure.message.endswith("raise node_query_memory_mb")
+
+
+@simulated
+async def test_a_long_query_is_not_cancelled_for_memory_that_it_has_freed():
+    node = Node()
+    node.query_budget.on_pressure = lambda: setattr(node, "resident_mb", 200)
+    await node.start(used_mb=20)
+    for _ in range(20):
+        assert await node.grow_to(node.resident_mb + 50) == []
