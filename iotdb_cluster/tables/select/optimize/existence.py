@@ -61,7 +61,7 @@ def _unfiltered_scan(node: PlanNode) -> ScanPlan | None:
 
 def _deciding_end(rows: TableRows) -> bool | None:
     """Return True if a device's last row matches whenever any does, False if its first does, and otherwise None."""
-    sides = set()
+    sides: set[str] = set()
     for condition in rows.remaining:
         if not rows.varies_within_devices(condition.sql):
             continue
