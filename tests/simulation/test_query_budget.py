@@ -11,6 +11,7 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
 from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
+from iotdb_cluster.cluster.maintenance.freed_memory import REUSE_DELAY_MS
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.common.limits import MIB
@@ -111,11 +112,15 @@ def test_freed_memory_is_returned_to_the_system(nodes: Cluster, monkeypatch: pyt
     monkeypatch.setattr("iotdb_cluster.query.budget.DROP_BYTES", 3 * MIB)
     trims: list[int] = []
     coordinator = next(node for node in nodes.contexts if node.settings.address.host == NAMES[0])
+    delay_s = REUSE_DELAY_MS / 1_000
+    nodes.run(asyncio.sleep(delay_s))  # for the queries of earlier tests
     vars(coordinator.world)["release_memory"] = lambda: trims.append(1)
     nodes.all_rows("SELECT count(v) FROM root.a.d")
+    nodes.run(asyncio.sleep(delay_s))
     assert (nodes.reserved(), trims) == (0, [])
     nodes.all_rows(SORTED)
-    assert nodes.reserved() == 0
+    assert (nodes.reserved(), trims) == (0, [])
+    nodes.run(asyncio.sleep(delay_s))
     assert trims
 
 
