@@ -21,7 +21,7 @@ HISTORY_RATIOS = {
     "expression": 1.5,
     "filtered": 1.5,
 }
-ANALYTICS_RATIOS = {"wide": 1.5, "rows": 4, "all": 1.1}
+ANALYTICS_RATIOS = {"wide": 1.5, "rows": 4, "all": 0.9}
 VARIANT_RATIO = 2
 GROWTH_QUERIES, GROWTH_RATIO = ("latest", "newest_rows", "meter_day"), 1.5
 SCALED_QUERIES, BUSIEST_NODE_RATIO = ("expression", "filtered"), 0.4
