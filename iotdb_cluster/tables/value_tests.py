@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import reduce
 from typing import TypeAlias
 
@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.arrays import array_of, column_of
+from iotdb_cluster.tables.arrays import array_of, column_of, integer_array
 
 IS_NULL = "IS NULL"
 IS_NOT_NULL = "IS NOT NULL"
@@ -49,6 +49,12 @@ def passing_rows(alternatives: RowFilter, columns: Mapping[str, pa.Array] | pa.R
     """Return the positions of the rows that pass a filter."""
     masks = (reduce(operator.and_, (_passes(test, columns[test.column]) for test in tests)) for tests in alternatives)
     return np.flatnonzero(reduce(operator.or_, masks))
+
+
+def filter_batch(alternatives: RowFilter, batch: pa.RecordBatch, names: Sequence[str]) -> pa.RecordBatch:
+    """Return some columns of the rows that pass a filter. `ALL_ROWS` copies nothing."""
+    columns = batch.select(names)
+    return columns if alternatives == ALL_ROWS else columns.take(integer_array(passing_rows(alternatives, batch)))
 
 
 def _passes(test: ValueTest, array: pa.Array) -> BoolArray:

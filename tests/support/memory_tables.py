@@ -32,7 +32,7 @@ from iotdb_cluster.tables.select.execute.postgres import PostgresExecution, resu
 from iotdb_cluster.tables.select.execute.string_bytes import built_string_bytes
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
-from iotdb_cluster.tables.value_tests import ALL_ROWS, passing_rows
+from iotdb_cluster.tables.value_tests import filter_batch
 
 NOW_MS = 1_750_000_000_000
 
@@ -240,8 +240,8 @@ def fragment_results(scan):
         strings = Reservation("the strings that it computes", built_string_bytes(fragment, *table.to_batches()))
         with strings, closing(shared_engine("fragments").connect()) as connection:
             result = connection.table(fragment.sql, {"scanned": EngineInput(schema, table.to_batches)})
-        if fragment.row_filter and fragment.row_filter != ALL_ROWS:  # the data groups then apply this filter instead
-            kept = table.take(passing_rows(fragment.row_filter, *table.to_batches()))
+        if fragment.row_filter:  # the data groups then apply this filter instead
+            kept = pa.table(filter_batch(fragment.row_filter, *table.to_batches(), table.column_names))
             assert repr(kept.select(result.column_names).to_pylist()) == repr(result.to_pylist())
         yield from result.rename_columns(fragment.schema.names).to_pylist()
 

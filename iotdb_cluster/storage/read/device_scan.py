@@ -351,11 +351,14 @@ def _without_values(rows: RowSet, scan: MultiDeviceScan) -> RowSet:
     return RowSet(rows.times, columns)
 
 
-def merge_pieces(pieces: Sequence[ScanPiece], *, distinct: bool = True) -> ScanPiece:
-    """Merge pieces of rows by device and time. `distinct` promises that no piece has duplicates within itself."""
+def merge_pieces(pieces: Sequence[ScanPiece], *, distinct: bool = True, with_times: bool = True) -> ScanPiece:
+    """Merge pieces of rows by device and time. `distinct` promises that no piece has duplicates within itself.
+
+    Unless `with_times` is set, no row may occur twice in all pieces, and the rows are only ordered by device.
+    """
     if distinct and len(pieces) == 1:
         return pieces[0]
-    if distinct and (ordered := in_device_order(pieces)) is not None:
+    if distinct and (ordered := in_device_order(pieces, with_times=with_times)) is not None:
         return ordered
     unsorted = np.concatenate([piece.positions.repeat(piece.counts) for piece in pieces])
     rows, owners = merge_rows([piece.rows for piece in pieces], [piece.ranks for piece in pieces], unsorted)

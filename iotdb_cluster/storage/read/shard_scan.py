@@ -222,6 +222,4 @@ class _ShardScan:
     def _flush(self) -> Iterator[DeviceRows]:
         pieces, self._small, self._small_cells = self._small, [], 0
         if pieces:
-            # No two pieces have the same row, so only the order of times can require a merge.
-            joined = None if self._with_times or len(pieces) == 1 else in_device_order(pieces, with_times=False)
-            yield DeviceRows.of(joined or merge_pieces(pieces), self._skipper.wanted)
+            yield DeviceRows.of(merge_pieces(pieces, with_times=self._with_times), self._skipper.wanted)

@@ -20,7 +20,6 @@ from iotdb_cluster.query.codec import encode_response
 from iotdb_cluster.query.requests import DECLINED, Scan
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.storage import ScanCounters
-from iotdb_cluster.tables.arrays import integer_array
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.fragment_input import FragmentInput, InputRegion, InputSlice
 from iotdb_cluster.tables.fragments import INPUT, TIME, FragmentRequest, FragmentResponse, serialize_batches
@@ -34,7 +33,7 @@ from iotdb_cluster.tables.select.execute.engine import (
 from iotdb_cluster.tables.select.execute.footprint import BATCH_ROWS_MAX, plan_bytes
 from iotdb_cluster.tables.select.execute.neighbor_input import DeviceRuns, NeighborInput
 from iotdb_cluster.tables.select.execute.string_bytes import built_string_bytes
-from iotdb_cluster.tables.value_tests import ALL_ROWS, RowFilter, passing_rows
+from iotdb_cluster.tables.value_tests import RowFilter, filter_batch
 
 RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
@@ -208,10 +207,7 @@ class _Runs:
         times = [name for name, column in self._fragment.inputs.items() if column.category is Category.TIME]
         names = [times[0] if name == TIME else name for name in self._schema.names]
         for batch, _, _ in self._batches():
-            kept = batch.select(names)
-            if alternatives != ALL_ROWS:
-                kept = kept.take(integer_array(passing_rows(alternatives, batch)))
-            if len(kept):
+            if len(kept := filter_batch(alternatives, batch, names)):
                 self._results.append(pa.RecordBatch.from_arrays(kept.columns, schema=self._schema))
                 self._held.add(self._results[-1].get_total_buffer_size())
                 if self._is_too_large:
