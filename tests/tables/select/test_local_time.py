@@ -60,6 +60,22 @@ def test_windows_follow_clock_changes_in_every_plan(name, change, precision):
 
 
 @pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
+def test_weeks_within_months_are_aggregated_from_days(name, change, precision):
+    zone = ZoneInfo(name)
+    unit = PER_SECOND[precision]
+    middle = int(datetime.fromisoformat(change).timestamp())
+    seconds = range(middle - 10 * 86_400, middle + 10 * 86_400, 1_800)
+    tables = MemoryTables().create("t", "v INT32", [(second * unit, 1) for second in seconds])
+    keys = "date_trunc('month', time)", "date_trunc('week', time)"
+    local_times = [datetime.fromtimestamp(second, zone) for second in seconds]
+    expected = Counter(tuple(int(WINDOW_STARTS[key](local)) * unit for key in keys) for local in local_times)
+    query = partial(tables.query, zone=zone, precision=precision)
+    text = f"SELECT {', '.join(keys)}, count(*) FROM t GROUP BY 1, 2"
+    assert {(month, week): count for month, week, count in query(text)[1]} == expected
+    assert "local window" in str(query(f"EXPLAIN {text}"))
+
+
+@pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
 @pytest.mark.parametrize(("before", "after"), [(10, 10), (200, 10), (10, 200)])
 def test_gap_filling_has_exactly_the_windows_around_a_clock_change(name, change, precision, before, after):
     zone, middle, unit = ZoneInfo(name), int(datetime.fromisoformat(change).timestamp()), PER_SECOND[precision]
@@ -158,6 +174,7 @@ def test_gap_filling_adds_local_days(db):
         ("date_trunc('day', time)", "86400000ms local"),
         ("date_trunc('quarter', time AT TIME ZONE 'Asia/Tokyo')", "3mo"),
         ("extract(dow FROM time) * 24 + extract(hour FROM time)", "3600000ms local"),
+        ("to_char(time, 'YYYY-MM') || to_char(date_trunc('week', time), 'DD')", "86400000ms local"),
         ("floor(extract(epoch from time)/300)*300", "300000ms"),
         ("date_trunc('hour', time) + INTERVAL '5 minutes' * floor(extract(minute FROM time) / 5)", "300000ms local"),
     ],

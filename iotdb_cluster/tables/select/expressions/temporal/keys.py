@@ -53,7 +53,8 @@ class TimeKeys:
         """Return windows within which all steps of the column `time` in `sql` are constant, and the remaining SQL."""
         parts = set(sql.walk())
         used = {step: bins for step, bins in self.steps.items() if bins.source.name == time and step in parts}
-        finest = next((bins for bins in used.values() if all(map(bins.refines, used.values()))), None)
+        days = [unit_bins("day", bins.calendar, bins.source) for bins in used.values()]  # for weeks with months
+        finest = next((bins for bins in (*used.values(), *days) if all(map(bins.refines, used.values()))), None)
         if finest is None:
             return None, sql
         unit = max(1, finest.calendar.micros_of(1))
