@@ -74,9 +74,7 @@ def _deciding_end(rows: TableRows) -> bool | None:
 
 def _end_rows(plan: QueryPlan, scan: ScanPlan, newest: bool) -> PlanNode:
     """Make a scan return only the last or first row of each device, and return the node that has these rows."""
-    reader = Filter(TableRead(scan), [])
-    read_end_row(plan, reader, TableRows(scan, ()), newest=newest)
-    return reader.input
+    return read_end_row(plan, TableRead(scan), TableRows(scan, ()), newest=newest)
 
 
 def _without_superseded_rows(plan: QueryPlan, node: PlanNode, matches: TableRows, newest: bool) -> PlanNode:

@@ -31,7 +31,7 @@ def read_leading_rows(plan: QueryPlan) -> None:
         else:
             discards_others = _varying_columns([node, *projections], rows.scan).isdisjoint(node.outputs)
         if discards_others:
-            read_end_row(plan, window, rows, newest=True in directions)
+            window.input = read_end_row(plan, window.input, rows, newest=True in directions)
 
 
 def _is_newest(scan: ScanPlan, column: WindowColumn) -> bool | None:

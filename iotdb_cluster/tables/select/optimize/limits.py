@@ -51,7 +51,7 @@ def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> N
     newest = key is not None and key.descending
     is_correlated = not all(scan.is_local(test.sql) for test in rows.remaining)
     if count == 1 and key is not None and is_correlated:  # as in LATERAL
-        read_end_row(plan, node, rows, newest=newest)
+        node.input = read_end_row(plan, node.input, rows, newest=newest)
     elif count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
         scan.rows_each = -count if newest else count
         scan.rows_max = 0 if order or rows.remaining else count

@@ -55,7 +55,7 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
         return
     newest = by is None or by.descending
     if highest == 1:
-        read_end_row(plan, window, rows, newest=newest)
+        window.input = read_end_row(plan, window.input, rows, newest=newest)
     elif rows.keeps_whole_devices:
         scan.rows_each = -highest if newest else highest
         scan.end_span = END_SPAN_S * plan.calendar.per_second

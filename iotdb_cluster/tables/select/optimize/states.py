@@ -13,7 +13,7 @@ from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import DATE, NUMBERS, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, UnaryNode
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, UnaryNode
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
@@ -89,12 +89,16 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan
     return partials.merges_devices and has_plain_keys and not reads_labels and not rows.remaining
 
 
-def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest: bool) -> None:
-    """Make the scan below `reader` return each device's last or first values, and compute that row from them.
+def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bool) -> PlanNode:
+    """Make the scan at or below `node` read only each device's last or first row, and return the node's replacement.
 
     This is possible without a row filter, or with IS NOT NULL on the only field that is read.
     """
-    scan, used = rows.scan, plan.used_columns()
+    if isinstance(node, UnaryNode):
+        node.input = read_end_row(plan, node.input, rows, newest=newest)
+        return node
+    scan = rows.scan
+    used = plan.used_columns()
     fields = {
         name: column_value(name, column.type)
         for name, column in scan.columns.items()
@@ -102,23 +106,20 @@ def read_end_row(plan: QueryPlan, reader: UnaryNode, rows: TableRows, *, newest:
     }
     required = required_field(scan)
     if scan.filters and (required is None or fields.keys() - {required}):
-        return
+        return node
     if any(rows.varies_within_devices(test.sql) for test in rows.remaining):
-        return
+        return node
     end = "last" if newest else "first"
     scan.partials = StateScanPlan(scan.time if required is None else plan.names.new(), None, ends=(end,))
     states = _States(plan.names, rows, scan.partials, are_merged=False)
-    while isinstance(reader.input, UnaryNode):
-        reader = reader.input
     if required is not None:
         field = column_value(required, scan.columns[required].type)
         time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
         scan.filters = []
-        present = Filter(reader.input, [Condition(Sql("({} IS NOT NULL)", time))])
-        reader.input = Compute(present, {scan.time: time, required: value})
-    elif fields:
-        values = {name: states.in_end_row(end, field, ColumnRef(scan.time)) for name, field in fields.items()}
-        reader.input = Compute(reader.input, values)
+        present = Filter(node, [Condition(Sql("({} IS NOT NULL)", time))])
+        return Compute(present, {scan.time: time, required: value})
+    values = {name: states.in_end_row(end, field, ColumnRef(scan.time)) for name, field in fields.items()}
+    return Compute(node, values) if values else node
 
 
 def required_field(scan: ScanPlan) -> str | None:
