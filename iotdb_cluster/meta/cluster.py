@@ -185,7 +185,7 @@ class ClusterState:
         cluster.highest_node = dumped.get("highest_node", highest)
         cluster.first_replica = dumped.get("first_replica", highest + 1)
         cluster.next_replica = dumped["next_replica"]
-        cluster.table = None if dumped["table"] is None else PartitionTable.load(dumped["table"])
+        cluster.table = None if dumped["table"] is None else PartitionTable(dumped["table"])
         for move, source, target, slots in dumped.get("moves", ()):
             cluster.moves[move] = Move(move, source, target, tuple((slot, epoch) for slot, epoch in slots))
         if dumped.get("change") is not None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from itertools import groupby
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby, pairwise, repeat
+from math import ceil
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import SLOTS
@@ -15,20 +15,25 @@ class PartitionTable:
 
     __slots__ = ("_by_group", "_epochs", "_owners")
 
-    def __init__(self, owners: list[int], epochs: list[int]) -> None:
-        check(len(owners) == len(epochs) == SLOTS, "a table of %s owners and %s epochs", len(owners), len(epochs))
-        self._owners = owners
-        self._epochs = epochs
+    def __init__(self, runs: Iterable[Sequence[int]]) -> None:
+        """Create a table from runs of (owner, epoch, number of slots), as `dump` returns them."""
+        self._owners: list[int] = []
+        self._epochs: list[int] = []
         self._by_group: dict[int, dict[int, int]] = {}  # the epoch of each slot of a group
-        for slot, (owner, epoch) in enumerate(zip(owners, epochs, strict=True)):
-            self._by_group.setdefault(owner, {})[slot] = epoch
+        for owner, epoch, count in runs:
+            first = len(self._owners)
+            self._by_group.setdefault(owner, {}).update(zip(range(first, first + count), repeat(epoch)))
+            self._owners += [owner] * count
+            self._epochs += [epoch] * count
+        check(len(self._owners) == SLOTS, "a partition table of %s slots", len(self._owners))
 
     @classmethod
     def initial(cls, groups: Iterable[int]) -> PartitionTable:
         """Create a table that gives each group an equal range of slots, in the order of their ids, at epoch 1."""
         ids = sorted(groups)
         check(ids, "a partition table needs a group")
-        return cls([ids[slot * len(ids) // SLOTS] for slot in range(SLOTS)], [1] * SLOTS)
+        starts = [ceil(number * SLOTS / len(ids)) for number in range(len(ids) + 1)]
+        return cls((group, 1, end - start) for group, (start, end) in zip(ids, pairwise(starts), strict=True))
 
     def owner(self, slot: int) -> tuple[int, int]:
         """Return the id of the group that owns a slot, and the slot's epoch."""
@@ -71,13 +76,4 @@ class PartitionTable:
     def dump(self) -> list[list[int]]:
         """Return the table as JSON runs of [owner, epoch, number of slots]."""
         runs = groupby(zip(self._owners, self._epochs, strict=True))
-        return [[owner, epoch, sum(1 for _ in run)] for (owner, epoch), run in runs]
-
-    @classmethod
-    def load(cls, dumped: Any) -> PartitionTable:
-        owners: list[int] = []
-        epochs: list[int] = []
-        for owner, epoch, count in dumped:
-            owners += [owner] * count
-            epochs += [epoch] * count
-        return cls(owners, epochs)
+        return [[owner, epoch, len(list(run))] for (owner, epoch), run in runs]

@@ -108,6 +108,8 @@ def test_ring_rejects_unknown_and_invalid_node_ids() -> None:
 def test_initial_slot_table_is_even_and_deterministic(nodes: set[int]) -> None:
     table = PartitionTable.initial(nodes)
     assert table == PartitionTable.initial(sorted(nodes, reverse=True))
+    ids = sorted(nodes)
+    assert table.owners == tuple(ids[slot * len(ids) // SLOTS] for slot in range(SLOTS))  # as in every release
     counts = table.counts()
     assert set(counts) == nodes
     assert max(counts.values()) - min(counts.values()) <= 1
@@ -116,6 +118,7 @@ def test_initial_slot_table_is_even_and_deterministic(nodes: set[int]) -> None:
     assert {table.owner(slot)[1] for slot in range(SLOTS)} == {1}
 
 
+@pytest.mark.slow(seconds=2)
 @given(st.lists(st.tuples(st.integers(0, SLOTS - 1), st.integers(1, 3)), max_size=30))
 @settings(deadline=None)
 def test_slot_owner_updates_need_a_higher_epoch_and_match_a_dict(decisions: list[tuple[int, int]]) -> None:
@@ -128,4 +131,4 @@ def test_slot_owner_updates_need_a_higher_epoch_and_match_a_dict(decisions: list
         table.decide(slot, group, epoch)
         model[slot] = (group, epoch)
     assert all(table.owner(slot) == owner for slot, owner in model.items())
-    assert PartitionTable.load(table.dump()) == table
+    assert PartitionTable(table.dump()) == table

@@ -97,7 +97,7 @@ class MetadataCleanup:
             try:
                 deletions = [
                     await node.send_to_leader(group, DELETIONS, GroupRequest(group), node.deadline(STEP_TIMEOUT_MS))
-                    for group in sorted(set(node.meta.state.table.owners))
+                    for group in node.meta.state.table.counts()
                 ]
             except CallerError as error:
                 logger.debug("no cleanup begins while a data group is unavailable: %s", error.message)

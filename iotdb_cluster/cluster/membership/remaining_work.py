@@ -81,7 +81,7 @@ class RemainingWork:
     async def _sample(self) -> None:
         node = self._node
         if node.world.clock.monotonic_ms() - self._sized_ms > SIZES_AGE_MS_MAX:
-            for group in sorted(set(cluster_view(node.meta.state).owners)):
+            for group in node.meta.state.table.counts():
                 self._slot_bytes.update({slot: size for slot, _, size, *_ in await self._slot_usage(group)})
             self._sized_ms = node.world.clock.monotonic_ms()
         view = cluster_view(node.meta.state)

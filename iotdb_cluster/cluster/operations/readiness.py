@@ -19,7 +19,7 @@ async def unready_reason(node: NodeContext) -> str:
         await node.meta.barrier(deadline)
     except CallerError:
         return "the node cannot reach a quorum of the meta group"
-    groups = sorted(map(int, set(node.meta.state.table.owners)))
+    groups = list(node.meta.state.table.counts())
     available = await asyncio.gather(*(_is_available(node, group, deadline) for group in groups))
     missing = [str(group) for group, is_available in zip(groups, available, strict=True) if not is_available]
     return f"the node cannot reach a quorum of these data groups: {', '.join(missing)}" if missing else ""

@@ -163,7 +163,8 @@ async def _describe_cluster(node: NodeContext) -> ClusterInfo:
     alive = await node.calls.collect_responses(
         node.registered, messages.ACTIVITY, None, node.patient_deadline(LIVENESS_TIMEOUT_MS)
     )
-    leader, slots = node.leaders.guess(0), Counter(state.table.owners)
+    leader = node.leaders.guess(0)
+    slots = Counter(state.table.counts())
     members = [
         MemberInfo(record.id, *record.address, record.id in alive, record.id == leader) for record in state.nodes
     ]
