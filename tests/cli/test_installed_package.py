@@ -69,10 +69,11 @@ def test_installed_wheel_starts_node_imports_and_queries_data(tmp_path: Path) ->
     }
     data_files |= {f"iotdb_cluster/thrift/{path.name}" for path in (ROOT / "thrift").glob("*.thrift")}
     assert data_files <= set(zipfile.ZipFile(wheel).namelist())  # data files: grammars, IDL files, web pages
-    venv.create(tmp_path / "env", with_pip=True)
+    venv.create(tmp_path / "env")
     python, iotdb = tmp_path / "env" / "bin" / "python", tmp_path / "env" / "bin" / "iotdb"
-    run(python, "-m", "pip", "install", "-q", "--no-compile", wheel)
-    run(python, "-m", "pip", "install", "-q", "--no-compile", "-r", ROOT / "requirements" / "newest-client.txt")
+    install = sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-compile"
+    run(*install, wheel)
+    run(*install, "-r", ROOT / "requirements" / "newest-client.txt")
 
     assert run(iotdb, "docs", "backup") == (ROOT / "docs/backup.md").read_text()
     run(iotdb, "files", "iotdb.service", "iotdb-engine.properties", "--to", tmp_path / "etc")

@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import difflib
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -67,7 +68,13 @@ def find_oracle(directory: Path | None, scratch: Path) -> Path:
         if path.suffix in (".go", ".mod", ".sum"):
             (scratch / path.name).write_bytes(path.read_bytes())
     process = subprocess.run(
-        ["go", "build", "-o", "oracle", "."], cwd=scratch, capture_output=True, text=True, timeout=BUILD_SECONDS_MAX
+        # Without inlining, debug information and cgo, a first build takes about half as long.
+        ["go", "build", "-gcflags=all=-l -dwarf=false", "-ldflags=-s -w", "-o", "oracle", "."],
+        cwd=scratch,
+        env={**os.environ, "CGO_ENABLED": "0", "GOGC": "400"},
+        capture_output=True,
+        text=True,
+        timeout=BUILD_SECONDS_MAX,
     )
     if process.returncode:
         raise OracleUnavailable(f"etcd's harness cannot be built: {process.stderr.strip()[-500:]}")
