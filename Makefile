@@ -59,12 +59,13 @@ env:             ## create the virtual environments for the tests
 test: env        ## the quick tests of every package: five to ten minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
-# Three workers, because many of these tests wait for timeouts.
+# Tests that only compute take a quarter longer when they share a core. The others often wait for their processes.
 test-slow: env   ## all other tests
-	$(PYTEST) -n 3 -m slow
+	$(PYTEST) -n 2 -m "slow and in_memory"
+	$(PYTEST) -n 4 -m "slow and not in_memory"
 
-test-times: env  ## all tests, then the duration of each directory and of each test that takes 3 s or more
-	$(PYTEST) -n 2 --times --durations 0 --durations-min 3
+test-times: env  ## all tests, then the duration of each directory and of each test that takes 2 s or more
+	$(PYTEST) -n 2 --times --durations 0 --durations-min 2
 
 package: env     ## build the package, install it into a separate environment, and test it with the stock client
 	$(PY) -m pytest -q -s tests/cli/test_installed_package.py

@@ -1,11 +1,13 @@
 """Command-line options, the order of test files, and fixtures for clusters of real processes."""
 
 import gc
+import hashlib
 import itertools
 import signal
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +22,7 @@ from tests.support.processes import Processes
 from tests.support.write_interfaces import Target, reserved_port
 
 GC_THRESHOLDS = (50_000, 20, 20)  # the same as in a node
+CACHED_HASHES_MAX = 10_000
 
 pytest.register_assert_rewrite(
     "tests.query.naive_database", "tests.rpc.fake_service", "tests.storage.store_model", "tests.support.log_model"
@@ -45,6 +48,12 @@ def pytest_sessionstart() -> None:
     hold(RELEASED_OFFSET)
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if "tmp_path_factory" not in item.fixturenames:
+        item.add_marker("in_memory")
+
+
+@pytest.hookimpl(trylast=True)  # after -m has deselected tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start the longest files first, by the seconds of their `slow` markers, so that all workers finish together."""
     durations = {
@@ -79,6 +88,14 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
     for directory, total in sorted(seconds.items()):
         terminalreporter.write_line(f"| `{directory}` | {total:.0f} |")
     terminalreporter.write_line(f"| all | {sum(seconds.values()):.0f} |")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cached_password_hashes() -> Iterator[None]:
+    """Compute each scrypt hash once in this process. Simulated nodes draw the same salts in many tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(hashlib, "scrypt", lru_cache(CACHED_HASHES_MAX)(hashlib.scrypt))
+        yield
 
 
 @pytest.fixture(scope="session")
