@@ -214,6 +214,7 @@ def run_replica(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
     group.checkpoint_now()
 
 
+@pytest.mark.slow(seconds=2)
 def test_group_recovers_from_a_power_cut_at_any_disk_call() -> None:
     log = random_log(8, 90)
     plain = DataGroup.open(1, SimulatedDisk(), DIRECTORY)

@@ -98,6 +98,7 @@ def test_deduplicate_keeps_only_the_last_value_of_each_cell(call: list[Block]) -
             )
 
 
+@pytest.mark.slow(seconds=5)
 @given(st.lists(blocks(), min_size=1, max_size=6), st.integers(260, 900))
 @settings(max_examples=120, deadline=None)
 def test_split_entries_fit_the_size_limit_and_apply_in_any_order(call: list[Block], bytes_max: int) -> None:

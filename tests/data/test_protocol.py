@@ -12,6 +12,7 @@ def test_inserts_and_deletes_stay_consistent_under_random_message_schedules() ->
     assert protocol_model.run_schedules(1, 300) == []
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize(
     ("part", "seed"),
     [

@@ -8,6 +8,8 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+import pytest
+
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.raft import Entries
@@ -66,6 +68,7 @@ def saved_version(trial: Trial, node: int) -> tuple[set[tuple[str, int]], set[st
         return content(target)
 
 
+@pytest.mark.slow(seconds=2)
 def test_diverged_replicas_are_found_saved_and_replaced() -> None:
     with ReplacingTrial(1, **SETTINGS | {"replication": 3}) as trial:
         for name in DATABASES:

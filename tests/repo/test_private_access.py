@@ -4,6 +4,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 # The number of remaining uses. Lower it when some are removed.
 PRIVATE_MAX = 51
@@ -34,6 +36,7 @@ def private_names(node: ast.AST) -> list[str]:
     return []
 
 
+@pytest.mark.slow(seconds=5)
 def test_private_member_use_in_tests_stays_within_limit() -> None:
     uses = []
     for path in [*ROOT.glob("tests/**/*.py"), *ROOT.glob("bench/**/*.py")]:

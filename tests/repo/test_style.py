@@ -5,6 +5,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from iotdb_cluster.cli.documents import generated_files
 
 ROOT = Path(__file__).parents[2]
@@ -25,6 +27,7 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
+@pytest.mark.slow(seconds=3)
 def test_no_function_exceeds_line_limit() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
@@ -36,6 +39,7 @@ def test_no_function_exceeds_line_limit() -> None:
     assert not offenders, "\n".join(offenders)
 
 
+@pytest.mark.slow(seconds=4)
 def test_modules_have_docstrings_and_no_assert_statements() -> None:
     offenders = []
     for path in PYTHON:

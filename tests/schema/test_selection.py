@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ def _tagged(path: str, name: str, kind: DataType) -> SeriesSpec:
     return SeriesSpec(path, kind, plain.encoding, tags={"k": name})
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=300)
 @given(st.sets(PATHS, max_size=12), PATTERNS, CHOICES)
 def test_selected_series_and_their_counts_match_a_regex_model(

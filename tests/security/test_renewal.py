@@ -106,6 +106,7 @@ def test_warnings_begin_30_days_before_a_certificate_or_its_authority_expires(tm
     assert "(rpc_tls_certificate) expires in 10 days" in client
 
 
+@pytest.mark.slow(seconds=4)
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [

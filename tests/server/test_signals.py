@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 HANGUP_S = 0.5
 PROGRAM = f"""
@@ -55,12 +57,14 @@ def test_sighup_reloads_and_closing_the_terminal_stops() -> None:
         assert "its terminal was closed" in process.communicate(timeout=30)[0]
 
 
+@pytest.mark.slow(seconds=2)
 def test_a_process_under_nohup_outlives_its_terminal() -> None:
     with in_terminal("nohup") as (process, terminal):
         os.close(terminal)
         assert_still_reloads(process)
 
 
+@pytest.mark.slow(seconds=2)
 def test_a_process_that_lost_its_terminal_earlier_still_reloads() -> None:
     with in_terminal("disowned") as (process, terminal):
         assert_still_reloads(process)

@@ -70,6 +70,7 @@ def test_start_node_rejects_directory_without_config_files(tmp_path: Path) -> No
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow(seconds=8)
 def test_new_node_missing_from_seed_list_exits_with_3(nodes: ManualNodes) -> None:
     nodes.write(1, seed_nodes=f"{nodes.member(2).seed},{nodes.member(3).seed}")
     code, output = nodes.fails(1)

@@ -81,6 +81,7 @@ def histories(draw: st.DrawFn) -> list[ClientOperation]:
     return history
 
 
+@pytest.mark.slow(seconds=3)
 @settings(max_examples=500, deadline=None)
 @given(histories())
 def test_linearizability_checker_matches_brute_force_on_arbitrary_histories(operations: list[ClientOperation]) -> None:

@@ -64,6 +64,7 @@ async def fill(client: SimulatedClient) -> None:
     await client.execute("DELETE FROM root.a.d.s WHERE time > 2000 AND time < 2600")
 
 
+@pytest.mark.slow(seconds=3)
 def test_fast_path_and_distributed_path_return_the_same_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     used_fast_path: list[bool] = []
     try_execute = LocalQueries.try_execute

@@ -138,6 +138,7 @@ def test_coordinators_drop_their_caches_when_a_node_starts_without_part_of_its_l
         assert (node, groups) == (context.id, [])
 
 
+@pytest.mark.slow(seconds=4)
 def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptureFixture) -> None:
     with cluster_of(4, replication=2) as cluster:
         cluster.fill(range(2))

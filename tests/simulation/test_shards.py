@@ -320,6 +320,7 @@ def test_small_fully_replicated_or_round_robin_database_is_not_sharded(settings:
         assert [key for keys in cluster.shards().values() for key in keys] == [0]
 
 
+@pytest.mark.slow(seconds=2)
 def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_roster() -> None:
     with cluster_of(5, replication=3) as cluster:
         simulation = cluster.simulation

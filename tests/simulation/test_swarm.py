@@ -56,6 +56,7 @@ def test_every_operation_has_a_known_outcome_without_faults() -> None:
     assert result.unknown == 0
 
 
+@pytest.mark.slow(seconds=3)
 def test_simulation_detects_a_disk_that_loses_synced_data(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimulatedDisk, "sync_data", lambda *_: None)
     with pytest.raises(SwarmFailure, match="make sim SEED=1"):

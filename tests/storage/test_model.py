@@ -298,6 +298,7 @@ def test_store_matches_the_model_after_a_random_history(seed: int) -> None:
     run_history(random_script(rng), rng.getrandbits(32))
 
 
+@pytest.mark.slow(seconds=15)
 @pytest.mark.parametrize("seed", range(16))
 def test_store_matches_the_model_after_deleting_scattered_rows(seed: int) -> None:
     rng = random.Random(seed)

@@ -197,6 +197,7 @@ def test_counts_subtract_deleted_rows_without_decoding_times_again(history: Hist
         assert not times.called
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("seed", range(6))
 def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multi_device_reader, "ROWS_PER_STEP", 17)

@@ -206,6 +206,7 @@ def test_attributes_are_logged_only_when_they_change_on_any_node() -> None:
         assert first("SELECT * FROM m WHERE site <> 'a'") == [(3, -4, "C", None)]
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("response_bytes", [500, 4_000])
 def test_scans_continue_across_requests_and_stream_long_devices(response_bytes: int) -> None:
     model = Model()

@@ -220,6 +220,7 @@ def test_missing_ranges_are_combined_unless_intact_rows_lie_between_them() -> No
         assert weeks == [(0, 1), (3, 4), (9, 9)]
 
 
+@pytest.mark.slow(seconds=2)
 def test_salvage_keeps_the_other_shards_of_a_time_partition() -> None:
     with Plant(2, shard_min_devices=1) as plant:
         plant.write(range(20))  # sparse shards share files

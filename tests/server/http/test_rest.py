@@ -36,6 +36,7 @@ def responses_match(actual: Any, expected: Any) -> bool:
     return bool(actual == expected)
 
 
+@pytest.mark.slow(seconds=3)
 @ONE_NODE
 def test_rest_responses_match_iotdb_recording(web: HttpCaller) -> None:
     mismatches = []

@@ -239,6 +239,7 @@ def test_gap_ends_when_its_window_is_computed(trial: Trial, sql: SqlSession, is_
     assert (state(sql), stored(sql)) == ("CURRENT", [(start, "a", 6), (start, "b", 3)])
 
 
+@pytest.mark.slow(seconds=6)
 @pytest.mark.parametrize("cause", ["stopped", "read-only", "down", "rejected writes", None])
 def test_rows_that_expire_before_a_refresh_leave_a_gap(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, cause: str | None

@@ -41,6 +41,7 @@ WINDOW_STARTS = {
 }
 
 
+@pytest.mark.slow(seconds=9)
 @pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
 def test_windows_follow_clock_changes_in_every_plan(name, change, precision):
     zone, middle, unit = ZoneInfo(name), int(datetime.fromisoformat(change).timestamp()), PER_SECOND[precision]

@@ -204,6 +204,7 @@ def check_same_result(run, text, rules):
     return rows
 
 
+@pytest.mark.slow(seconds=11)
 @pytest.mark.parametrize(("name", "query"), [(name, query) for name in READS for query in READS[name]])
 def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
     others = tuple(rule for rule in RULES if rule.__name__ not in (name, SUBSTITUTES.get(name)))
@@ -214,6 +215,7 @@ def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
         check_same_result(run, text, ())
 
 
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("query", FULL_READS)
 def test_rows_that_affect_the_result_are_read(db, query):
     for run, text in in_dialects(db, query):
