@@ -102,16 +102,20 @@ def _link_symptoms(
     """Name the nodes that most others are slow to reach, and then the slow links that these nodes do not explain."""
     peer_count = len(slow_links) - 1
     distant = {node for node, slow in slow_links.items() if 2 * len(slow) > peer_count and len(slow) > 1}
+    lags_ms = {node: vitals[node].lag_ms if node in vitals else 0 for node in slow_links}
     symptoms = []
     for node, slow in slow_links.items():
         if node not in distant:
             for peer, ms in slow.items():
                 if peer > node and peer not in distant:
-                    symptoms.append(Symptom(node, Cause.LINK, ms, usual_ms, peer))
+                    # Two busy nodes can be slow to reach each other, while neither is slow to reach from an idle one.
+                    busy_ends = [end for end in (node, peer) if explains_delay(lags_ms[end], ms)]
+                    symptoms += [Symptom(end, Cause.CPU, ms, usual_ms) for end in busy_ends]
+                    if not busy_ends:
+                        symptoms.append(Symptom(node, Cause.LINK, ms, usual_ms, peer))
             continue
         delay_ms = sorted(slow.values())[(len(slow) - 1) // 2]
-        lag_ms = vitals[node].lag_ms if node in vitals else 0
-        cause = Cause.CPU if explains_delay(lag_ms, delay_ms) else Cause.NETWORK
+        cause = Cause.CPU if explains_delay(lags_ms[node], delay_ms) else Cause.NETWORK
         symptoms.append(Symptom(node, cause, delay_ms, usual_ms))
     return symptoms
 

@@ -59,6 +59,23 @@ def test_both_ends_of_a_bad_link_are_poor_leaders(count: int, delay_ms: float) -
     assert set(diagnosis.penalties_ms) == {1, 3}
 
 
+@pytest.mark.parametrize(
+    ("delay_ms", "lags_ms", "expected"),
+    [
+        (70, {1: 35, 3: 35}, [(1, Cause.CPU, 0), (3, Cause.CPU, 0)]),
+        (45, {1: 8, 3: 35}, [(3, Cause.CPU, 0)]),
+        (400, {1: 35, 3: 35}, [(1, Cause.LINK, 3)]),
+        (math.inf, {1: 35, 3: 35}, [(1, Cause.LINK, 3)]),
+    ],
+)
+def test_a_link_is_not_blamed_for_the_lag_of_its_ends(
+    delay_ms: float, lags_ms: dict[int, int], expected: list[tuple[int, Cause, int]]
+) -> None:
+    diagnosis = diagnosis_of(3, lambda ends: delay_ms if ends == {1, 3} else 0, lag_ms=lambda n: lags_ms.get(n, 0))
+    assert blamed(diagnosis) == expected
+    assert set(diagnosis.penalties_ms) == {1, 3}
+
+
 def test_a_minority_of_two_is_blamed_for_different_causes() -> None:
     diagnosis = diagnosis_of(5, lambda ends: 100 * (5 in ends), lambda node: 900 if node == 1 else 3)
     assert blamed(diagnosis) == [(1, Cause.DISK, 0), (5, Cause.NETWORK, 0)]
