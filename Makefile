@@ -62,7 +62,7 @@ test: env        ## the quick tests of every package: five to ten minutes on 2 c
 # Tests that only compute take a quarter longer when they share a core. The others often wait for their processes.
 test-slow: env   ## all other tests
 	$(PYTEST) -n 2 -m "slow and in_memory"
-	$(PYTEST) -n 4 -m "slow and not in_memory"
+	$(PYTEST) -n 3 -m "slow and not in_memory"
 
 test-times: env  ## all tests, then the duration of each directory and of each test that takes 2 s or more
 	$(PYTEST) -n 2 --times --durations 0 --durations-min 2

@@ -18,7 +18,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.commands import run_iotdb
+from tests.support.commands import run_iotdb, settled_status
 from tests.support.processes import Processes
 
 ROOT = Path(__file__).parents[2]
@@ -142,6 +142,7 @@ def test_json_logging_writes_separate_main_and_audit_logs(cluster: Processes, fa
 
 def test_doctor_passes_healthy_cluster_and_reports_dead_node(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
+    assert "warning" not in settled_status(cluster).stdout
     healthy = run_iotdb("doctor", "-p", port, "--json")
     assert (healthy.returncode, json.loads(healthy.stdout)["ok"]) == (0, True), healthy.stdout
     cluster.kill(2)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import processes
-from tests.support.commands import run_nodetool
+from tests.support.commands import run_nodetool, settled_status
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
@@ -93,7 +93,7 @@ def test_nodetool_ring_and_status_list_all_nodes(cluster: Processes) -> None:
         f"{'Node Identifier':<20}  {'Node':>30}",
         *(f"{i:<20}->{text:>30}" for i, text in enumerate(addresses, 1)),
     ]
-    assert lines(run_nodetool(cluster, "status", node=2)) == [
+    assert lines(settled_status(cluster, node=2)) == [
         f"{'Node':<30}  {'Status':>10}",
         *(f"{text:<30}->{'on':>10}" for text in addresses),
     ]
@@ -213,14 +213,14 @@ def test_nodetool_connection_failure_goes_to_stderr_and_exits_with_1() -> None:
 @pytest.mark.usefixtures("peer")
 def test_nodetool_reports_a_killed_node_as_off_and_keeps_working(cluster: Processes) -> None:
     cluster.kill(3)
-    rows = lines(run_nodetool(cluster, "status"))
+    rows = lines(settled_status(cluster))
     assert [row.split("->")[1].strip() for row in rows[1:]] == ["on", "on", "off"]
     assert cluster.nodetool("groups").returncode == 0
     rows = lines(run_nodetool(cluster, "digest"))[1:]
     assert all(row.split()[2:4] == ["2", "yes"] for row in rows)
     cluster.launch(3)
     cluster.wait()
-    assert [row.split("->")[1].strip() for row in lines(run_nodetool(cluster, "status"))[1:]] == ["on"] * 3
+    assert [row.split("->")[1].strip() for row in lines(settled_status(cluster))[1:]] == ["on"] * 3
 
 
 def test_examples_and_nodetool_leave_no_errors_in_the_node_logs(cluster: Processes) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from iotdb.Session import Session
 
+from tests.support.commands import settled_status
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.slow(seconds=15)
@@ -46,7 +47,7 @@ def test_local_cluster_listens_only_on_loopback(new_cluster: Callable[..., Proce
             assert " INFO " in line
             assert "this node is reachable only from this machine" in line
             assert "without rpc_tls_certificate, clients send passwords" in line
-        assert "warning" not in cluster.nodetool("status").stdout
+        assert "warning" not in settled_status(cluster).stdout
 
 
 def test_exposed_node_warns_until_the_root_password_is_changed(
