@@ -22,7 +22,8 @@ ROOT = Path(__file__).parents[2]
 PORTS_PER_KIND = 20
 RELEASED_OFFSET = 6_000  # the data of release 51cbfc0 in tests/released uses these ports
 OFFSETS = [offset for offset in range(5_440, 9_000, PORTS_PER_KIND) if offset != RELEASED_OFFSET]
-OFFSETS_BEFORE_REUSE = 20  # a process then reuses its own offsets, which leaves the rest to other processes
+# An offset keeps 41 descriptors open, and clients that call select() fail beyond descriptor 1,023.
+OFFSETS_BEFORE_REUSE = 12
 PORTS_S_MAX = 120  # the wait for ports that another run of the same test holds
 KEYS = {"max_raft_log_persist_data_size_per_file": 8_388_608, "disk_free_min_bytes": 1_048_576}
 FIXED_PORT_BASES = (9003, 18080, 55560)  # meta, web, clients
@@ -33,22 +34,26 @@ _held: dict[int, list[socket.socket]] = {}
 _locks: dict[int, socket.socket] = {}  # by offset; see `_lock`
 
 
-def free_offset() -> int:
-    """Reserve and return a port offset at which all ports of a small cluster are free.
+def free_offset(*, unused: bool = False) -> int:
+    """Reserve and return a port offset at which a small cluster can listen on all its ports.
 
-    No other process gets the same offset from this function until this process exits.
+    No other process gets the same offset from this function until this process exits. With `unused`, no closed
+    connection lingers on the ports either, so that they can be the source ports of connections.
     """
-    offsets = list(OFFSETS)
-    random.Random(f"{os.getpid()} {time.monotonic_ns()}").shuffle(offsets)
-    offsets.sort(key=_recently_used)
-    offsets.sort(key=_held.__contains__)  # another cluster of this process may not have started yet
-    if len(_locks) >= OFFSETS_BEFORE_REUSE:
-        offsets.sort(key=lambda offset: offset not in _locks)
+    # Least recently reserved first, because a recent cluster of this process may not have started yet.
+    own = [offset for offset in _held if offset in _locks]
+    others = [offset for offset in OFFSETS if offset not in _held]
+    random.Random(f"{os.getpid()} {time.monotonic_ns()}").shuffle(others)
+    offsets = own + others if len(own) >= OFFSETS_BEFORE_REUSE else others + own
     end = time.monotonic() + PORTS_S_MAX
     while time.monotonic() < end:
         for offset in offsets:
-            if _lock(offset) and hold(offset):
+            if not _lock(offset):
+                continue
+            if (not unused or _is_unused(offset)) and hold(offset):
                 return offset
+            if offset not in own:
+                _locks.pop(offset).close()
         time.sleep(1)  # closed connections of an earlier test keep their ports for a minute
     raise RuntimeError(f"no offset had all its ports free within {PORTS_S_MAX} s")
 
@@ -70,14 +75,11 @@ def _lock(offset: int) -> bool:
     return True
 
 
-def _recently_used(offset: int) -> bool:
-    """Return whether a closed connection lingers on the first client port, so that only a listener can bind it."""
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", FIXED_PORT_BASES[-1] + offset))
-        except OSError:
-            return True
-    return False
+def _is_unused(offset: int) -> bool:
+    """Return whether no socket, not even a closed connection, has a port at this offset."""
+    probes = _bind_ports(FIXED_PORT_BASES + EPHEMERAL_PORT_BASES, offset, reuse=False)
+    _close(probes)
+    return bool(probes)
 
 
 def hold(offset: int) -> bool:
@@ -91,9 +93,14 @@ def hold(offset: int) -> bool:
     return False
 
 
-def release(offset: int) -> None:
-    """Let outgoing connections use the ports that `hold` has reserved at this offset."""
-    _close(_held.pop(offset, []))
+def release(port: int) -> None:
+    """Let an outgoing connection use this port, if `hold` has reserved it."""
+    for sockets in _held.values():
+        for bound in sockets:
+            if bound.getsockname()[1] == port:
+                sockets.remove(bound)
+                bound.close()
+                return
 
 
 def _busy_ports(offset: int, count: int) -> list[int]:
@@ -106,13 +113,15 @@ def _busy_ports(offset: int, count: int) -> list[int]:
     return busy
 
 
-def _bind_ports(bases: tuple[int, ...], offset: int, count: int = PORTS_PER_KIND) -> list[socket.socket]:
+def _bind_ports(
+    bases: tuple[int, ...], offset: int, count: int = PORTS_PER_KIND, *, reuse: bool = True
+) -> list[socket.socket]:
     """Bind a socket to each port of these ranges. Return an empty list if any port is in use."""
     bound: list[socket.socket] = []
     for port in (base + offset + i for base in bases for i in range(count)):
         probe = socket.socket()
         bound.append(probe)
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse)
         try:
             probe.bind(("127.0.0.1", port))
         except OSError:
@@ -163,7 +172,8 @@ class Processes:
     """The node processes of one cluster directory, numbered from 1. They run for the duration of a `with` block.
 
     An existing cluster keeps its nodes and the ports recorded in its data, and waits until those ports are free.
-    `checkout` selects another source tree for the nodes, and `keys` are configuration keys.
+    `checkout` selects another source tree for the nodes, `offset` is a result of `free_offset` for a new cluster, and
+    `keys` are configuration keys.
     """
 
     def __init__(
@@ -173,6 +183,7 @@ class Processes:
         replication: int | None = None,
         *,
         checkout: Path | None = None,
+        offset: int | None = None,
         **keys: Any,
     ) -> None:
         self.directory = directory
@@ -182,7 +193,7 @@ class Processes:
         if self.loopback.nodes:
             self._wait_for_ports()
         else:
-            self.loopback.configure(nodes, replication, free_offset())
+            self.loopback.configure(nodes, replication, offset or free_offset())
         self.started_s = 0.0
 
     def __enter__(self) -> "Processes":

@@ -50,6 +50,13 @@ def test_test_cluster_ports_are_reserved_but_can_be_listened_on() -> None:
         socket.create_server(("127.0.0.1", port)).close()
 
 
+def test_reused_offsets_take_turns_and_are_never_called_unused() -> None:
+    offsets = [processes.free_offset() for _ in range(3 * processes.OFFSETS_BEFORE_REUSE)]
+    assert len(set(offsets)) < len(offsets)
+    assert all(len(set(offsets[first : first + 5])) == 5 for first in range(len(offsets) - 4))
+    assert processes.free_offset(unused=True) not in offsets
+
+
 def test_admin_request_that_connects_to_itself_fails_and_frees_the_port(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         address = probe.getsockname()

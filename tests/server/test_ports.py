@@ -20,13 +20,14 @@ def connected(port: int) -> tuple[socket.socket, socket.socket, str]:
     """Open a connection from the given source port. Return both sockets and the destination address."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         destination = listening.getsockname()
+        processes.release(port)
         near = socket.create_connection(destination, source_address=("127.0.0.1", port))
         far, _ = listening.accept()
     return near, far, f"127.0.0.1:{destination[1]}"
 
 
 def test_port_is_reserved_once_outgoing_connection_releases_it() -> None:
-    port = 55_560 + processes.free_offset()
+    port = 55_560 + processes.free_offset(unused=True)
     near, far, destination = connected(port)
     assert port_taken(port)
     assert connection_on(port) == destination
@@ -52,7 +53,7 @@ def test_startup_does_not_wait_for_port_with_a_listener() -> None:
 
 def test_wait_for_occupied_port_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "WAIT_S", 0.1)
-    port = 55_560 + processes.free_offset()
+    port = 55_560 + processes.free_offset(unused=True)
     near, far, _ = connected(port)
     with near, far:
         for _ in HeldPorts([("127.0.0.1", port)]).wait():
@@ -64,7 +65,7 @@ def test_wait_for_occupied_port_times_out(monkeypatch: pytest.MonkeyPatch) -> No
 def test_cluster_start_waits_for_port_used_by_outgoing_connection(
     new_cluster: Callable[..., Processes], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster = new_cluster(nodes=1)
+    cluster = new_cluster(nodes=1, offset=processes.free_offset(unused=True))
     near, far, destination = connected(cluster.ports[0])
     threading.Timer(1, lambda: (far.close(), near.close())).start()
     cluster.loopback.start()
@@ -88,9 +89,8 @@ def test_new_nodes_get_free_ports_and_keep_them(
     new_cluster: Callable[..., Processes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ports, "OPEN_CONNECTION_WAIT_S", 0.3)
-    cluster = new_cluster(nodes=1)
+    cluster = new_cluster(nodes=1, offset=processes.free_offset(unused=True))
     offset = cluster.loopback.offset
-    processes.release(offset)
     held = [40_011 + offset, 31_999 + offset, 55_560 + offset, 40_012 + offset, 55_561 + offset]
     with held_by_connections(*held):
         cluster.loopback.start()
@@ -109,7 +109,7 @@ def test_restart_fails_quickly_if_an_open_connection_holds_a_port(
 ) -> None:
     monkeypatch.setattr(ports, "OPEN_CONNECTION_WAIT_S", 0.1)
     cluster = LoopbackCluster(tmp_path)
-    cluster.configure(1, None, processes.free_offset())
+    cluster.configure(1, None, processes.free_offset(unused=True))
     (member,) = cluster.members
     member.directory.mkdir()
     began_s = time.monotonic()
