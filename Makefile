@@ -56,7 +56,7 @@ env:             ## create the virtual environments for the tests
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the quick tests of every package: five to ten minutes on 2 cores
+test: env        ## the quick tests of every package: about five minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
 # Tests that only compute take a quarter longer when they share a core. The others often wait for their processes.
