@@ -59,10 +59,9 @@ env:             ## create the virtual environments for the tests
 test: env        ## the quick tests of every package: about five minutes on 2 cores
 	$(PYTEST) -n 2 -m "not slow"
 
-# Tests that only compute take a quarter longer when they share a core. The others often wait for their processes.
+# Three workers, because many of these tests wait for timeouts.
 test-slow: env   ## all other tests
-	$(PYTEST) -n 2 -m "slow and in_memory"
-	$(PYTEST) -n 3 -m "slow and not in_memory"
+	$(PYTEST) -n 3 -m slow
 
 test-times: env  ## all tests, then the duration of each directory and of each test that takes 2 s or more
 	$(PYTEST) -n 2 --times --durations 0 --durations-min 2

@@ -48,11 +48,6 @@ def pytest_sessionstart() -> None:
     hold(RELEASED_OFFSET)
 
 
-def pytest_itemcollected(item: pytest.Function) -> None:
-    if "tmp_path_factory" not in item.fixturenames:
-        item.add_marker("in_memory")
-
-
 @pytest.hookimpl(trylast=True)  # after -m has deselected tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start the longest files first, by the seconds of their `slow` markers, so that all workers finish together."""
