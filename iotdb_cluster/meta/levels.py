@@ -7,7 +7,8 @@ Every release supports a level. The level of a cluster is the highest one that a
 4. Restore commands, and log entries that expire the points of some paths.
 5. Tables, failure domains, and blocks, entries, files and requests that span many devices.
 6. Release 0.4.0: materialized views, backup repositories, table fragments, cleanup and page statistics.
-7. Release 0.5.0.
+7. Release 0.5.0: corrections, MQTT rules, repairs of views, wider fields and the grace period of expiry.
+8. Release 0.6.0.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
@@ -18,7 +19,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Final, NamedTuple
 
-LEVEL = 7  # the level of this release
+LEVEL = 8  # the level of this release
 PREVIOUS_LEVEL = 6  # the level of the oldest release that can run alongside this one
 
 
