@@ -2,6 +2,7 @@
 
 A cursor pins the files and memtables that it began with. It ends when it is exhausted, closed, or idle for too long, or
 as the oldest of too many. Pulling from a cursor that has ended is an error, so that no result is silently cut short.
+Only the node that opened a cursor can pull from it or close it.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ class _Cursor:
     used_ms: float
     group: int
     client: str
+    coordinator: int
     busy: bool = False
     is_drained: bool = False  # the next pull is known to return no rows
 
@@ -54,7 +56,8 @@ class PointServing:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._cursors: OrderedDict[int, _Cursor] = OrderedDict()
-        self._next_cursor_id = 1
+        # Start at a random number, because coordinators may still hold ids of this node's previous process.
+        self._next_cursor_id = 1 + node.world.random.getrandbits(62)
         self._fragments = FragmentServing(node)
         self._close_reasons: OrderedDict[int, str] = OrderedDict()  # why the latest cursors were closed early, by id
         node.calls.serve(messages.POINTS, self.points)
@@ -132,10 +135,11 @@ class PointServing:
         rows = coalesce(open_cursor(shards, request), request.batch_rows)
         cursor_id = self._next_cursor_id
         self._next_cursor_id += 1
+        now_ms = self._node.world.clock.monotonic_ms()
         self._cursors[cursor_id] = _Cursor(
-            pins, self._account(pins), rows, self._node.world.clock.monotonic_ms(), message.group, message.client
+            pins, self._account(pins), rows, now_ms, message.group, message.client, message.coordinator
         )
-        return messages.CursorId(cursor_id)
+        return messages.CursorId(cursor_id, message.coordinator)
 
     async def start_scan(self, message: ReadPoints, deadline: Deadline) -> messages.StartedScan:
         """Open a cursor and pull its first batch, so that a small scan takes a single call."""
@@ -148,7 +152,7 @@ class PointServing:
 
     async def pull(self, message: messages.CursorId, _: Deadline) -> memoryview | bytes:
         cursor_id = message.cursor
-        cursor = self._cursors.get(cursor_id)
+        cursor = self._opened_by(message.coordinator, cursor_id)
         if cursor is None or cursor.busy:
             reason = self._close_reasons.get(cursor_id, "it was idle too long, or its node restarted")
             raise CallerError(
@@ -178,7 +182,12 @@ class PointServing:
 
     async def close_scans(self, message: messages.CursorIds, _: Deadline) -> None:
         for cursor_id in message.cursors:
-            self._end(cursor_id)
+            if self._opened_by(message.coordinator, cursor_id) is not None:
+                self._end(cursor_id)
+
+    def _opened_by(self, coordinator: int, cursor_id: int) -> _Cursor | None:
+        cursor = self._cursors.get(cursor_id)
+        return cursor if cursor is not None and cursor.coordinator == coordinator else None
 
     def _end(self, cursor_id: int) -> None:
         cursor = self._cursors.pop(cursor_id, None)

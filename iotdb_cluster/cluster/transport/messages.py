@@ -133,12 +133,14 @@ class ReadPoints(WithBuffers, frozen=True, kw_only=True, rename={"database_id": 
     interval: int
     client: str = ""  # the address of the client that the query is for
     confirmed: ConfirmedIndex | None = None
+    coordinator: int = 0  # the only node that may use the cursor that this request opens; 0.5.0 always sends 0
 
 
-class CursorId(PeerMessage, frozen=True):
-    """The id of an open scan on another node."""
+class CursorId(PeerMessage, frozen=True, omit_defaults=True):
+    """The id of an open scan on another node. A pull also names its sender, as in `ReadPoints`."""
 
     cursor: int
+    coordinator: int = 0
 
 
 class StartedScan(WithBuffers, frozen=True, kw_only=True):
@@ -147,10 +149,11 @@ class StartedScan(WithBuffers, frozen=True, kw_only=True):
     cursor: int | None
 
 
-class CursorIds(PeerMessage, frozen=True):
-    """The ids of several open scans on another node."""
+class CursorIds(PeerMessage, frozen=True, omit_defaults=True):
+    """The ids of several open scans on another node, and the node that opened them."""
 
     cursors: list[int]
+    coordinator: int = 0
 
 
 # Raw responses are encoded by `query.codec`.

@@ -107,7 +107,7 @@ class GroupReader:
                 return node, response
             if isinstance(response, messages.CursorId | messages.StartedScan) and response.cursor is not None:
                 await self._node.calls.collect_responses(
-                    [node], messages.SCAN_CLOSE, messages.CursorIds([response.cursor]), self.deadline
+                    [node], messages.SCAN_CLOSE, messages.CursorIds([response.cursor], self._node.id), self.deadline
                 )
             raise
 
@@ -134,6 +134,7 @@ class GroupReader:
             interval=self._node.partition_interval,
             client=self._client,
             confirmed=confirmed,
+            coordinator=self._node.id,
             buffers=[codec.encode_request(request)],
         )
         return bytes(encode_body(message))

@@ -118,7 +118,8 @@ class RemoteCursor:
 
     async def _pull_once(self) -> RowBatch | None:
         node, cursor_id = self.cursor or await self.open()
-        context, request = self._context, messages.CursorId(cursor_id)
+        context = self._context
+        request = messages.CursorId(cursor_id, context.node.id)
         response = await context.node.calls.call(node, messages.SCAN_PULL, request, context.group_reader.deadline)
         return await self._decode(response)
 
@@ -156,7 +157,7 @@ async def close_scans(node: NodeContext, scans: Iterable[RemoteCursor]) -> None:
     # Use a separate timeout, since the statement's deadline may have passed. Nodes close idle cursors themselves.
     closing = (
         node.calls.collect_responses(
-            [node_id], messages.SCAN_CLOSE, messages.CursorIds(cursors), node.deadline(CLOSE_TIMEOUT_MS)
+            [node_id], messages.SCAN_CLOSE, messages.CursorIds(cursors, node.id), node.deadline(CLOSE_TIMEOUT_MS)
         )
         for node_id, cursors in by_node.items()
     )

@@ -110,7 +110,11 @@ class Serving:
         return await self.node.send(self.node.id, method, request, LIMIT_MS)
 
     async def read(
-        self, method: PeerMethod[messages.ReadPoints, ResponseT], request: Request, client: str = "127.0.0.1:50000"
+        self,
+        method: PeerMethod[messages.ReadPoints, ResponseT],
+        request: Request,
+        client: str = "127.0.0.1:50000",
+        coordinator: int = 0,
     ) -> ResponseT:
         message = messages.ReadPoints(
             group=7,
@@ -120,14 +124,14 @@ class Serving:
             shards=[(0, 1, 1)],
             interval=100,
             client=client,
+            coordinator=coordinator,
             buffers=[codec.encode_request(request)],
         )
         return await self.send(method, message)
 
-    async def open_cursor(self, client: str = "127.0.0.1:50000") -> messages.CursorId:
-        return await self.read(
-            messages.SCAN_OPEN, Scan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10), client
-        )
+    async def open_cursor(self, client: str = "127.0.0.1:50000", coordinator: int = 0) -> messages.CursorId:
+        scan = Scan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10)
+        return await self.read(messages.SCAN_OPEN, scan, client, coordinator)
 
 
 @pytest.mark.parametrize("how", ["cancelled", "closed", "both"])
@@ -163,6 +167,23 @@ def test_exhausted_cursor_closes_its_reader_once() -> None:
             await serving.send(messages.SCAN_PULL, cursor)
         assert serving.points.open_cursors == 0
         assert serving.reader.workers_at_close == [0]
+
+    run_virtual(main)
+
+
+@pytest.mark.parametrize(("opener", "other"), [(2, 3), (2, 0), (0, 2)])  # nodes of 0.5.0 send 0
+def test_only_the_node_that_opened_a_cursor_can_pull_or_close_it(opener: int, other: int) -> None:
+    async def main() -> None:
+        serving = Serving(0.001)
+        cursor = (await serving.open_cursor(coordinator=opener)).cursor
+        with pytest.raises(CallerError, match="run the query again"):
+            await serving.send(messages.SCAN_PULL, messages.CursorId(cursor, other))
+        await serving.send(messages.SCAN_CLOSE, messages.CursorIds([cursor], other))
+        response = await serving.send(messages.SCAN_PULL, messages.CursorId(cursor, opener))
+        (rows,) = codec.decode_response(Pull((0,)), response)
+        assert rows.times.tolist() == [0, 1, 2]
+        await serving.send(messages.SCAN_CLOSE, messages.CursorIds([cursor], opener))
+        assert serving.points.open_cursors == 0
 
     run_virtual(main)
 

@@ -35,6 +35,8 @@ PARTITION = 100  # the length of a time partition
 class Cluster(SchemaCatalog):
     """A fake catalog, group reader and transport for data groups 1 to 3, each on the node with its number."""
 
+    node = 9  # the id of the coordinator
+
     def __init__(self, seed: int, partitions: int, losses: float) -> None:
         self.random = random.Random(seed)
         self.owner = {partition: self.random.randint(1, 3) for partition in range(partitions)}

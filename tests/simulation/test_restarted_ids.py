@@ -1,0 +1,54 @@
+"""An id that a node issued before its restart never names something of its next process."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.rpc.handler import ResultSet
+from iotdb_cluster.simulation.client import InsertRow
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+
+ROWS = 200
+PAGE_ROWS = 10
+
+
+@pytest.fixture(scope="module")
+def trial() -> Iterator[Trial]:
+    with Trial(1, nodes=2, replication=1) as cluster:
+        yield cluster
+
+
+def open_query(trial: Trial, node: int, text: str) -> ResultSet:
+    sql = SqlSession(trial, node, tables=False)
+    options = {"fetch_rows": PAGE_ROWS, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
+    return trial.run(sql.service.handler.execute(sql.session, text, "query", **options))
+
+
+def next_values(trial: Trial, result: ResultSet) -> list[Any]:
+    batch = trial.run(result.fetch(PAGE_ROWS))
+    return [] if batch is None else batch.columns[0].tolist()
+
+
+def test_a_paused_query_keeps_its_own_rows_after_the_leader_restarts(
+    trial: Trial, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("iotdb_cluster.query.operators.sources.batch_rows_for", lambda _: PAGE_ROWS)
+    for device, sign in (("a", 1.0), ("b", -1.0)):
+        rows = [InsertRow(f"root.p.{device}", time, {"v": sign * time}) for time in range(ROWS)]
+        trial.run(trial.client(1).insert_tablets([rows]))
+    trial.execute("FLUSH")
+    (leader,) = [node for node in trial.numbers if any(m.data.shards() for m in trial.machines(node).values())]
+    (coordinator,) = set(trial.numbers) - {leader}
+    first = open_query(trial, coordinator, "SELECT v FROM root.p.a")
+    values = next_values(trial, first)
+    trial.crash_and_restart(leader, 100)
+    trial.until_serving()
+    second = open_query(trial, coordinator, "SELECT v FROM root.p.b")
+    other_values = next_values(trial, second)
+    for result, received in ((first, values), (second, other_values)):
+        while page := next_values(trial, result):
+            received += page
+    assert values == list(range(ROWS))
+    assert other_values == [-time for time in range(ROWS)]
