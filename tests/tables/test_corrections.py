@@ -265,6 +265,52 @@ def test_reading_a_column_needs_the_select_privilege(trial: Trial, sql: SqlSessi
     assert stored(sql) == [(*row[:3], 1) for row in ROWS]
 
 
+@pytest.mark.parametrize("grant", ["SELECT ON m", "DELETE ON m", "DELETE ON DATABASE plant"])
+def test_update_of_fields_needs_insert_and_also_select_or_delete(trial: Trial, sql: SqlSession, grant: str) -> None:
+    erase = "UPDATE m SET t = NULL, n = NULL"
+    sql("CREATE USER device 'secret'")
+    sql("GRANT INSERT, ALTER, CREATE ON m TO USER device")
+    sql("GRANT SELECT, DELETE ON other TO USER device")
+    device = SqlSession(trial, user="device")
+    with pytest.raises(CallerError, match=r"add privilege SELECT or DELETE ON plant\.m"):
+        device(erase)
+    assert device.counts("UPDATE m SET site = 'x'") == {"devices": 3}
+    sql(f"GRANT {grant} TO USER device")
+    with followed_by(trial, CorrectionReads, "compute", f"REVOKE {grant} FROM USER device"):
+        assert device.code(erase) == 803
+    assert stored(sql) == ROWS
+    sql(f"GRANT {grant} TO USER device")
+    assert device.counts(erase) == {"updated": len(ROWS)}
+    sql("REVOKE INSERT ON m FROM USER device")
+    assert device.code(erase) == 803
+    sql("DROP USER device")
+
+
+def test_insert_privilege_alone_neither_erases_nor_reveals_fields(trial: Trial, sql: SqlSession) -> None:
+    sql("CREATE USER collector 'secret'")
+    sql("GRANT INSERT ON ANY TO USER collector")
+    collector = SqlSession(trial, user="collector")
+    for text in (
+        "UPDATE m SET t = 0",
+        "UPDATE m SET t = NULL WHERE true",
+        "UPDATE m SET t = (SELECT 1)",
+        "UPDATE m SET site = 'x' WHERE k = 'a'",
+        "INSERT INTO m(time, k, t) SELECT time, k, 0 FROM m",
+        "INSERT INTO m(time, k, t) VALUES (1, 'a', (SELECT max(t) FROM m))",
+        "DELETE FROM m",
+        "DELETE FROM m WHERE 1 = 1",
+        "DELETE DEVICES FROM m",
+        "SHOW DEVICES FROM m",
+        "EXPLAIN ANALYZE SELECT * FROM m",
+        "ALTER TABLE m SET PROPERTIES TTL=1",
+        "ALTER TABLE m DROP COLUMN t",
+        "CREATE MATERIALIZED VIEW copy AS SELECT date_bin(1s, time) AS time, max(t) AS t FROM m GROUP BY 1",
+    ):
+        assert collector.code(text) == 803, text
+    collector("INSERT INTO m(time, k, t, n) VALUES (500, 'd', NULL, NULL)")
+    assert stored(sql) == ROWS
+
+
 def test_read_only_mode_and_older_nodes_refuse_corrections(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
     statements = CALIBRATE, "DELETE FROM m WHERE t > 95"
     sql("SET SYSTEM TO READONLY")

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.schema.resolved_series import DatabaseRef
-from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
 from iotdb_cluster.cluster.coordinator.tables.rollups.health import time_text
@@ -141,6 +141,10 @@ class CorrectionStatements:
         access.require(TablePrivilege.DELETE if correction.deletes else TablePrivilege.INSERT, scope)
         if reads_rows:
             access.require(TablePrivilege.SELECT, scope)
+        # With INSERT alone, a user can overwrite only rows whose tags and times it knows, and can clear no value.
+        if not access.permits(TablePrivilege.SELECT, scope) and not access.permits(TablePrivilege.DELETE, scope):
+            text = denial_message("SELECT or DELETE", scope)
+            raise CallerError(Status.NO_PERMISSION, f"{text}: an UPDATE of fields needs one of them besides INSERT")
         self._privileges.require_writable()
 
     async def _begin(self, storage: DatabaseRef, number: int, source: CorrectionSource) -> CorrectionStart:
