@@ -95,7 +95,7 @@ def import_files(
             screen.print_lines("Nothing was written (--dry-run)")
             return not any(result.refused for result in results)
         # The other files affect names and types.
-        key = repr((options, [planned.title for planned in inputs])) + options.resume_suffix
+        key = options.resume_key([planned.title for planned in inputs])
         states = [_open_resume_file(planned, key, state_directory, screen) for planned in inputs]
         results = [_InputImport(context, planned, state).run() for planned, state in zip(inputs, states, strict=True)]
         for state in filter(None, states):

@@ -22,7 +22,9 @@ from iotdb_cluster.cli.import_export.files import ImportReporter, Options, hashe
 from iotdb_cluster.cli.import_export.files.formats import parquet
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
 from iotdb_cluster.cli.import_export.importer import import_files
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import V1_0
+from iotdb_cluster.rpc.zones import zone_info
 from tests.cli.import_export.import_database import ImportDatabase, fetch, write_lines
 from tests.support.tsfile_writer import write_tsfile
 
@@ -174,6 +176,20 @@ def test_import_retries_and_resumes_after_disconnect(case: ImportCase, monkeypat
     assert (case.stored(), failures, sorted(path.name for path in Path().iterdir())) == (rows, [], [*files])
     assert min(sent) >= T0 + (2 if case.format == "jsonl" else 8)  # this JSON file is one batch
     assert case.summary(len(sent) if case.format == "tsfile" else 18) in output
+
+
+def test_resume_key_with_a_zone_types_and_a_table_is_that_of_release_0_5() -> None:
+    options = Options(
+        time=("d", "t"), zone=zone_info("Europe/Berlin"), zone_name="Europe/Berlin", zone_given=True,
+        types={"v": ClientType.INT32}, rename={"a": ""}, database="site", file_tags=("k",), server="h:1",
+    )  # fmt: skip
+    assert options.resume_key(["a.csv"]) == (
+        "(Options(device=None, device_columns=(), measurement_column=None, wide=False, time=('d', 't'), "
+        "time_format=None, zone=zoneinfo.ZoneInfo(key='Europe/Berlin'), zone_name='Europe/Berlin', zone_given=True, "
+        "separator=None, decimal=None, encoding=None, quoting=None, formula_escape=True, sheet=None, skip_rows=None, "
+        "names=(), nulls=(), types={'v': <ClientType.INT32: 1>}, rename={'a': ''}, last_wins=False, precision='ms'), "
+        "['a.csv'])('h:1', 'site', None, ('k',), ())"
+    )
 
 
 def test_import_resumes_from_state_file_of_previous_release(db: ImportDatabase) -> None:

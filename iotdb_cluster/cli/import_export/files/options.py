@@ -46,20 +46,47 @@ class Options:
     rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
     last_wins: bool = False  # keep the last of several values for one series and time
     precision: str = "ms"  # the server's timestamp precision
-    # Resume files contain a hash of the repr, so the class name and the fields above must not change, and new fields
-    # must stay out of the repr.
-    database: str | None = field(default=None, repr=False)  # None imports into the tree
-    table: str | None = field(default=None, repr=False)
-    file_tags: tuple[str, ...] = field(default=(), repr=False)  # NAME or NAME=PATTERN
-    sheet_tags: tuple[str, ...] = field(default=(), repr=False)
-    source_version: str | None = field(default=None, repr=False)  # the IoTDB release that wrote the TsFiles
-    server: str = field(default="", repr=False)  # HOST:PORT
+    database: str | None = None  # None imports into the tree
+    table: str | None = None
+    file_tags: tuple[str, ...] = ()  # NAME or NAME=PATTERN
+    sheet_tags: tuple[str, ...] = ()
+    source_version: str | None = None  # the IoTDB release that wrote the TsFiles
+    server: str = ""  # HOST:PORT
 
-    @property
-    def resume_suffix(self) -> str:
-        """The part of the resume key for destination options that the repr omits; empty if none is set."""
-        fields = self.database, self.table, self.file_tags, self.sheet_tags
-        return repr((self.server, *fields)) if any(fields) else ""
+    def resume_key(self, titles: list[str]) -> str:
+        """Return the text that identifies an import of these inputs with these options.
+
+        Resume files store its hash, so the labels and their order must not change when a field is renamed. Append a new
+        option only if it is set, which keeps the keys of earlier releases valid.
+        """
+        values = {
+            "device": self.device,
+            "device_columns": self.device_columns,
+            "measurement_column": self.measurement_column,
+            "wide": self.wide,
+            "time": self.time,
+            "time_format": self.time_format,
+            "zone": self.zone,
+            "zone_name": self.zone_name,
+            "zone_given": self.zone_given,
+            "separator": self.separator,
+            "decimal": self.decimal,
+            "encoding": self.encoding,
+            "quoting": self.quoting,
+            "formula_escape": self.formula_escape,
+            "sheet": self.sheet,
+            "skip_rows": self.skip_rows,
+            "names": self.names,
+            "nulls": self.nulls,
+            "types": self.types,
+            "rename": self.rename,
+            "last_wins": self.last_wins,
+            "precision": self.precision,
+        }
+        listed = ", ".join(f"{label}={value!r}" for label, value in values.items())
+        destination = self.database, self.table, self.file_tags, self.sheet_tags
+        suffix = repr((self.server, *destination)) if any(destination) else ""
+        return f"(Options({listed}), {titles!r}){suffix}"
 
 
 TIME_FORMATS = ("s", "ms", "us", "ns", "excel", "day-first", "month-first")
