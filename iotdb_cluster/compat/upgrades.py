@@ -11,8 +11,7 @@ from collections.abc import Sequence
 from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 
-PREVIOUS_RELEASE = "0.4.0"
-FIRST_GUARDED_LEVEL = 6  # release 0.4.0 does not report its level, only that it guards upgrades
+PREVIOUS_RELEASE = "0.5.0"
 
 
 def needs_full_restart(state: MetaState) -> bool:
@@ -32,10 +31,9 @@ def with_highest_level(*states: MetaState) -> MetaState:
     return max(states, key=lambda state: state.level)
 
 
-def is_outdated(reported_level: int, state: MetaState, *, guards_upgrades: bool) -> bool:
-    """Return whether a member's release, as it reports it, is too old to work with this node in the cluster."""
-    level = reported_level or (FIRST_GUARDED_LEVEL if guards_upgrades else 0)
-    return level < (LEVEL if state.level < PREVIOUS_LEVEL else state.level)
+def is_outdated(reported_level: int, state: MetaState) -> bool:
+    """Return whether a member's release is too old to work with this node. Releases before 0.5.0 report level 0."""
+    return reported_level < (LEVEL if state.level < PREVIOUS_LEVEL else state.level)
 
 
 def rolling_upgrade_refusal(running: Sequence[NodeRecord], state: MetaState) -> str:

@@ -120,7 +120,8 @@ def test_cluster_level_rises_when_all_nodes_support_it(meta: Meta) -> None:
 
 @pytest.mark.parametrize(
     ("cluster_level", "full_restart", "expected"),
-    [(4, 1, 7), (5, 1, 5), (4, 6, 7), (5, 6, 7), (6, 6, 6), (5, 0, 5)],  # release 0.4.0 wrote 1, and 0.5.0 writes 6
+    # Release 0.4.0 wrote 1, 0.5.0 wrote 6, and 0.6.0 writes 7.
+    [(4, 1, 8), (5, 1, 5), (4, 6, 8), (5, 6, 8), (6, 6, 6), (6, 7, 8), (7, 7, 7), (5, 0, 5)],
 )
 def test_a_full_restart_replays_with_the_threshold_of_the_release_that_wrote_it(
     meta: Meta, cluster_level: int, full_restart: int, expected: int
@@ -129,7 +130,7 @@ def test_a_full_restart_replays_with_the_threshold_of_the_release_that_wrote_it(
         meta.do(commands.register_node, node, 70 + node, 1, address(node), cluster_level)
     with patch.object(commands, "PREVIOUS_LEVEL", full_restart):
         register = partial(commands.register_node, full_restart=True)
-        assert meta.do(register, 1, 71, 2, address(1), 7) == {"level": expected}
+        assert meta.do(register, 1, 71, 2, address(1), 8) == {"level": expected}
 
 
 def test_registration_with_a_wrong_identity_or_address_is_rejected(meta: Meta) -> None:

@@ -11,7 +11,6 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.raft import Entries
 from iotdb_cluster.simulation.nodes import node_address, node_name
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -98,8 +97,3 @@ def test_diverged_replicas_are_found_saved_and_replaced() -> None:
         trial.until(lambda: trial.state().node(2) is None and trial.state().change is None)
         assert odd_nodes(trial, "digest") == odd_nodes(trial, "meta-digest") == set()
         assert saved_version(trial, 4) == complete
-
-
-def test_the_meta_group_is_compared_only_after_the_upgrade() -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL), Trial(1) as trial:
-        assert "finish the upgrade" in trial.send_command(1, "meta-digest")["error"]

@@ -126,10 +126,11 @@ def test_six_node_upgrade_fails_no_request_and_moves_no_replica_until_rebalance(
         finally:
             traffic.stopped.set()
         client.result()
-    monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract(PREVIOUS_RELEASE, tmp_path))
-    for member in cluster.members:
-        cluster.loopback.stop([member], quietly=True)
-        cluster.loopback.start()
+    for release in ("70a8ba32", PREVIOUS_RELEASE):
+        monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract(release, tmp_path))
+        for member in cluster.members:
+            cluster.loopback.stop([member], quietly=True)
+            cluster.loopback.start()
     monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", ROOT)
     upgrade_from_previous_release(cluster, traffic.fleet, tmp_path / "repository")
     assert_equal_replicas(cluster)

@@ -14,12 +14,13 @@ from msgspec import to_builtins
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.value_types import DataType, Encoding
-from iotdb_cluster.compat import prefix_reads
 from iotdb_cluster.compat.schema_digests import digest_input
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.schema import (
+    AliasMatching,
     Glob,
     PathPattern,
+    SchemaSelection,
     SchemaTree,
     Series,
     SeriesChange,
@@ -28,6 +29,7 @@ from iotdb_cluster.schema import (
     check_spec,
     split_path,
 )
+from iotdb_cluster.schema.globs import glob_at_level, prefix_globs
 
 DATABASE = "root.a.sg"
 NAMES = ["a", "a-b", "ab", "b", '"a.b"']
@@ -108,32 +110,33 @@ class TreeMachine(RuleBasedStateMachine):
             path for path, value in values.items() if value == "b" or (contains and "b" in value)
         ]
 
+    def selection(self, glob: str) -> SchemaSelection:
+        return self.tree.selection(Glob.parse(glob), SeriesFilter(aliases=AliasMatching.NONE))
+
     @rule(text=PREFIXES, level=st.integers(0, 7))
     def counts(self, text: str, level: int) -> None:
         pattern = PathPattern.parse(text, prefix_stars=False)
         matching = [split_path(path) for path in self.model if pattern.matches(split_path(path))]
-        assert prefix_reads.PrefixCount(text).run(self.tree, "")[0] == len(matching)
+        selections = list(map(self.selection, prefix_globs(pattern)))
+        assert sum(selection.count() for selection in selections) == len(matching)
         counts = Counter(".".join(nodes[: level + 1]) for nodes in matching if len(nodes) > level)
-        assert prefix_reads.PrefixCountByLevel(text, level).run(self.tree, "") == counts
+        assert sum((Counter(selection.count_by_level(level)) for selection in selections), Counter[str]()) == counts
 
-    @rule(text=PREFIXES, level=st.integers(0, 7))
-    def levels(self, text: str, level: int) -> None:
-        every = {split_path(path)[:end] for path in self.model for end in range(1, 9)} | {
-            split_path(DATABASE)[:end] for end in range(1, 4)
-        }
-        assert prefix_reads.PrefixNodes(text, level).run(self.tree, "")[0] == sorted(
-            ".".join(nodes) for nodes in every if len(nodes) == level + 1 and PathPattern.parse(text).matches(nodes)
-        )
-        exact = PathPattern.exact(text)
-        children = {nodes for nodes in every if len(nodes) > 1 and exact.matches(nodes[:-1])}
-        assert prefix_reads.PrefixChildren(text).run(self.tree, "") == sorted({".".join(nodes) for nodes in children})
+    @rule(text=PREFIXES, level=st.integers(3, 7))
+    def levels_below_the_database(self, text: str, level: int) -> None:
+        pattern = PathPattern.parse(text)
+        every = {split_path(path)[: level + 1] for path in self.model}
+        glob = glob_at_level(pattern, level)
+        listed = [] if glob is None else [path for path, _ in self.selection(glob).nodes()]
+        assert listed == sorted(".".join(nodes) for nodes in every if len(nodes) > level and pattern.matches(nodes))
 
-    @rule(text=PREFIXES)
-    def devices(self, text: str) -> None:
+    @rule(text=PREFIXES, limit=st.sampled_from([None, 2]))
+    def devices(self, text: str, limit: int | None) -> None:
+        pattern = PathPattern.parse(text)
         devices = {split_path(path)[:-1] for path in self.model}
-        expected = sorted(".".join(device) for device in devices if PathPattern.parse(text).matches(device))
-        assert prefix_reads.PrefixDevices(text).run(self.tree, "") == expected
-        assert prefix_reads.PrefixDevices(text, 2).run(self.tree, "") == expected[:2]
+        expected = sorted(".".join(device) for device in devices if pattern.matches(device))
+        listed = [path for glob in prefix_globs(pattern) for path, _, _ in self.selection(glob).devices(limit)]
+        assert sorted(listed)[:limit] == expected[:limit]
 
     @rule(path=PATHS)
     def lookup(self, path: str) -> None:
@@ -141,9 +144,9 @@ class TreeMachine(RuleBasedStateMachine):
         assert (result is not None) == (path in self.model)
         *device, name = split_path(path)
         assert self.tree.resolve(".".join(device), [name, "nothing"]) == [result, None]
-        nodes = split_path(path)
-        reached = max([sum(1 for _ in _common(nodes, split_path(other))) for other in (*self.model, DATABASE)])
-        assert prefix_reads.PrefixCount(path).existing_depth(self.tree) == reached
+        assert self.tree.has_devices_below(path) == any(
+            split_path(other)[:-2][: len(device) + 1] == (*device, name) for other in self.model
+        )
 
     @invariant()
     def size(self) -> None:
@@ -156,15 +159,6 @@ class TreeMachine(RuleBasedStateMachine):
         for _, spec in sorted(self.model.items()):
             fresh.create_series(spec)
         assert fresh.dump() == self.tree.dump()
-
-
-def _common(left: tuple[str, ...], right: tuple[str, ...]) -> list[str]:
-    common = []
-    for left_node, right_node in zip(left, right, strict=False):
-        if left_node != right_node:
-            break
-        common.append(left_node)
-    return common
 
 
 TestSchemaTreeMatchesModel = pytest.mark.slow(seconds=4)(TreeMachine.TestCase)
@@ -265,7 +259,7 @@ def test_series_can_be_looked_up_by_alias(turbine: SchemaTree) -> None:
         ("root.turbine.d1.s1", True),
         ("root.turbine.d2.s1", True),
     ]
-    assert prefix_reads.PrefixCount("root.turbine.*.temperature").run(turbine, "")[0] == 2
+    assert len(turbine.paths_matched_by_alias(PathPattern.parse("root.turbine.*.temperature"))) == 2
     assert [series.by_alias for series in turbine.match(PathPattern.parse("root.turbine"))] == [False] * 3
     (ensured,) = turbine.ensure_series([SeriesSpec.default("root.turbine.d1.status", DataType.TEXT)])
     assert isinstance(ensured, Series)

@@ -7,9 +7,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.transport import READ_SCHEMA, ReadSchema
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.compat.prefix_reads import PrefixCount
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_cluster import Trial
@@ -64,16 +62,3 @@ def test_a_prefix_has_the_results_of_0_12(trial: Trial, statement: str) -> None:
         else:
             assert [cells for _, cells in trial.run(client.query(statement))] == expected, user
         client.disconnect()
-
-
-def test_a_prefix_read_of_the_previous_release_is_served(trial: Trial) -> None:
-    state = trial.state()
-    database = state.database_of("root.a")
-    assert database is not None
-    slot = state.slot_map.schema_slot_of(database.path)
-    group, epoch = state.owner_of_slot(slot)
-    leader = trial.leader(group.id)
-    read = PrefixCount("root.a.*.volts")
-    request = ReadSchema.of(group.id, "strong", [(database.id, database.path, slot, epoch)], read)
-    (response,) = trial.run(trial.nodes[leader % 3 + 1].context.send(leader, READ_SCHEMA, request, 1_000))
-    assert read.decode(response.value) == (2, 2)

@@ -16,8 +16,6 @@ from iotdb_cluster.cluster.coordinator.tables.correction_reads import Correction
 from iotdb_cluster.cluster.coordinator.write.change_entries import ChangeEntries
 from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.simulation.tables.clients import small_steps
 from iotdb_cluster.tables.corrections import SAMPLES_MAX, TimeSample
 from tests.support.simulated_backups import files_below, run_job, target_with
@@ -311,17 +309,13 @@ def test_insert_privilege_alone_neither_erases_nor_reveals_fields(trial: Trial, 
     assert stored(sql) == ROWS
 
 
-def test_read_only_mode_and_older_nodes_refuse_corrections(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_only_mode_refuses_corrections(sql: SqlSession) -> None:
     statements = CALIBRATE, "DELETE FROM m WHERE t > 95"
     sql("SET SYSTEM TO READONLY")
     for text in statements:
         with pytest.raises(CallerError, match=r"(?i)read.only"):
             sql(text)
     sql("SET SYSTEM TO RUNNING")
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(corrections=False))
-    for text in statements:
-        with pytest.raises(CallerError, match="once all nodes are upgraded"):
-            sql(text)
     assert sql.counts("DELETE FROM m WHERE time > 0") == {"deleted": len(ROWS) - 3}
 
 

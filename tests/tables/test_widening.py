@@ -16,7 +16,6 @@ from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.query.shard_reads import aggregation
 from iotdb_cluster.tables.changes import SetColumnType
 from tests.server.mqtt.test_rules import Site
@@ -167,8 +166,6 @@ def test_widened_fields_survive_a_restore_and_slot_moves() -> None:
         assert not run_job(source, "backup")["failure"]
         backup = dict(files_below(source.disk(1), "/backup"))
     with target_with(backup) as trial:
-        with patch.object(MetaState, "features", ALL_FEATURES._replace(widened_fields=False)):
-            assert "upgrade all nodes" in str(run_job(trial, "restore")["failure"])
         assert not run_job(trial, "restore")["failure"]
         model.check(SqlSession(trial))
         trial.add(2)
@@ -213,15 +210,13 @@ def test_other_changes_are_refused(sql: SqlSession, alteration: str, reason: str
     refuses(sql, f"ALTER TABLE m ALTER COLUMN {alteration}", reason)
 
 
-def test_statement_needs_the_privilege_a_table_and_upgraded_nodes(trial: Trial, sql: SqlSession) -> None:
+def test_statement_needs_the_privilege_and_a_table(trial: Trial, sql: SqlSession) -> None:
     sql("CREATE USER anna 'secret-123456'")
     sql("GRANT INSERT ON m TO USER anna")
     assert SqlSession(trial, user="anna").code("ALTER TABLE m ALTER COLUMN n TYPE DOUBLE") == 803
     sql("CREATE VIEW tree (x INT32 FIELD) AS root.p.**")
     refuses(sql, "ALTER VIEW tree ALTER COLUMN x TYPE DOUBLE", "add it again")
     sql("ALTER TABLE IF EXISTS absent ALTER COLUMN n TYPE DOUBLE")
-    with patch.object(MetaState, "features", ALL_FEATURES._replace(widened_fields=False)):
-        refuses(sql, "ALTER TABLE m ALTER COLUMN n TYPE DOUBLE", "once all nodes are upgraded")
     sql("ALTER TABLE m ALTER COLUMN f TYPE DOUBLE")
     assert sql("SELECT n / 2, f FROM m") == [(3, 0.10000000149011612)]
 

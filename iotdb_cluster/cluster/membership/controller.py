@@ -218,8 +218,6 @@ class MembershipController:
 
     async def _move_loads(self, group: int) -> dict[int, tuple[int, int, int]]:
         """Return (shards, unflushed shards, bytes) for each non-empty slot of a group. Raises CallerError."""
-        if not self._node.meta.state.features.move_loads:  # any shard may be unflushed
-            return {slot: (shards, shards, size) for slot, shards, size, *_ in await self.slot_usage(group)}
         return await self._node.send_to_leader(group, MOVE_LOADS, GroupRequest(group), self._deadline())
 
     async def _serve_slot_usage(self, request: GroupRequest, _: Deadline) -> list[list[int]]:

@@ -180,6 +180,5 @@ def describe_node(settings: Settings, incarnation: int, state: MetaState | None)
         bootstrapped,
         incarnations,
         settings.labels,
-        guards_upgrades=True,
         level=LEVEL,
     )

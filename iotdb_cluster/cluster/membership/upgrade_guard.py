@@ -73,7 +73,7 @@ class UpgradeGuard:
             return False
         if member.registered and info.incarnation != member.incarnation:  # another node has its address
             return False
-        if is_outdated(info.level, self._latest_state(), guards_upgrades=info.guards_upgrades):
+        if is_outdated(info.level, self._latest_state()):
             return True
         self._peers.blocked.discard(member.id)
         return False

@@ -126,6 +126,6 @@ class PendingExpiry:
             for item in pending
         ]
         clock_ms = node.clock.wall_ms()
-        if state.features.expiry_grace and not request.get("dry_run"):
+        if not request.get("dry_run"):
             await node.meta.propose(partial(commands.end_grace, database_ids=database_ids, clock_ms=clock_ms), deadline)
         return {"pending": rows, "clock_ms": clock_ms}

@@ -282,10 +282,9 @@ class StatusCommands:
     async def _meta_digest(self, request: dict[str, Any]) -> dict[str, Any]:
         """Compare the meta states of all nodes at a common applied index."""
         del request
-        state = self._node.meta.state
-        group = state.group(META_GROUP)
-        if group is None or not state.features.meta_digests:
-            raise CallerError(Status.UNSUPPORTED_OPERATION, "finish the upgrade of all nodes before using --meta")
+        group = self._node.meta.state.group(META_GROUP)
+        if group is None:
+            raise CallerError(Status.UNSUPPORTED_OPERATION, "the cluster has not formed yet: wait until it serves")
         return {"groups": [await self._digest_of(group)]}
 
     async def _digest_of(self, group: GroupRecord) -> dict[str, Any]:

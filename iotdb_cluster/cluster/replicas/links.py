@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.sickness import is_slow
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import PING, NodeRequest
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.runtime.tasks import Tasks
 
@@ -140,11 +140,8 @@ class Links:
         try:
             await self._node.send(peer, PING, NodeRequest(self._node.id), self.cut_ms, Channel.PING)
         except CallerError as error:
-            if error.code != Status.UNSUPPORTED_OPERATION:
-                logger.debug("node %d did not respond to a ping: %s", peer, error)
-                return False
-            # an older release sends no pings, so its refusal counts for both directions
-            self.record_inbound(peer, Channel.DATA)
+            logger.debug("node %d did not respond to a ping: %s", peer, error)
+            return False
         self._round_trips[peer].add(clock.monotonic_ms() - began_ms)
         self.record_outbound(peer, Channel.DATA)
         return True

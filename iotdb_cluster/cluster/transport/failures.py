@@ -35,7 +35,6 @@ _KINDS: dict[type[CallerError], str] = {
     Retiring: "retiring",
     OverBudget: "over budget",  # a node that does not know a kind raises a plain CallerError
 }
-_OVER_BUDGET_ENDING = "or raise query_memory_mb"  # 0.4.0 sends that error without its kind
 
 
 def failure_of(error: CallerError) -> RemoteFailure:
@@ -64,7 +63,7 @@ def error_of(failure: RemoteFailure) -> CallerError:
         return NotReady(message, bool(failure.shard_closed))
     if failure.kind == "retiring":
         return Retiring(message, failure.number or 0, tuple(failure.partitions or ()))
-    if failure.kind == "over budget" or message.endswith(_OVER_BUDGET_ENDING):
+    if failure.kind == "over budget":
         return OverBudget(message, failure.detailed_code)
     parts = [None if part is None else error_of(part) for part in failure.parts]
     return CallerError(Status(failure.code), message, parts, detailed_code=failure.detailed_code)

@@ -71,7 +71,7 @@ class LookUpSets(PeerMessage, frozen=True, omit_defaults=True, rename={"database
     slot: int
     epoch: int
     requests: Sequence[tuple[Sequence[str], Sequence[str]]]
-    # wait for deletes of these series instead of raising Retiring; the previous release always waits
+    # wait for deletes of these series instead of raising Retiring
     waits: bool = True
 
 
@@ -160,8 +160,8 @@ class CursorIds(PeerMessage, frozen=True, omit_defaults=True):
 POINTS = PeerMethod("points", ReadPoints, memoryview, read=True)
 SCAN_PULL = PeerMethod("scan pull", CursorId, memoryview, read=True)
 SCAN_OPEN = PeerMethod("scan open", ReadPoints, CursorId, read=True)
-SCAN_START = PeerMethod("scan start", ReadPoints, StartedScan, read=True, needs=lambda features: features.short_reads)
-READ_INDEX = PeerMethod("read index", GroupRequest, ConfirmedIndex, needs=lambda features: features.short_reads)
+SCAN_START = PeerMethod("scan start", ReadPoints, StartedScan, read=True)
+READ_INDEX = PeerMethod("read index", GroupRequest, ConfirmedIndex)
 SCAN_CLOSE = PeerMethod("scan close", CursorIds, NoneType)
 
 
@@ -624,16 +624,10 @@ TRACING = PeerMethod("tracing", TracingRequest, NoneType)
 SCHEMA_SNAPSHOT = PeerMethod("schema snapshot", NoneType, NoneType)
 CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new values by setting; the keys that changed
 # makes the node read its own files, and returns a summary
-RELOAD = PeerMethod("reload", NoneType, str, needs=lambda features: features.configuration_reloads)
-CERTIFICATE_WARNINGS = PeerMethod(
-    "certificate warnings", NoneType, list[str], needs=lambda features: features.certificate_warnings
-)
-MQTT_RULE_COUNTS = PeerMethod(
-    "mqtt rule counts", NoneType, list[RuleCounts], needs=lambda features: features.mqtt_rules
-)
-MQTT_REJECTIONS = PeerMethod(
-    "mqtt rejections", NoneType, list[RejectedTopic], needs=lambda features: features.mqtt_rules
-)
+RELOAD = PeerMethod("reload", NoneType, str)
+CERTIFICATE_WARNINGS = PeerMethod("certificate warnings", NoneType, list[str])
+MQTT_RULE_COUNTS = PeerMethod("mqtt rule counts", NoneType, list[RuleCounts])
+MQTT_REJECTIONS = PeerMethod("mqtt rejections", NoneType, list[RejectedTopic])
 META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 
@@ -650,7 +644,6 @@ class NodeInfo(PeerMessage, frozen=True, omit_defaults=True):
     formed: bool  # it belongs to a bootstrapped cluster; for nodes without `IsMember.current`
     incarnations: dict[str, int]  # by node name: the incarnations that the cluster has registered
     labels: Domain = Domain()
-    guards_upgrades: bool = False  # true from release 0.4.0 on
     level: int = 0  # the level of its release; reported from 0.5.0 on
 
 
@@ -772,9 +765,7 @@ IS_REACHED = PeerMethod("reach", NodeRequest, bool)
 DECOMMISSION = PeerMethod("exile", RemovalNotice, NoneType)
 SLOTS_HELD = PeerMethod("slots held", GroupRequest, list[list[int]])
 # returns (shards, unflushed shards, bytes) by non-empty slot
-MOVE_LOADS = PeerMethod(
-    "move loads", GroupRequest, dict[int, tuple[int, int, int]], needs=lambda features: features.move_loads
-)
+MOVE_LOADS = PeerMethod("move loads", GroupRequest, dict[int, tuple[int, int, int]])
 # returns once the replica has that configuration on disk
 AWAIT_CONFIGURATION = PeerMethod("configured", AwaitConfiguration, NoneType)
 LOG_END = PeerMethod("log end", ReplicaRequest, LogEnd)

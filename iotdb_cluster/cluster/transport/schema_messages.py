@@ -8,7 +8,6 @@ import msgspec
 
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
-from iotdb_cluster.compat.prefix_reads import PrefixSchemaRead
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead, TreeSchemaRead
 from iotdb_cluster.tables.schema_reads import TableSchemaRead
@@ -20,7 +19,7 @@ class ReadSchema(PeerMessage, frozen=True, omit_defaults=True):
     group: int
     consistency: str
     databases: list[tuple[int, str, int, int]]
-    read: TreeSchemaRead | TableSchemaRead | PrefixSchemaRead
+    read: TreeSchemaRead | TableSchemaRead
     confirmed: ConfirmedIndex | None = None
 
     @classmethod

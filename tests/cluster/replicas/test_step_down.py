@@ -7,8 +7,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from iotdb_cluster.cluster.transport.messages import PING
-from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
 from tests.support.simulated_cluster import Trial
@@ -97,20 +95,6 @@ def test_the_meta_leader_steps_down_if_only_its_meta_port_is_cut() -> None:
         others = trial.cut(victim, (META_PORT,))
         assert trial.write(others, ["root.new"]) < RESUME_MS
         assert trial.leader(0) in others
-
-
-def test_firewalled_leader_steps_down_even_if_peers_do_not_support_pings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A leader behind a firewall steps down even if its peers do not support pings.
-
-    Every node refuses pings as an older release does. That must not look like a cut, and a cut must be found.
-    """
-    monkeypatch.setattr(PeerMethod, "names", PeerMethod.names - {PING.name})
-    with Firewalled(7) as trial:
-        before = trial.terms()
-        trial.simulation.run_until(6_000)
-        assert trial.terms() == before
-        others = trial.cut(trial.leader(1), (DATA_PORT,))
-        assert trial.write(others, [f"root.db{number}" for number in range(DATABASES)]) < RESUME_MS
 
 
 def test_a_leader_whose_disk_hangs_steps_down() -> None:

@@ -19,8 +19,6 @@ from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
 from iotdb_cluster.dialects.write_outcomes import outcome_of
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.tables.mqtt.times import ARRIVALS_KEPT_MIN, ArrivalTimes, read_time_ns
@@ -257,13 +255,6 @@ def test_rule_is_previewed_replaced_and_dropped(trial: Trial) -> None:
 def test_invalid_rule_is_refused(trial: Trial, clauses: str, reason: str) -> None:
     with pytest.raises(CallerError, match=reason):
         SqlSession(trial)(f"CREATE MQTT RULE invalid TOPIC {clauses}")
-
-
-def test_rules_wait_for_the_upgrade_of_all_nodes(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(mqtt_rules=False))
-    for statement in "CREATE MQTT RULE early TOPIC 'a' INTO t", "DROP MQTT RULE IF EXISTS early":
-        with pytest.raises(CallerError, match="once all nodes are upgraded"):
-            SqlSession(trial)(statement)
 
 
 @pytest.mark.parametrize("options", ["tags='b'", "time='a', time_unit='ns'", "time='a.b', fields='a'"])

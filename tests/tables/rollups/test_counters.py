@@ -7,12 +7,10 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
-from tests.tables.rollups.support import HOUR, WEEK, advance_clocks, insert, refreshed, refuses, start_of_next_hour
+from tests.tables.rollups.support import HOUR, WEEK, advance_clocks, insert, refreshed, start_of_next_hour
 from tests.tables.rollups.test_expiry import wait_for_expiry
 
 CREATE_ENERGY = (
@@ -145,8 +143,3 @@ def test_interrupted_refresh_still_corrects_the_next_reading(sql: SqlSession, mo
     insert(sql, [(HOUR, "a", 15)])
     assert refreshed(sql) == [(0, "a", None), (HOUR, "a", 5), (WEEK, "a", 35)]
     assert not failures
-
-
-def test_counters_wait_for_the_upgrade(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(view_counters=False))
-    refuses(sql, CREATE_ENERGY, "all nodes are upgraded")

@@ -11,8 +11,7 @@ import pytest
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta import MetaState, commands
-from iotdb_cluster.meta.levels import ALL_FEATURES
+from iotdb_cluster.meta import commands
 from iotdb_cluster.tables.changes import RecordExpiry
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -381,13 +380,3 @@ def test_changes_of_history_need_the_alter_privilege_and_a_writable_cluster(tria
     sql("SET SYSTEM TO READONLY")
     for statement in statements:
         refuses(sql, statement, "read-only")
-
-
-def test_new_state_waits_for_the_upgrade_of_all_nodes(
-    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(view_repairs=False))
-    freeze_failing_window(trial, sql)
-    for statement in (f"{RECOMPUTE} time < 5", ACCEPT, CREATE_FAILING.replace("AS kw", "AS kw, count(*) AS n")):
-        refuses(sql, statement, "once all nodes are upgraded")
-    assert "missed" not in str(trial.state().tables.dump())

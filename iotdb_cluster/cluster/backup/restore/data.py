@@ -93,9 +93,6 @@ class DataRestore:
         Raises CorruptData if they lack something, unless this is a salvage.
         """
         world = self._node.world
-        tables = filter(None, (self._tables.get(database.path) for database in databases))
-        if not self._node.meta.state.features.widened_fields and any(table.is_widened for table in tables):
-            raise CallerError(Status.QUERY_PROCESS_ERROR, "the backup has a widened column: upgrade all nodes first")
         self._steps = {database.id: [_Step(INT64_MIN)] for database in databases}
         index = await blocking(world, self.archive.index.only, self._steps)
         await self.archive.check(await blocking(world, index.files), self._job)
@@ -107,8 +104,7 @@ class DataRestore:
 
     def definition_of(self, table: Table) -> Table:
         """Return the definition with which a table of the backup is restored. Call `prepare` first."""
-        records_gaps = self._node.meta.state.features.view_repairs
-        return salvaged_table(self.archive.meta, table, self._missing, records_gaps=records_gaps)
+        return salvaged_table(self.archive.meta, table, self._missing)
 
     async def _reject_damage(self, databases: Sequence[DatabaseRecord]) -> None:
         """Raise CorruptData, with their names and time ranges, if these databases have known damage."""
@@ -183,11 +179,11 @@ class DataRestore:
         await self._compare(name, target, None, checksum)
         corrections = [item for item in self.archive.index.corrections if item.database_id == source.id]
         self._summary.warnings += backup_warnings(self.archive.meta, corrections)
-        for correction in corrections if len(schema) and node.meta.state.features.corrections else ():
+        for correction in corrections if len(schema) else ():
             await loader.record_correction(correction)
         self._summary.series += await blocking(node.world, _count_series, schema, fields)
         # Without this, a new materialized view would include a window of which expiry has erased a part.
-        if (erased := self.archive.meta.grace.erased.get(source.id)) and node.meta.state.features.expiry_grace:
+        if erased := self.archive.meta.grace.erased.get(source.id):
             command = partial(commands.restore_erasure, database_id=target.id, erased=erased.moved_to(path).dump())
             await node.meta.propose(command, node.deadline(COMMAND_MS))
 

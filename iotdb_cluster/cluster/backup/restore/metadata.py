@@ -84,8 +84,6 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
-        if self._backup.mqtt_rules and not target.features.mqtt_rules:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, "the backup has MQTT rules: upgrade all nodes first")
         known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
         foreign = [path for path, _ in target.ttl_rules if path not in known]
         if foreign:

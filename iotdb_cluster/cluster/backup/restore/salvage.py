@@ -40,7 +40,7 @@ def intact_shards(shards: Sequence[ArchivedShard], damage: ArchiveDamage) -> lis
     return intact
 
 
-def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingData], *, records_gaps: bool) -> Table:
+def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingData]) -> Table:
     """Return the definition with which a table is restored. Only those of materialized views change.
 
     A view is detached from a source that lacks data, because a refresh would erase the only record of that data. Its
@@ -51,10 +51,9 @@ def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingDat
     source, incomplete_paths = backup.tables.source_of(table), {item.path for item in missing}
     if source is not None and any(item.path in incomplete_paths for item in source_databases(backup, source)):
         rollup = structs.replace(rollup, source_id=NO_SOURCE)
-    if records_gaps:
-        own = [item for item in missing if item.path == table.storage_path and not item.is_schema]
-        lost = unite([((item.first_time, item.last_time),) for item in own])
-        rollup = record_state(rollup, RecordMissed(table.database, table.id, lost, ()))
+    own = [item for item in missing if item.path == table.storage_path and not item.is_schema]
+    lost = unite([((item.first_time, item.last_time),) for item in own])
+    rollup = record_state(rollup, RecordMissed(table.database, table.id, lost, ()))
     return structs.replace(table, rollup=rollup)
 
 

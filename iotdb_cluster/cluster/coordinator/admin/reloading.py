@@ -32,7 +32,6 @@ from iotdb_cluster.sql.ast.statements import LoadConfiguration
 logger = logging.getLogger(__name__)
 
 _KEY_NAMES = {setting: key.name for setting, key in honoured_keys().items()}
-_NOT_UPGRADED = "not reloaded, because it runs an earlier release: run LOAD CONFIGURATION ON LOCAL there"
 
 
 class ConfigReloader:
@@ -105,8 +104,6 @@ class ConfigReloader:
 
     async def _reload_peer(self, node: int, deadline: Deadline) -> str | CallerError:
         calls = self._node.calls
-        if not calls.features_of(node).configuration_reloads:
-            return _NOT_UPGRADED
         (outcome,) = await calls.call_each([node], messages.RELOAD, None, deadline)
         if isinstance(outcome, OutcomeUnknown) and deadline.left_ms > 0:  # a stale connection to a restarted node
             (outcome,) = await calls.call_each([node], messages.RELOAD, None, deadline)

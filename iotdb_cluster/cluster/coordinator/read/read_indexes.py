@@ -54,7 +54,7 @@ class ReadIndexes:
     def request_all(self) -> None:
         """Request the indexes of the data groups in the background, before it is known which ones will be read."""
         node, state = self._node, self._node.meta.state
-        if node.settings.consistency != "strong" or not state.features.short_reads:
+        if node.settings.consistency != "strong":
             return
         replicated = [record.id for record in state.groups if len(record.nodes) > 1 and record.id not in self._known]
         local = [group_id for group_id in replicated if node.leaders.leader(group_id)]
@@ -91,7 +91,7 @@ class ReadIndexes:
         It includes what this node's replica has applied, because the result may be cached under those versions.
         """
         confirmed, group = self._known.get(group_id), self._node.driver.groups.get(group_id)
-        if confirmed is None or not self._node.meta.state.features.short_reads:
+        if confirmed is None:
             return None
         if group is None:
             return confirmed

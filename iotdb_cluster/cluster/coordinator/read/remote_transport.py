@@ -134,7 +134,7 @@ class RemoteTransport:
         self._cursors |= cursors
         types = (item.type for _, request in calls for part in request.parts for item in part.measurements)
         pulls_all = len(calls) <= TEXT_STREAMS_MAX or DataType.TEXT not in types  # as the scan is about to do
-        begin = RemoteCursor.start if pulls_all and self._node.meta.state.features.short_reads else RemoteCursor.open
+        begin = RemoteCursor.start if pulls_all else RemoteCursor.open
         await gather_all(map(begin, cursors.values()))  # wait for all, so `close` sees each
         return list(cursors)
 

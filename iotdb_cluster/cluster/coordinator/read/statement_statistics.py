@@ -68,8 +68,7 @@ class StatementStatistics:
 
 
 async def list_statements(node: NodeContext, deadline: Deadline) -> list[tuple[int, StatementTotals]]:
-    """Return the totals of each node that responds, with its id. During an upgrade, that is only this node."""
-    nodes = node.registered if node.meta.state.features.statement_statistics else [node.id]
+    """Return the totals of each node that responds, with its id."""
     deadline = deadline.within(node.calls.patience_ms(COLLECT_TIMEOUT_MS))
-    responses = await node.calls.collect_responses(nodes, messages.STATEMENTS, None, deadline)
+    responses = await node.calls.collect_responses(node.registered, messages.STATEMENTS, None, deadline)
     return [(node_id, totals) for node_id in sorted(responses) for totals in responses[node_id]]

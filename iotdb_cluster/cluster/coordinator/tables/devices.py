@@ -187,8 +187,6 @@ class DeviceStatements:
     async def update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         if _assigned_category(table, statement) is Category.FIELD:
-            if not self._node.meta.state.features.corrections:
-                raise semantic_error("UPDATE can set fields once all nodes are upgraded: until then, use INSERT")
             assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
             return await self._correct(call, RowCorrection(table, assignments, statement.where), context)
         count = 0
@@ -211,9 +209,8 @@ class DeviceStatements:
 
     async def forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.ALTER)
-        if self._node.meta.state.features.corrections:  # otherwise there are none
-            async with self._storage(table) as storage:
-                await self._corrections.forget(storage)
+        async with self._storage(table) as storage:
+            await self._corrections.forget(storage)
 
     async def _update_steps(
         self, call: StatementCall, devices: DeviceList, statement: st.Update
@@ -240,9 +237,6 @@ class DeviceStatements:
         except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
             if table.rollup is not None:
                 text = f"{error.message} ('{table.full_name}' is a materialized view; its source accepts any condition)"
-                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
-            if not self._node.meta.state.features.corrections:
-                text = f"{error.message} (DELETE accepts any condition once all nodes are upgraded)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
         else:
             return await self._delete_ranges(call, table, statement.where, ranges, context)

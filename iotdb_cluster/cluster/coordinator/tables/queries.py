@@ -189,13 +189,10 @@ class TableQueries:
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.tables.select.execute.options import TableQueryOptions
-        from iotdb_cluster.tables.select.optimize.rules import rules_for
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
-        features = self._node.meta.state.features
-        rules = rules_for(features.neighbor_fragments, features.plain_filters)
-        return TableQueryOptions(context, call.session.database, settings.table_query_pushdown, rules=rules, **specific)
+        return TableQueryOptions(context, call.session.database, settings.table_query_pushdown, **specific)
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]

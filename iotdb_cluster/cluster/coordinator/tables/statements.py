@@ -238,12 +238,9 @@ class TableStatements:
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             warning = await self._rollup_guard.before_table_change(call, before, change) or warning
-        if isinstance(change, changes.SetColumnType):
-            if not node.meta.state.features.widened_fields:
-                raise semantic_error("the type of a column can be changed once all nodes are upgraded")
-            if before is not None:
-                widened = with_column_type(before, change.column, change.new_type)
-                change = structs.replace(change, view_fields=await view_field_types(node, self.queries, widened))
+        if isinstance(change, changes.SetColumnType) and before is not None:
+            widened = with_column_type(before, change.column, change.new_type)
+            change = structs.replace(change, view_fields=await view_field_types(node, self.queries, widened))
         deadline = self._deadline()
         if isinstance(change, changes.SetColumnType) and before is not None:
             await self.writer.widenings.announce(change, deadline)

@@ -6,7 +6,6 @@ A rule changes a plan in place and must preserve its result. Every subset of the
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
 from typing import TypeAlias
 
 from iotdb_cluster.tables.select.optimize.calendar_windows import unroll_calendar_windows
@@ -67,10 +66,3 @@ RULES: tuple[Rule, ...] = (
     filter_without_engine,
     bypass_engine,
 )
-
-
-@cache
-def rules_for(neighbor_fragments: bool, plain_filters: bool) -> tuple[Rule, ...]:
-    """Return the rules whose fragments a cluster with these features can run."""
-    is_supported: dict[Rule, bool] = {push_neighbors: neighbor_fragments, filter_without_engine: plain_filters}
-    return tuple(rule for rule in RULES if is_supported.get(rule, True))

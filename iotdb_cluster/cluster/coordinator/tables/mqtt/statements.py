@@ -54,8 +54,6 @@ class MqttStatements:
         """Create or drop a rule, and wait until the reachable nodes use the change."""
         node = self._node
         self._privileges.require_locally(call.session, _OPERATION)
-        if not node.meta.state.features.mqtt_rules:
-            raise semantic_error("MQTT rules are available once all nodes are upgraded")
         if isinstance(statement, st.DropMqttRule):
             command = partial(commands.drop_mqtt_rule, name=statement.name, if_exists=statement.if_exists)
         else:

@@ -69,7 +69,7 @@ class MissedWindows:
         """Add the `missed` windows and remove the `corrected` ones. Nothing is logged if that changes nothing."""
         node, view = self._node, self._binding.view
         recorded = self._recorded()
-        if not (missed or recorded) or not node.meta.state.features.view_repairs:
+        if not (missed or recorded):
             return
         expired = _between(INT64_MIN, node.valid_from(node.world.clock.wall_ms(), self._held_ttl_ms()))
         # The stored cutoff, unlike the clock, shows that these windows can never be part of the view again.

@@ -58,10 +58,6 @@ class HistoryStatements:
         st.check_kind(view, st.RelationKind.MATERIALIZED_VIEW)
         return view
 
-    def _require_upgrade(self, statement: str) -> None:
-        if not self._node.meta.state.features.view_repairs:
-            raise semantic_error(f"{statement} is available once all nodes are upgraded")
-
     def _error(self, call: StatementCall, view: Table, failure: RefreshFailure) -> CallerError:
         _, rollup = current_view(self._node.meta.state, view.database, view.id)
         reason = failure_text(TableAccess(self._node, call.session), rollup, failure)
@@ -107,7 +103,6 @@ class HistoryStatements:
     ) -> Completion:
         """Recompute the windows that a condition selects, and report which of them kept their rows."""
         node, view = self._node, self._view(call, statement.table, TablePrivilege.ALTER)
-        self._require_upgrade("REFRESH with WHERE")
         starts = await node.world.workers.run(selected_times, view, statement.condition, context, pool=Pool.SHORT)
         *sources, _ = refresh_order(node, view)
         await self._wait(call, sources)
@@ -159,7 +154,6 @@ class HistoryStatements:
         view = self._view(call, statement.table, TablePrivilege.ALTER)
         if isinstance(statement, st.FreezeWindows):
             return await self._freeze(call, view, statement.before)
-        self._require_upgrade("ACCEPT GAPS")
         await wait_until_current(self._node, self._services.executor, call, view)  # it may find more gaps
         # Windows that still fail and are not frozen are recorded again by the next refresh.
         await change_catalog(self._node, changes.RecordMissed(view.database, view.id, (), ALL_TIME), self._deadline())

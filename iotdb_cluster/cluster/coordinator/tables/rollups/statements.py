@@ -75,8 +75,6 @@ class RollupStatements:
 
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
-        if plan.counters and not node.meta.state.features.view_counters:
-            raise semantic_error("a materialized view can have counter_diff once all nodes are upgraded")
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
@@ -84,7 +82,7 @@ class RollupStatements:
         rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
-            self._check_replacement(old, plan, rollup)
+            self._check_replacement(old, rollup)
         if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
             cutoff = max(frozen_before(node, old), hidden_before(node, plan.source))
@@ -92,9 +90,8 @@ class RollupStatements:
             latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
             rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
-        may_add_fields = node.meta.state.features.view_repairs
         (database, name), deadline = statement.table, self._deadline()
-        change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields)
+        change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
@@ -113,7 +110,7 @@ class RollupStatements:
             f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START."
         )
 
-    def _check_replacement(self, old: Table, plan: RollupPlan, rollup: Rollup) -> None:
+    def _check_replacement(self, old: Table, rollup: Rollup) -> None:
         """Explain the refusals of CREATE OR REPLACE whose cause is not in the text of the query."""
         if old.rollup is None:
             return
@@ -122,5 +119,3 @@ class RollupStatements:
                 f"the new query of '{old.full_name}' must have the same windows as the old one. The view uses the time "
                 f"zone {old.rollup.zone}, and this statement {rollup.zone}: add WITH (time_zone='{old.rollup.zone}')"
             )
-        if len(plan.columns) > len(old.columns) and not self._node.meta.state.features.view_repairs:
-            raise semantic_error("a materialized view can gain columns once all nodes are upgraded")
