@@ -30,6 +30,7 @@ class Features(NamedTuple):
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
+    replica_comparisons: bool  # replicas compare their shards before one of them deletes or replaces the others'
 
 
 FEATURE_LEVELS: Final = {
@@ -37,6 +38,7 @@ FEATURE_LEVELS: Final = {
     "atomic_ttl_rules": 6,
     "expiry_grace": 7,
     "line_sources": 6,
+    "replica_comparisons": 8,
 }
 
 

@@ -432,6 +432,13 @@ class Store:
         """Return whether a shard is durably marked as corrupt."""
         return shard_id in self.corrupt and self._shard(shard_id).instance_id in self._marked
 
+    def is_confirmed(self, shard_id: ShardId) -> bool:
+        """Return whether a comparison with other replicas has found a shard complete since it was loaded."""
+        return self._shard(shard_id).is_confirmed
+
+    def set_confirmed(self, shard_id: ShardId, is_confirmed: bool) -> None:
+        self._shard(shard_id).is_confirmed = is_confirmed
+
     def begin_repair(self, shard_id: ShardId) -> str:
         """Start repairing a corrupt shard, and return the directory into which to fetch a copy.
 

@@ -26,6 +26,7 @@ from iotdb_cluster.cluster.replicas import (
     Links,
     MetaMachine,
     NodeContext,
+    ReplicaComparison,
     Replicas,
     SnapshotReceiver,
     SnapshotSender,
@@ -47,13 +48,14 @@ class Maintenance:
         self.points = PointServing(node)
         node.exit_stack.callback(self.points.close)
         SchemaServing(node)
-        CensusServing(node)
+        links = self.links = Links(node)
+        comparison = self.comparison = ReplicaComparison(node, links)
+        CensusServing(node, comparison)
         self.cleanup = MetadataCleanup(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
         self.freed_memory = FreedMemory(node)
         self.memory_pressure = MemoryPressure(node, checkpointer.memory_bytes)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
-        links = self.links = Links(node)
         vitals = Vitals(node, links, checkpointer.disk_work.stalled_ms)
         bandwidth = self.bandwidth = Bandwidth(node)
         gossip = self.gossip = Gossip(
@@ -91,5 +93,5 @@ class Maintenance:
         expiry = Expiry(node, gossip, health, checkpointer)
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]
-        self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume]
+        self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume, comparison.run]
         self.loops += [ClockKeeper(node, gossip).run, GraceTimer(node).run, partial(sort_memtables, node)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import closing
 from typing import Any
 
@@ -42,7 +42,9 @@ class Checkup:
         placement: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
         sickness: SicknessReport,
         published: PublishedMessages,
+        damage: Callable[[], Iterable[tuple[bool, str, str]]],
     ) -> None:
+        self._damage = damage
         self._sickness = sickness
         self._published = published
         self._placement = placement
@@ -103,6 +105,7 @@ class Checkup:
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *mqtt_findings(node, self._published),
                 *correction_findings(node),
+                *self._damage(),
             ],
         )
 

@@ -15,7 +15,14 @@ from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import FORCE_META
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.operations.partitions import resolve_path, shards_of
-from iotdb_cluster.cluster.replicas import NodeContext, SnapshotProgress, local_replica, read_pinned, wait_until_applied
+from iotdb_cluster.cluster.replicas import (
+    NodeContext,
+    SnapshotProgress,
+    describe_shard,
+    local_replica,
+    read_pinned,
+    wait_until_applied,
+)
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import from_ms
@@ -234,13 +241,8 @@ class StatusCommands:
     def _corrupt_shards(self, group: RaftGroup) -> list[str]:
         """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
-        descriptions: list[str] = []
-        for shard, reason in sorted(machine.data.store.corrupt.items()) if machine is not None else ():
-            database = self._node.meta.state.database(shard.database_id)
-            path = f"database {shard.database_id}" if database is None else database.path
-            low, high = partition_bounds(key_partition(shard.shard_key), self._node.partition_interval)
-            descriptions.append(f"{path} from {low} to {high}: {reason}")
-        return descriptions
+        corrupt = {} if machine is None else machine.data.store.corrupt
+        return [f"{describe_shard(self._node, shard)}: {reason}" for shard, reason in sorted(corrupt.items())]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

@@ -14,6 +14,12 @@ from iotdb_cluster.cluster.replicas.barriers import (
     wait_until_current,
 )
 from iotdb_cluster.cluster.replicas.cluster_clock import SKEW_MS_MAX, ClusterClock, median_time
+from iotdb_cluster.cluster.replicas.comparison import (
+    ReplicaComparison,
+    caught_up_replica,
+    confirm_databases,
+    describe_shard,
+)
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
@@ -50,6 +56,7 @@ __all__ = [
     "MetaAccess",
     "MetaMachine",
     "NodeContext",
+    "ReplicaComparison",
     "Replicas",
     "SnapshotProgress",
     "SnapshotReceiver",
@@ -58,6 +65,9 @@ __all__ = [
     "Symptom",
     "Vitals",
     "barrier_at_leader",
+    "caught_up_replica",
+    "confirm_databases",
+    "describe_shard",
     "has_applied",
     "leader_replica",
     "local_replica",

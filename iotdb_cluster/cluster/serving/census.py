@@ -1,9 +1,12 @@
-"""Reports, on the leader of a data group, which of its shards and devices have points, and what has changed."""
+"""Reports, on the leader of a data group, which of its shards and devices have points, and what has changed.
+
+Cleanup deletes on all replicas what is reported as having no points, so every voter must confirm that.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import accumulate
@@ -13,14 +16,22 @@ from typing import TypeVar
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica
+from iotdb_cluster.cluster.replicas import (
+    NodeContext,
+    ReplicaComparison,
+    barrier_at_leader,
+    caught_up_replica,
+    leader_replica,
+)
 from iotdb_cluster.cluster.serving.points import corruption_error
 from iotdb_cluster.cluster.transport import READ_TRACKER, Deadline, ReadTracker, TrackerResponse, encode_body
+from iotdb_cluster.cluster.transport.comparison_messages import REPLICA_EMPTY_SHARDS, REPLICA_LIVE_HASHES, ReplicaCensus
 from iotdb_cluster.cluster.transport.messages import (
     DELETIONS,
     EMPTY_SHARDS,
     LIVE_DEVICES,
     LIVE_HASHES,
+    ConfirmedIndex,
     DevicePage,
     FindLiveDevices,
     GroupRequest,
@@ -36,7 +47,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query.budget import MemoryAccount, Reservation
 from iotdb_cluster.query.metadata.table_listing import join_lines
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.storage import ShardReader
+from iotdb_cluster.storage import ShardId, ShardReader
 from iotdb_cluster.storage.read.live_devices import is_empty, live_devices
 from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.tables.layout import ROW_MARKER
@@ -50,11 +61,14 @@ PAGE_DEVICES_MAX, PAGE_CHARS = 100_000, 8 << 20  # limits of a response; each fu
 class CensusServing:
     """Serves the calls that find a group's empty shards, its devices with points, and its latest changes."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, comparison: ReplicaComparison) -> None:
         self._node = node
+        self._comparison = comparison
         node.calls.serve(DELETIONS, self._deletions)
         node.calls.serve(EMPTY_SHARDS, self._empty_shards)
         node.calls.serve(LIVE_HASHES, self._live_hashes)
+        node.calls.serve(REPLICA_EMPTY_SHARDS, self._replica_empty_shards)
+        node.calls.serve(REPLICA_LIVE_HASHES, self._replica_live_hashes)
         node.calls.serve(LIVE_DEVICES, self._live_devices)
         node.calls.serve(READ_TRACKER, self._read_tracker)
 
@@ -72,31 +86,51 @@ class CensusServing:
         return LastDeletions(group.raw.term, self._node.machines[group.id].data.last_deletions)
 
     async def _empty_shards(self, request: ShardsRequest, deadline: Deadline) -> list[int]:
-        def empty(readers: Mapping[int, ShardReader]) -> list[int]:
-            return [key for key, _, _ in request.shards if key not in readers or is_empty(readers[key])]
-
-        return await self._read(request, "strong", empty, deadline)
+        """Return the keys of the shards that are empty on every voter."""
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        position = ConfirmedIndex(group.generation, group.applied)
+        empty = await self._read(request, partial(_empty_keys, request))
+        if not empty:
+            return []
+        shards = [shard for shard in request.shards if shard[0] in empty]
+        census = ReplicaCensus(request.group, request.database_id, shards, position)
+        responses = await self._comparison.ask_followers(group, REPLICA_EMPTY_SHARDS, census, deadline)
+        agreed = set(empty).intersection(*responses)
+        self._comparison.suspect(group.id, (ShardId(request.database_id, key) for key in empty if key not in agreed))
+        return sorted(agreed)
 
     async def _live_hashes(self, request: ShardsRequest, deadline: Deadline) -> Buffer:
-        return await self._read(request, "strong", _hashes, deadline)
+        """Return the hashes of the devices that have points on any voter."""
+        group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        position = ConfirmedIndex(group.generation, group.applied)
+        census = ReplicaCensus(request.group, request.database_id, request.shards, position)
+        responses = await self._comparison.ask_followers(group, REPLICA_LIVE_HASHES, census, deadline)
+        local = await self._read(request, _hashes)
+        live = await self._node.world.workers.run(_united_hashes, [local, *responses]) if responses else local
+        if len(live) > len(local):
+            self._comparison.suspect(group.id, (ShardId(request.database_id, key) for key, _, _ in request.shards))
+        return live
+
+    async def _replica_empty_shards(self, request: ReplicaCensus, deadline: Deadline) -> list[int]:
+        await caught_up_replica(self._node, request.group, request.position, deadline)
+        return await self._read(request, partial(_empty_keys, request))
+
+    async def _replica_live_hashes(self, request: ReplicaCensus, deadline: Deadline) -> Buffer:
+        await caught_up_replica(self._node, request.group, request.position, deadline)
+        return await self._read(request, _hashes)
 
     async def _live_devices(self, request: FindLiveDevices, deadline: Deadline) -> Buffer:
-        account = MemoryAccount(self._node.query_budget, self._node.settings)
+        node = self._node
+        await barrier_at_leader(node.driver, request.group, request.consistency, deadline, node.settings.read_lag_max)
+        account = MemoryAccount(node.query_budget, node.settings)
         try:
-            return await self._read(request, request.consistency, partial(account.run, _page, request), deadline)
+            return await self._read(request, partial(account.run, _page, request))
         finally:
             account.close()
 
-    async def _read(
-        self,
-        request: ShardsRequest,
-        consistency: str,
-        compute: Callable[[Mapping[int, ShardReader]], T],
-        deadline: Deadline,
-    ) -> T:
-        """Call `compute` on a worker, with the readers of the open shards by key."""
+    async def _read(self, request: ShardsRequest, compute: Callable[[Mapping[int, ShardReader]], T]) -> T:
+        """Call `compute` on a worker, with the readers of this replica's open shards by key."""
         node = self._node
-        await barrier_at_leader(node.driver, request.group, consistency, deadline, node.settings.read_lag_max)
         data, readers = node.machines[request.group].data, {}
         try:
             with ExitStack() as pins:
@@ -111,6 +145,14 @@ class CensusServing:
                 return await node.world.workers.run(compute, readers, pool=Pool.LONG)
         except CorruptData as error:
             raise corruption_error(node, request.group, error) from None
+
+
+def _empty_keys(request: ShardsRequest, readers: Mapping[int, ShardReader]) -> list[int]:
+    return [key for key, _, _ in request.shards if key not in readers or is_empty(readers[key])]
+
+
+def _united_hashes(parts: Sequence[Buffer]) -> bytes:
+    return np.unique(np.concatenate([np.frombuffer(part, HASH) for part in parts])).tobytes()
 
 
 def _hashes(readers: Mapping[int, ShardReader]) -> bytes:

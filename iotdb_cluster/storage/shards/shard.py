@@ -114,6 +114,7 @@ class Shard:
         self.hidden: dict[ShardFile, HiddenShare] = {}  # estimated share of deleted points, for each surveyed file
         self.outdated: dict[ShardFile, bool] = {}  # of the surveyed files: whether a rewrite would add statistics
         self.abandoned = False  # its database is dropped, but this replica has not applied that yet
+        self.is_confirmed = False  # since it was loaded, a majority of the replicas has found no point missing
         self.active = Memtable()
         self.sealed: list[SealedMemtable] = []
         self.tombstones: list[Tombstone] = list(state.tombstones)

@@ -1,0 +1,357 @@
+"""Compares this node's shards with those of the other replicas. See docs/design/damage.md.
+
+The other replicas count a shard's points first, and this one afterwards, at a later log index. Unless points were
+deleted in between, a lower count here proves that the replicas differ, even while the shard is being written.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas.barriers import local_replica, wait_until_applied, wait_until_current
+from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT
+from iotdb_cluster.cluster.transport.comparison_messages import (
+    CONFIRM_SHARDS,
+    COUNT_POINTS,
+    ConfirmShards,
+    CountPoints,
+    PointCounts,
+)
+from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.partition.slots import partition_bounds
+from iotdb_cluster.runtime.tasks import cancel_and_wait, gather_all
+from iotdb_cluster.runtime.turns import TurnBudget
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage import ShardId, ShardReader, Store
+from iotdb_cluster.storage.read.point_count import count_points
+
+logger = logging.getLogger(__name__)
+
+BATCH_SHARDS_MAX = 250
+BATCH_BYTES = 64 * MIB  # a batch ends with the shard that reaches this size
+SHARDS_PER_TURN = 2_000
+COUNT_TIMEOUT_MS = 60_000  # for one batch
+CATCH_UP_MS = 2_000  # how long a replica may take to apply the index of a request
+GRACE_MS = 1_000  # how long the slower replicas may take once a majority has responded
+LINK_CHECK_MS = 250
+LEADER_SEARCH_MS = 1_000  # a group without a leader serves no strong read either
+RECHECK_MS = 5_000  # interval between comparisons of suspect shards
+FINDINGS_MAX = 20
+REPAIR_SHOWN_MS = 86_400_000  # how long `doctor` mentions a shard that was repaired because it lacked points
+_REMEDY = "stop the node whose disk lost or restored files, and replace it; see docs/recovery.md, Replicas differ"
+
+
+@dataclass(frozen=True, slots=True)
+class _Difference:
+    """A shard that has fewer points here than elsewhere. `outvoted_ms` is when a majority had it repaired."""
+
+    text: str
+    outvoted_ms: float | None
+
+
+def describe_shard(node: NodeContext, shard: ShardId) -> str:
+    """Name a shard by its database and time range."""
+    database = node.meta.state.database(shard.database_id)
+    path = f"database {shard.database_id}" if database is None else database.path
+    low, high = partition_bounds(key_partition(shard.shard_key), node.partition_interval)
+    return f"{path} from {low} to {high}"
+
+
+async def caught_up_replica(
+    node: NodeContext, group_id: int, position: ConfirmedIndex, deadline: Deadline
+) -> DataGroup:
+    """Return this node's replica of a group once it has applied a position. Raises CallerError if it lags."""
+    group = local_replica(node.driver, group_id)
+    if group.generation != position.generation:
+        raise NotReady(f"node {node.id} has another generation of group {group_id}")
+    await wait_until_applied(node.driver, group, position.index, deadline.within(node.calls.patience_ms(CATCH_UP_MS)))
+    return node.machines[group_id].data
+
+
+async def confirm_databases(node: NodeContext, database_ids: Sequence[int], low: int, high: int) -> None:
+    """Raise CallerError if a replica that would serve this node's strong reads of a time range lacks points.
+
+    Call this before a read whose result will overwrite or delete rows. It does not need more groups than the read.
+    """
+
+    async def ask(group_id: int, is_local: bool) -> str:
+        request = ConfirmShards(group_id, database_ids, low, high)
+
+        async def attempt(target: int, deadline: Deadline) -> str:
+            return await node.calls.call(target, CONFIRM_SHARDS, request, deadline)
+
+        deadline = node.deadline(COUNT_TIMEOUT_MS)
+        try:
+            if is_local:
+                return await attempt(node.id, deadline)
+            return await node.leaders.run(group_id, attempt, deadline, repeatable=True, search_ms=LEADER_SEARCH_MS)
+        except CallerError as error:
+            logger.info("the replicas of group %d were not compared: %s", group_id, error.message)
+            return ""
+
+    if not node.meta.state.features.replica_comparisons:
+        return
+    groups = [record.id for record in node.meta.state.groups if len(record.nodes) > 1]
+    followed = [group.id for group in node.driver.groups.values() if group.id in groups and not group.leads]
+    asked = [*(ask(group, is_local=False) for group in groups), *(ask(group, is_local=True) for group in followed)]
+    for objection in filter(None, await gather_all(asked)):
+        raise CallerError(Status.CONSISTENCY_FAILURE, objection)
+
+
+class ReplicaComparison:
+    """Confirms that this node's shards lack no points, before their content replaces that of other replicas.
+
+    A shard can lose points unnoticed only when it is loaded from disk, so it is compared once after that.
+    """
+
+    def __init__(self, node: NodeContext, links: Links) -> None:
+        self._node = node
+        self._links = links
+        self._locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by group; callers share one comparison
+        self._suspects: dict[int, set[ShardId]] = {}  # by group; compared until the replicas agree
+        self._differences: dict[tuple[int, ShardId], _Difference] = {}
+        node.calls.serve(COUNT_POINTS, self._handle_count)
+        node.calls.serve(CONFIRM_SHARDS, self._handle_confirm)
+
+    # --- before a destructive step ------------------------------------------------------------------------------------
+
+    async def confirm(
+        self, group_id: int, shards: Iterable[ShardId], *, recipient: int = 0, needs_majority: bool = False
+    ) -> None:
+        """Compare the shards that are not confirmed yet. One that a majority outvotes becomes corrupt.
+
+        Raises NotReady if another replica has more points and no majority decides, or with `needs_majority` if too few
+        replicas respond. The node `recipient` is not asked, because it is known to lack data.
+        """
+        store = self._node.machines[group_id].data.store
+        if not self._node.meta.state.features.replica_comparisons or self._node.machines[group_id].is_only_voter:
+            return
+        pending: list[ShardId] = []
+        turn = TurnBudget(SHARDS_PER_TURN)
+        for shard in shards:
+            pending += _unconfirmed(store, [shard])
+            await turn.spend()
+        silent = {recipient}
+        for batch in _batches(store, pending):
+            async with self._locks[group_id]:
+                await self._compare(group_id, _unconfirmed(store, batch), silent)
+            for shard in _unconfirmed(store, batch):
+                if (difference := self._differences.get((group_id, shard))) and difference.outvoted_ms is None:
+                    raise NotReady(f"on node {self._node.id}, {difference.text}: {_REMEDY}")
+                if needs_majority:
+                    raise NotReady(f"too few replicas of group {group_id} have confirmed that it lacks no points")
+
+    async def ask_followers(
+        self, group: RaftGroup, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
+    ) -> list[ResponseT]:
+        """Return the responses of all other voters of a group. Raises CallerError unless each of them responds."""
+
+        async def ask(node: int) -> ResponseT:
+            try:
+                return await self._call(node, method, request, deadline)
+            except CallerError as error:  # under its own code, the caller would retry this while it holds locks
+                text = f"node {node} cannot confirm the content of group {group.id}: {error.message}"
+                raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text) from None
+
+        nodes = group.voter_nodes()
+        if len(nodes) < len(group.raw.configuration.voters):
+            raise NotReady(f"the members of group {group.id} are changing")
+        return await gather_all(ask(node) for node in nodes if node != self._node.id)
+
+    async def _handle_confirm(self, request: ConfirmShards, _: Deadline) -> str:
+        store = self._node.machines[request.group].data.store
+        first, last = (time // self._node.partition_interval for time in (request.low, request.high))
+        earlier = (shard for database in request.database_ids for shard in store.shards_up_to(database, last))
+        try:
+            await self.confirm(request.group, (shard for shard in earlier if key_partition(shard.shard_key) >= first))
+        except NotReady as error:
+            return error.message
+        return ""
+
+    # --- in the background --------------------------------------------------------------------------------------------
+
+    def suspect(self, group_id: int, shards: Iterable[ShardId]) -> None:
+        """Have shards compared soon, even if they are confirmed."""
+        self._suspects.setdefault(group_id, set()).update(shards)
+
+    async def run(self) -> None:
+        """Compare the suspect shards, and those in which the replicas still differ, until cancelled."""
+        while True:
+            await asyncio.sleep(RECHECK_MS / 1000)
+            now_ms = self._node.world.clock.monotonic_ms()
+            for (group_id, shard), difference in list(self._differences.items()):
+                machine = self._node.machines.get(group_id)
+                if difference.outvoted_ms is None and machine is not None and machine.data.store.is_readable(shard):
+                    self.suspect(group_id, [shard])
+                elif difference.outvoted_ms is None or now_ms - difference.outvoted_ms > REPAIR_SHOWN_MS:
+                    del self._differences[group_id, shard]
+            suspects, self._suspects = self._suspects, {}
+            for group_id, shards in suspects.items():
+                await self.compare(group_id, sorted(shards))
+
+    async def compare(self, group_id: int, shards: Sequence[ShardId]) -> None:
+        """Compare shards with the replicas that respond, even if they are confirmed, and record any difference."""
+        machine = self._node.machines.get(group_id)
+        if machine is not None and self._node.meta.state.features.replica_comparisons:
+            silent: set[int] = set()
+            for batch in _batches(machine.data.store, shards):
+                await self._compare(group_id, batch, silent)
+
+    def findings(self) -> Iterator[tuple[bool, str, str]]:
+        """Yield (is a problem, description, remedy) for the shards that have or had fewer points than elsewhere."""
+        differences = sorted(self._differences.values(), key=lambda difference: difference.outvoted_ms is not None)
+        for difference in differences[:FINDINGS_MAX]:
+            if difference.outvoted_ms is None:
+                yield True, f"replicas differ: {difference.text}", _REMEDY
+            else:
+                yield False, f"repaired from the other replicas: {difference.text}", "check this node's disk"
+
+    # --- one batch ----------------------------------------------------------------------------------------------------
+
+    async def _compare(self, group_id: int, shards: Sequence[ShardId], silent: set[int]) -> None:
+        """Compare shards with the voters that are not `silent`, and add those that do not respond to that set."""
+        node = self._node
+        group = node.driver.groups.get(group_id)
+        if group is None or not shards:
+            return
+        data = node.machines[group_id].data
+        instances = {shard: data.store.version(shard)[0] for shard in shards if data.store.is_readable(shard)}
+        request = CountPoints(group_id, ConfirmedIndex(group.generation, group.applied), list(instances))
+        others = [voter for voter in group.voter_nodes() if voter != node.id and voter not in silent]
+        responses = await self._collect_counts(others, request, len(group.raw.configuration.voters) // 2)
+        silent.update(voter for voter in others if voter not in responses)
+        if not responses and len(group.raw.configuration.voters) > 1:
+            return
+        try:
+            await wait_until_current(node.driver, [group_id], node.patient_deadline(CATCH_UP_MS))
+        except CallerError as error:
+            logger.info("the replicas of group %d were not compared: %s", group_id, error.message)
+            return
+        if group.closed or node.machines[group_id].data is not data:
+            return
+        deletions = dict(data.last_deletions)
+        local = await self._count(data, list(instances))
+        for number, (shard, count) in enumerate(zip(instances, local.counts, strict=True)):
+            if count is None or not data.store.is_readable(shard) or data.store.version(shard)[0] != instances[shard]:
+                continue
+            counts = {
+                voter: theirs
+                for voter, response in responses.items()
+                if (theirs := response.counts[number]) is not None
+                and (theirs <= count or deletions.get(shard.database_id, 0) <= response.index)
+            }
+            self._judge(group, data.store, shard, count, counts)
+
+    def _judge(self, group: RaftGroup, store: Store, shard: ShardId, count: int, counts: Mapping[int, int]) -> None:
+        """Confirm a shard with `count` points, or record a difference, given the counts of other nodes."""
+        node, voters = self._node, len(group.raw.configuration.voters)
+        larger = {voter: theirs for voter, theirs in counts.items() if theirs > count}
+        has_majority = 2 * (1 + len(counts) - len(larger)) > voters
+        earlier = self._differences.get((group.id, shard))
+        if not larger:
+            if has_majority:
+                store.set_confirmed(shard, True)
+            if has_majority and earlier is not None and earlier.outvoted_ms is None:
+                del self._differences[group.id, shard]
+            return
+        database = node.meta.state.database(shard.database_id)
+        if database is None or database.dropping:  # its files may be deleted before the drop is applied
+            return
+        elsewhere = ", ".join(f"{theirs} on node {voter}" for voter, theirs in sorted(larger.items()))
+        text = f"{describe_shard(node, shard)} has {count} points in group {group.id}, but {elsewhere}"
+        is_outvoted = 2 * len(larger) > voters
+        if earlier is None or is_outvoted:
+            logger.error("the replicas differ: %s", text)
+        self._differences[group.id, shard] = _Difference(text, node.world.clock.monotonic_ms() if is_outvoted else None)
+        store.set_confirmed(shard, has_majority)
+        if is_outvoted:
+            store.mark_corrupt(shard, f"it has {count} points, but {elsewhere}")
+
+    async def _collect_counts(self, nodes: Sequence[int], request: CountPoints, enough: int) -> dict[int, PointCounts]:
+        """Return the responses by node. Once there are `enough`, the others get a short time to follow."""
+        deadline = self._node.deadline(COUNT_TIMEOUT_MS)
+        responses: dict[int, PointCounts] = {}
+
+        async def ask(node: int) -> None:
+            try:
+                responses[node] = await self._call(node, COUNT_POINTS, request, deadline)
+            except CallerError as error:
+                logger.info("node %d did not count the points of group %d: %s", node, request.group, error.message)
+
+        calls = [asyncio.get_running_loop().create_task(ask(node)) for node in nodes]
+        try:
+            while (running := [call for call in calls if not call.done()]) and len(responses) < enough:
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+            if running:
+                await asyncio.wait(running, timeout=(GRACE_MS + deadline.elapsed_ms) / 1000)
+            for call in filter(asyncio.Task.done, calls):
+                call.result()
+        finally:
+            await cancel_and_wait(*calls)
+        return dict(sorted(responses.items()))
+
+    async def _call(
+        self, node: int, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
+    ) -> ResponseT:
+        """Call a node. A count may take long, so a dead node is recognized by its link instead of by a timeout."""
+        call = asyncio.get_running_loop().create_task(self._node.calls.call(node, method, request, deadline))
+        try:
+            while not (await asyncio.wait([call], timeout=LINK_CHECK_MS / 1000))[0]:
+                if self._links.is_cut(node) and node not in self._node.calls.relays:
+                    raise CallerError(Status.NO_CONNECTION, f"node {node} does not respond")
+            return call.result()
+        finally:
+            await cancel_and_wait(call)
+
+    async def _handle_count(self, request: CountPoints, deadline: Deadline) -> PointCounts:
+        data = await caught_up_replica(self._node, request.group, request.position, deadline)
+        return await self._count(data, [ShardId(*shard) for shard in request.shards])
+
+    async def _count(self, data: DataGroup, shards: Sequence[ShardId]) -> PointCounts:
+        index, store = data.applied, data.store
+        with ExitStack() as pins:
+            readers = [
+                pins.enter_context(store.reader(shard)) if shard in data.shards() and store.is_readable(shard) else None
+                for shard in shards
+            ]
+            counts = await self._node.world.workers.run(lambda: list(map(_count_or_none, readers)), pool=Pool.LONG)
+        return PointCounts(index, counts)
+
+
+def _count_or_none(reader: ShardReader | None) -> int | None:
+    try:
+        return None if reader is None else count_points(reader)
+    except CorruptData as error:  # the reader has marked its shard for repair
+        logger.warning("a count of points found corrupt data: %s", error)
+        return None
+
+
+def _unconfirmed(store: Store, shards: Iterable[ShardId]) -> list[ShardId]:
+    return [shard for shard in shards if store.is_readable(shard) and not store.is_confirmed(shard)]
+
+
+def _batches(store: Store, shards: Iterable[ShardId]) -> Iterator[list[ShardId]]:
+    batch: list[ShardId] = []
+    batch_bytes = 0
+    for shard in filter(store.is_readable, shards):
+        batch.append(shard)
+        batch_bytes += store.shard_bytes(shard)
+        if len(batch) == BATCH_SHARDS_MAX or batch_bytes >= BATCH_BYTES:
+            yield batch
+            batch = []
+            batch_bytes = 0
+    if batch:
+        yield batch

@@ -1,0 +1,31 @@
+"""Counts the live points of a shard, from statistics where possible. The result does not depend on its files."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from iotdb_cluster.common.columns import pick
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.storage.read.device_totals import DeviceTotals
+from iotdb_cluster.storage.read.inventory import Inventory
+from iotdb_cluster.storage.read.live_devices import is_empty
+from iotdb_cluster.storage.read.shard_scan import summarize_shards
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+
+
+def count_points(reader: SnapshotReader) -> int:
+    """Return the number of a shard's points that are neither deleted nor overwritten. Raises CorruptData."""
+    if is_empty(reader):
+        return 0
+    inventory = Inventory([reader])
+    window = np.array([INT64_MIN]), np.array([INT64_MAX])
+    total = 0
+    for group in inventory.groups():
+        devices = pick(inventory.names, group.positions)
+        columns = range(len(group.keys))
+        for part in summarize_shards([reader], devices, group.keys, *window, counts_only=True, presence_only=columns):
+            if isinstance(part, DeviceTotals):
+                total += sum(int(counts.sum()) for counts in part.counts)
+            else:
+                total += sum(len(part) if column.valid is None else int(column.valid.sum()) for column in part.columns)
+    return total
