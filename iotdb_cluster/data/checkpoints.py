@@ -5,7 +5,8 @@
     import-<move>-<index>.ckpt          the same for state imported for a slot move
 
 Each is: magic `DATAGRP` (7 bytes), u8 version (1), u32 CRC32C of the content, u64 its length, then the content; all
-big-endian. The state is a `packing` message whose head names the schema and import files.
+big-endian. The state is a `packing` message whose head names the schema and import files. Since 0.6.0 it also has,
+under `flushed`, the position that the files of each shard reach. These differ between replicas.
 """
 
 from __future__ import annotations
@@ -15,11 +16,12 @@ from typing import Any
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
-from iotdb_cluster.data.state import MoveImport
+from iotdb_cluster.data.state import DataGroupState, MoveImport
 from iotdb_cluster.runtime.world import FileSystem, read_file, replace_file
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
-from iotdb_cluster.storage import AnyFlushJob
+from iotdb_cluster.storage import AnyFlushJob, ExpectedShard, ShardId
 
+FLUSHED = "flushed"
 _ENVELOPE = ChecksumEnvelope("a checkpoint", b"DATAGRP", 1, length=True)
 
 
@@ -147,3 +149,13 @@ def load_newest(files: FileSystem, directory: str) -> tuple[dict[str, Any], list
     except FileNotFoundError as error:
         raise CorruptData(f"{path}: a file that it names is missing: {error}") from None
     return state, schemas, imports
+
+
+def expected_shards(head: dict[str, Any], state: DataGroupState) -> dict[ShardId, ExpectedShard]:
+    """Return what the files of each shard must hold, according to a checkpoint's head and the state loaded from it."""
+    shards = sorted(state.shards.items())
+    positions = head.get(FLUSHED) or [(0, 0)] * len(shards)
+    return {
+        ShardId(*key): ExpectedShard(shard.generation, (epoch, index))
+        for (key, shard), (epoch, index) in zip(shards, positions, strict=True)
+    }

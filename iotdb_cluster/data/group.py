@@ -22,9 +22,11 @@ from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, admission_er
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges
 from iotdb_cluster.data.checkpoints import (
+    FLUSHED,
     Checkpoint,
     ImportBlob,
     SchemaBlob,
+    expected_shards,
     load_newest,
     newest_files,
     write_checkpoint,
@@ -231,6 +233,8 @@ class DataGroup:
         self._files = files
         self._directory = directory
         self._published = index
+        self.replay_end = 0  # the last index of the log at startup
+        self.needs_checkpoint = False  # the newest one does not record the positions that the shards' files have
         self.last_drop = 0  # log index of the last database drop since opening; not replicated
         self.last_deletions: dict[int, int] = {}  # the same for deletions of points, by database
         self.inserted: dict[int, int] = {}  # points by slot since opening, to measure load; not replicated
@@ -262,11 +266,14 @@ class DataGroup:
         }
 
     @classmethod
-    def open(cls, number: int, files: FileSystem, directory: str, options: GroupOptions | None = None) -> DataGroup:
+    def open(
+        cls, number: int, files: FileSystem, directory: str, options: GroupOptions | None = None, log_start: int = 0
+    ) -> DataGroup:
         """Open a replica from its newest checkpoint, or create it. Raises SystemFault or CorruptData.
 
-        Corrupt shards are in `store.corrupt`; the others can be used. Shards that only the store has were opened after
-        the checkpoint, and the replay opens them again. Shards that only the checkpoint has were dropped after it.
+        The log has the entries after `log_start`, so the checkpoint must not be older. Shards that lack what the
+        checkpoint records are in `store.corrupt`; the others can be used. Shards that only the store has were opened
+        after the checkpoint, and the replay opens them again.
         """
         options = options or GroupOptions()
         try:
@@ -274,20 +281,28 @@ class DataGroup:
             files.sync_directory(directory.rpartition("/")[0] or "/")
         except OSError as error:
             raise SystemFault(f"group {number}: {directory} cannot be created: {error}") from error
-        store = Store.open(files, f"{directory}/units", options.store)
-        checkpoint = load_newest(files, directory)
-        if checkpoint is None:
-            state, index, term = DataGroupState(), 0, 0
-        else:
-            head, schemas, imports = checkpoint
-            state = DataGroupState.from_json(head, [SchemaTree.load(blob) for blob in schemas], imports)
-            index, term = head["position"]
-        store.restore({ShardId(*key): shard.generation for key, shard in sorted(state.shards.items())})
+        head, schemas, imports = load_newest(files, directory) or ({}, [], [])
+        index, term = head.get("position", (0, 0))
+        if max(index, 1) < log_start:  # index 1 is not a real entry
+            problem = f"is outdated: it ends at entry {index}" if head else "is missing"
+            raise CorruptData(f"{directory}: the checkpoint {problem}, and the log only has entries after {log_start}")
+        trees = [SchemaTree.load(blob) for blob in schemas]
+        state = DataGroupState.from_json(head, trees, imports) if head else DataGroupState()
+        expected = expected_shards(head, state)
+        store = Store.open(files, f"{directory}/units", options.store, expected)
+        store.drop_unlisted(expected, index)
         group = cls(number, files, directory, store, state, index, term)
-        if checkpoint is not None:
-            group._schema_files = dict(head["schemas"])
-            group._import_files = {move: imported.changed for move, imported in state.imports.items()}
+        group._schema_files = dict(head.get("schemas", ()))
+        group._import_files = {move: imported.changed for move, imported in state.imports.items()}
+        group.needs_checkpoint = bool(expected) and FLUSHED not in head
         return group
+
+    def corrupt_shards(self) -> dict[ShardId, str]:
+        """Return the reason for each corrupt shard, without the missing ones that the replay may still drop."""
+        corrupt = dict(self.store.corrupt)
+        if self.applied >= self.replay_end:
+            return corrupt
+        return {shard: reason for shard, reason in corrupt.items() if shard not in self.store.missing}
 
     # --- the group's state --------------------------------------------------------------------------------------------
 
@@ -679,10 +694,13 @@ class DataGroup:
         return "done"
 
     def open_if_closed(self, index: int, header: EntryHeader, body: OpenShard) -> ShardState:
+        shard_id = ShardId(header.database_id, header.shard_key)
+        position = (header.slot_epoch, index)
+        is_new = shard_id not in self._state.shards
         shard = self._state.ensure_open(header, body)
-        self.store.open_shard(
-            ShardId(header.database_id, header.shard_key), (header.slot_epoch, index), shard.generation
-        )
+        if is_new:
+            self.store.drop_outdated(shard_id, position, shard.generation)
+        self.store.open_shard(shard_id, position, shard.generation)
         return shard
 
     def _delete_intent(self, index: int, header: EntryHeader, body: DeleteIntent, is_duplicate: bool) -> Any:
@@ -949,9 +967,10 @@ class DataGroup:
             is_saved = self._import_files.get(move) == imported.changed
             parts = None if is_saved else replace(imported, received=dict(imported.received))
             imports.append(ImportBlob(move, imported.changed, parts))
-        return Checkpoint(
-            self.applied, self.applied_term, self._state_json(), tuple(schemas), tuple(imports), self.store.seal()
-        )
+        flushed = [self.store.position_after_flush(ShardId(*key)) for key in sorted(self._state.shards)]
+        state = {**self._state_json(), FLUSHED: flushed}
+        self.needs_checkpoint = False
+        return Checkpoint(self.applied, self.applied_term, state, tuple(schemas), tuple(imports), self.store.seal())
 
     def publisher(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Return a function that writes the checkpoint to disk. Run it on a worker; it raises SystemFault on failure.

@@ -144,6 +144,8 @@ def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     for row in present:
         for text in row.get("damaged", ()):
             action = "it is repaired from other replicas within minutes; if not, replace the node: its disk is failing"
+            if sum(other["group"] == row["group"] for other in present) == 1:
+                action = "start the group's other replicas; if it has none, see docs/recovery.md, A lost data file"
             yield Finding(True, row["node"], f"corrupt data, group {row['group']}: {text}", action)
 
 

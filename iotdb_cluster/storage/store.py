@@ -7,7 +7,7 @@ import posixpath
 import re
 import threading
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from itertools import filterfalse, groupby, islice
 from typing import Self
 
@@ -22,15 +22,13 @@ from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
-from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, open_file, replace_atomically
+from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, replace_atomically
 from iotdb_cluster.storage.disk.filenames import (
     ABSENT,
     GENERATION_SHIFT,
     MANIFEST,
     MANIFEST_NEW,
-    directory_number,
     parse_chunk_name,
-    parse_shard_name,
     shard_name,
 )
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
@@ -56,12 +54,21 @@ from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
+from iotdb_cluster.storage.shards.loading import ShardLoader
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, active_tombstones
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, Position, ShardId, StoreOptions
+from iotdb_cluster.storage.types import (
+    NO_POSITION,
+    ExpectedShard,
+    FileInfo,
+    MergeRequest,
+    Position,
+    ShardId,
+    StoreOptions,
+)
 
 VISITED_SHARDS_MAX = 256  # shards that one search for compaction work examines, on the event loop
 
@@ -85,6 +92,7 @@ class Store:
         self.shared_shards_min = 0
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
+        self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
         self._shards: dict[ShardId, Shard] = {}
         self._bytes = 0
@@ -93,6 +101,7 @@ class Store:
         self._first_directory = 1  # above the numbers of all dropped shards
         self._lock = threading.Lock()  # guards pin counts and garbage lists
         self._garbage_paths: list[str] = []
+        self._leftovers: list[str] = []  # unused files and directories that may belong to a corrupt shard
         self._garbage_files: list[ShardFile] = []
         self._garbage_shards: list[Shard] = []
         self._dropped: list[Shard] = []  # dropped shards whose manifest still exists
@@ -109,101 +118,52 @@ class Store:
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
 
     @classmethod
-    def open(cls, files: FileSystem, directory: str, options: StoreOptions | None = None) -> Self:
-        """Open a store by reading its manifests, and remove the files that they do not list.
+    def open(
+        cls,
+        files: FileSystem,
+        directory: str,
+        options: StoreOptions | None = None,
+        expected: Mapping[ShardId, ExpectedShard] | None = None,
+    ) -> Self:
+        """Open a store by reading its manifests, and remove what a crash has left behind.
 
-        A corrupt shard is listed in `corrupt` and does not affect the others. Raises SystemFault if the directory
-        itself cannot be read or created.
+        A shard is listed in `corrupt` if its files are invalid, or lack what is `expected` of them. Its files are kept,
+        and it does not affect the others. Raises SystemFault if the directory itself cannot be read or created.
         """
+        expected = expected or {}
         store = cls(files, directory, options or StoreOptions())
         make_directory(files, directory)
         with disk_faults(directory):
             files.sync_directory(directory)  # makes the unsynced renames of an earlier process durable
             names = files.list(directory)
         store.shared = SharedFiles.open(files, directory, store.cache)
-        listed = set(names)
-        for name in [*names, *sorted(store.shared.states.keys() - listed)]:
-            parsed = parse_shard_name(name)
-            if parsed is None:
-                continue
-            shard_id, number = parsed[0], parsed[1] % (1 << GENERATION_SHIFT)
-            store._next_directory[shard_id] = max(number + 1, store._next_directory.get(shard_id, 1))
-            path = f"{directory}/{name}"
-            if name in listed and not store._keep_directory(path) and name not in store.shared.states:
-                continue
-            other = store._shards.get(shard_id)
-            if other is not None:  # a repair was interrupted before it removed the old directory
-                older, path = sorted((other.directory, path), key=directory_number)
-                store._close_shard(other)
-                store.corrupt.pop(shard_id, None)
-                store.shared.forget([posixpath.basename(older)])
-                with disk_faults(older):
-                    if files.exists(older):
-                        files.remove_tree(older)
-            store._register(store._load_or_mark_corrupt(shard_id, path))
-        store.shared.sweep(all_intact=not (store.corrupt or store.shared.corruption))
+        stored = store._loader.load_all(names, expected)
+        store.corrupt = stored.corrupt
+        store._next_directory = stored.next_directory
+        for shard in stored.shards:
+            store._register(shard)
+        for shard_id, expected_shard in expected.items():
+            if store._reach_generation(shard_id, expected_shard.generation) is None:
+                store._open_missing(shard_id, expected_shard)
+        if store.shared.corruption:
+            store.shared.quarantine_manifest()
+        store._leftovers = [*stored.leftovers, *store.shared.unused_files()]
+        store._remove_leftovers()
         return store
 
-    def restore(self, generations: Mapping[ShardId, int]) -> None:
-        """Open any shards that a checkpoint lists but the store lacks.
+    @property
+    def _loader(self) -> ShardLoader:
+        return ShardLoader(self.files, self.directory, self.shared, self.cache)
 
-        They were either dropped after the checkpoint, or lost with the shared manifest. Lost shards are durably marked
-        as corrupt before a new manifest is started. Raises SystemFault if the disk fails.
-        """
-        corruption = self.shared.corruption
-        for shard_id, generation in generations.items():
-            if self._reach_generation(shard_id, generation) is None:
-                self.open_shard(shard_id, NO_POSITION, generation)
-                if corruption:
-                    self.mark_corrupt(shard_id, corruption)
-        if corruption:
-            self.persist_corruption()
-            self.shared.quarantine_manifest()
-
-    def _keep_directory(self, path: str) -> bool:
-        """Return whether a shard directory has a manifest. If it has none, delete the directory."""
-        with disk_faults(path):
-            if self.files.exists(f"{path}/{MANIFEST}"):
-                self.shared.supersede(posixpath.basename(path))
-                return True
-            self.files.remove_tree(path)
-            return False
-
-    def _load_or_mark_corrupt(self, shard_id: ShardId, path: str) -> Shard:
-        try:
-            with disk_faults(path):
-                if self.files.exists(f"{path}/{ABSENT}"):
-                    raise CorruptData(read_file(self.files, f"{path}/{ABSENT}").decode(errors="replace"))
-            return self._load_shard(shard_id, path)
-        except SystemFault as error:
-            self.corrupt[shard_id] = str(error)
-            return Shard(shard_id, path, None, ManifestState())
-
-    def _load_shard(self, shard_id: ShardId, path: str) -> Shard:
-        """Load a shard from its manifest and files. Raises SystemFault, or CorruptData, on failure."""
-        state = self.shared.states.get(posixpath.basename(path))
-        if state is not None:
-            opened = Shard(shard_id, path, None, state)
-            opened.is_new = False
-            opened.files.extend(self.shared.open_part(shard_id, info) for info in state.files.values())
-            opened.sort_files()
-            return opened
-        manifest = Manifest.open(self.files, path)
-        opened = Shard(shard_id, path, manifest, manifest.state)
-        for info in manifest.state.files.values():
-            if info.part_of is not None:
-                opened.files.append(self.shared.open_part(shard_id, info))
-                continue
-            with open_file(self.files, info.path) as file:
-                info.check_size(file.size())
-            opened.files.append(ChunkFile(self.files, info, self.cache))
-        opened.sort_files()
-        listed = {MANIFEST, *(info.name for info in manifest.state.files.values() if info.part_of is None)}
-        with disk_faults(path):
-            for name in self.files.list(path):
-                if name not in listed:
-                    self.files.remove(f"{path}/{name}")
-        return opened
+    def _open_missing(self, shard_id: ShardId, expected: ExpectedShard) -> None:
+        """Open a shard that a checkpoint lists but the disk lacks. It is corrupt, unless the log goes on to drop it."""
+        self.open_shard(shard_id, NO_POSITION, expected.generation)
+        self._shards[shard_id].required = expected.flushed
+        pattern = f"{self.directory}/{shard_id.database_id}.{shard_id.shard_key}.*"
+        self.corrupt[shard_id] = self.shared.corruption or (
+            f"{pattern}: the shard's directory or manifest is missing, and {self.shared.directory} does not have it"
+        )
+        self.missing.add(shard_id)
 
     def close(self) -> None:
         """Close all files without flushing. Unflushed writes are recovered from the log."""
@@ -272,6 +232,21 @@ class Store:
             stored.log_generation = generation
         return self._shards.get(shard_id)
 
+    def drop_outdated(self, shard_id: ShardId, position: Position, generation: int = 0) -> None:
+        """Drop the stored shard if it is older than `position`, at which the log opens a new one with its id.
+
+        Only files that were put back from an old copy can be older. They would bring back deleted points.
+        """
+        if self._reach_generation(shard_id, generation) is not None:
+            self.drop_shard(shard_id, position)
+
+    def drop_unlisted(self, listed: Container[ShardId], index: int) -> None:
+        """Drop the shards that were open at log index `index` or earlier, but that its checkpoint does not list."""
+        for shard in list(self._shards.values()):
+            known_index = shard.opened[1] or shard.flushed[1]  # a shard that a move has brought is opened at index 0
+            if 0 < known_index <= index and shard.id not in listed:
+                self.drop_shard(shard.id)
+
     def open_shard(self, shard_id: ShardId, position: Position, generation: int = 0) -> None:
         """Create an empty shard that starts at `position`. Does nothing if the shard is already open.
 
@@ -297,13 +272,14 @@ class Store:
 
         `MoveStage` has made the directory `staged` durable, with `epoch` in its manifest. This method only
         renames it, which becomes durable with the shard's next flush; a crash leaves it under one of the two names. If
-        `staged` is None or unreadable, the shard is marked as corrupt. A shard that is already here is kept.
+        `staged` is None or unreadable, the shard is marked as corrupt. A shard that is already here is kept,
+        unless it is from before the move.
         """
         begin = (epoch, 0)
         shard = self._reach_generation(shard_id, generation)
         if shard is not None and (shard_id in self.corrupt or shard.opened >= begin or shard.generation > generation):
             return
-        check(shard is None, "shard %s already exists and cannot be imported at (%d, %d)", shard_id, epoch, index)
+        self.drop_outdated(shard_id, begin, generation)
         directory = self._new_directory(shard_id, generation)
         state = ManifestState(opened=begin, flushed=begin)
         if staged is None:
@@ -337,6 +313,7 @@ class Store:
         shard.dropped = True
         self._unregister(shard_id)
         self.corrupt.pop(shard_id, None)
+        self.missing.discard(shard_id)
         self._marked.discard(shard.instance_id)
         for memtable in shard.memtables():
             self._release(memtable)
@@ -415,7 +392,7 @@ class Store:
             if shard.dropped:
                 return
             needs_directory = shard.manifest is None and (
-                shard.adopted_index is not None or shard.name in self.shared.states or bool(self.shared.corruption)
+                shard.adopted_index is not None or shard.name in self.shared.states
             )
             if needs_directory:  # its directory may be missing or not durable
                 make_directory(self.files, shard.directory)
@@ -423,10 +400,17 @@ class Store:
                 path = f"{shard.directory}/{ABSENT}"
                 replace_atomically(self.files, path, f"{path}.new", reason.encode())
                 path = f"{shard.directory}/{MANIFEST}"
-                # a directory without a manifest is deleted at startup
-                if needs_directory and not self.files.exists(path):
-                    data = manifest_bytes(shard.state)
+                if shard.adopted_index is not None and not self.files.exists(path):
+                    # Without a manifest, the next start would not find the shard.
+                    data = manifest_bytes(ManifestState())
                     replace_atomically(self.files, path, f"{shard.directory}/{MANIFEST_NEW}", data)
+
+    def replace_with_empty(self, shard_id: ShardId) -> None:
+        """Give up the points of a corrupt shard. Call this before the log is replayed, which adds the later ones."""
+        generation = self._shard(shard_id).log_generation
+        self._shard(shard_id).log_generation = self.generation(shard_id)
+        self.drop_shard(shard_id)
+        self.open_shard(shard_id, NO_POSITION, generation)
 
     def is_durably_corrupt(self, shard_id: ShardId) -> bool:
         """Return whether a shard is durably marked as corrupt."""
@@ -476,7 +460,7 @@ class Store:
                 raise CorruptData(f"shard {shard_id} was dropped during its repair")
             replace_atomically(self.files, f"{directory}/{MANIFEST}", f"{directory}/{MANIFEST_NEW}", manifest)
             try:
-                new = self._load_shard(shard_id, directory)
+                new = self._loader.load(shard_id, directory)
             except SystemFault:
                 Manifest(self.files, directory, ManifestState()).remove()
                 raise
@@ -514,6 +498,7 @@ class Store:
         old.dropped = True
         old.sealed, old.active = [], Memtable()
         self.corrupt.pop(new.id, None)  # first, so that a worker does not mark the new shard as corrupt
+        self.missing.discard(new.id)
         self._marked.discard(old.instance_id)
         self._register(new)
         self.repairs_finished += 1
@@ -614,6 +599,13 @@ class Store:
     def flushed(self, shard_id: ShardId) -> Position:
         """Return the position up to which a shard is flushed. Replayed entries at or below it are ignored."""
         return self._shard(shard_id).flushed
+
+    def position_after_flush(self, shard_id: ShardId) -> Position:
+        """Return the position that a shard's files must reach once its memtables are flushed, or it is repaired."""
+        shard = self._shard(shard_id)
+        if shard.log_generation < shard.generation:  # the log has not reached the shard that is stored
+            return NO_POSITION
+        return max(shard.flushed, shard.required, *[memtable.high for memtable in shard.memtables()])
 
     def position(self, shard_id: ShardId) -> Position:
         """Return the position of a shard's latest write."""
@@ -975,7 +967,8 @@ class Store:
         """Whether any obsolete files or dropped shards are waiting to be removed."""
         with self._lock:
             unused = any(not shard.job_count and not shard.readers for shard in self._garbage_shards)
-            return bool(unused or self._dropped or self._garbage_files or self._garbage_paths)
+            has_leftovers = self._leftovers and not self.corrupt
+            return bool(unused or has_leftovers or self._dropped or self._garbage_files or self._garbage_paths)
 
     def collect_garbage(self) -> int:
         """Remove obsolete files and directories, and return their number. Runs on a worker.
@@ -986,7 +979,20 @@ class Store:
             self.persist_drops()
         finally:  # on a full disk, this frees the space that the next `persist_drops` needs
             removed = self._remove_garbage()
-        return removed
+        return removed + self._remove_leftovers()
+
+    def _remove_leftovers(self) -> int:
+        """Remove what the start found unused, unless a shard is corrupt: that may be the only copy of its points."""
+        if self.corrupt:
+            return 0
+        with self._lock:
+            paths, self._leftovers = self._leftovers, []
+        for path in paths:
+            with disk_faults(path):
+                if self.files.exists(path):
+                    is_directory = posixpath.dirname(path) == self.directory
+                    (self.files.remove_tree if is_directory else self.files.remove)(path)
+        return len(paths)
 
     def _remove_garbage(self) -> int:
         with self._lock:

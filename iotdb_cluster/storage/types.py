@@ -21,6 +21,13 @@ class ShardId(NamedTuple):
     shard_key: int
 
 
+class ExpectedShard(NamedTuple):
+    """A checkpoint's record of a shard: its generation, and the position that its files must reach."""
+
+    generation: int = 0
+    flushed: Position = NO_POSITION
+
+
 @dataclass(frozen=True, slots=True)
 class StoreOptions:
     """Settings of a `Store`; the defaults are those of production."""

@@ -15,7 +15,7 @@ from iotdb_cluster.common.limits import SHARED_SHARDS_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import ShardId, Store, StoreOptions
+from iotdb_cluster.storage import ExpectedShard, ShardId, Store, StoreOptions
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
@@ -31,8 +31,10 @@ SHAPES = [
 Entry = tuple[ShardId, int, str, Any]
 
 
-def open_store(disk: SimulatedDisk, path: str = "/data/store") -> Store:
-    store = Store.open(disk, path, OPTIONS)
+def open_store(
+    disk: SimulatedDisk, path: str = "/data/store", expected: dict[ShardId, ExpectedShard] | None = None
+) -> Store:
+    store = Store.open(disk, path, OPTIONS, expected)
     store.shared_shards_min = 2
     return store
 
@@ -363,8 +365,7 @@ def test_one_corrupt_shared_manifest_is_restored_from_its_copy(name: str, away: 
         history.store.close()
         path = f"/data/store/shared/{other}"
         disk.remove(path) if away else disk.flip(path, 60)
-        history.store = open_store(disk)
-        history.store.restore(dict.fromkeys(history.store.shards(), 0))
+        history.store = open_store(disk, expected=dict.fromkeys(history.store.shards(), ExpectedShard()))
         assert not history.store.corrupt
         history.check()
         first, second = (disk.open(f"/data/store/shared/{name}") for name in MANIFESTS)
@@ -383,12 +384,11 @@ def test_losing_both_shared_manifests_marks_all_their_shards_corrupt() -> None:
     for name in MANIFESTS:
         disk.flip(f"/data/store/shared/{name}", 60)
     for _ in range(2):  # also after a restart
-        store = open_store(disk)
-        store.restore(dict.fromkeys(shards, 0))
+        store = open_store(disk, expected=dict.fromkeys(shards, ExpectedShard()))
         assert (set(store.corrupt), store.shards()) == (set(shards), shards)
         assert set(disk.list("/data/store/shared")) >= {*kept, "manifest.damaged"} - {*MANIFESTS}
         store.close()
-    store = open_store(disk)
+    store = open_store(disk, expected=dict.fromkeys(shards, ExpectedShard()))
     for shard in shards:
         store.drop_shard(shard, (1, 1_000))
     store.persist_drops()

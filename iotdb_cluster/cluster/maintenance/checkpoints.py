@@ -259,7 +259,8 @@ class Checkpointer:
             stale = (
                 frees_space and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished_entries(group_id)
             )
-            if size > self._node.settings.memtable_flush_bytes or old or is_idle or (size and memory_is_low) or stale:
+            is_large = size > self._node.settings.memtable_flush_bytes or (size and memory_is_low)
+            if is_large or old or is_idle or stale or (data.needs_checkpoint and not data.store.corrupt):
                 due.append(group_id)
                 memory_is_low = False
         return due

@@ -310,7 +310,7 @@ class MetricsCollector:
         yield _scalar(
             "damaged_units",
             "Shards whose files cannot be read on this node",
-            sum(len(store.corrupt) for store in stores),
+            sum(len(machine.data.corrupt_shards()) for machine in node.machines.values()),
         )
         free: list[Sample] = [
             ((path,), node.world.files.free_bytes(path))

@@ -241,7 +241,7 @@ class StatusCommands:
     def _corrupt_shards(self, group: RaftGroup) -> list[str]:
         """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
-        corrupt = {} if machine is None else machine.data.store.corrupt
+        corrupt = {} if machine is None else machine.data.corrupt_shards()
         return [f"{describe_shard(self._node, shard)}: {reason}" for shard, reason in sorted(corrupt.items())]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------

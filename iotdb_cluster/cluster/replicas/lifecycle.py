@@ -306,7 +306,8 @@ class Replicas:
             configuration = ConfigurationRecord(replica, initial_members, 1, record.generation)
             await submit_and_wait(self._log, InstallRecord(replica, 1, 1, initial_members), configuration)
         base = await self._world.workers.run(self._directory_prefix, record, replica)
-        data = await self._world.workers.run(self._load, record.id, base, view.first_index() - 1)
+        data = await self._world.workers.run(self._load, record, base, view.first_index() - 1)
+        data.replay_end = view.last_index()
         data.meta_epoch_of = self._slot_epoch
         machine = DataMachine(data, self._changed)
         machine.configured(view.initial_state()[1], view.configured)
@@ -324,10 +325,6 @@ class Replicas:
             machine.checkpointed = None
         view.snapshot_source = machine.snapshot
         applied = max(data.applied, 1)
-        if applied < view.first_index() - 1:
-            raise CorruptData(
-                f"group {record.id}: its checkpoint is at {data.applied}, its log begins at {view.first_index()}"
-            )
         if applied > view.last_index() and self._settings.accept_loss:
             await self._skip_to_checkpoint(view, replica, data)
         raw = RawNode(self.config(replica, view, applied))
@@ -358,13 +355,24 @@ class Replicas:
         generations = [int(match[1]) for name in self._world.files.list(parent) if (match := pattern.fullmatch(name))]
         return f"{parent}/group-{record.id}-{max(generations, default=record.generation)}-{replica}"
 
-    def _load(self, group_id: int, base: str, compacted_index: int) -> DataGroup:
-        """Open a replica's data on disk. Runs on a worker."""
+    def _load(self, record: GroupRecord, base: str, compacted_index: int) -> DataGroup:
+        """Open a replica's data on disk. Runs on a worker, and raises CorruptData if its checkpoint is unusable."""
         files = self._world.files
         make_durable_directories(files, self._settings.data_paths[0])
         path = live_directory(files, base, compacted_index)
         make_durable_directories(files, path)
-        return DataGroup.open(group_id, files, path)
+        has_peers = len(record.replicas) > 1
+        try:
+            data = DataGroup.open(record.id, files, path, log_start=compacted_index)
+        except CorruptData as error:
+            remedy = "replace this node with `iotdb add --replace`" if has_peers else "restore a backup"
+            raise CorruptData(
+                f"group {record.id}: {error}. Put back the current files if you have them, or else {remedy}: see "
+                "docs/recovery.md, A lost data file"
+            ) from None
+        if self._settings.accept_loss and not has_peers:
+            _give_up_corrupt_shards(data)
+        return data
 
     async def _skip_to_checkpoint(self, view: ReplicaLog, replica: int, data: DataGroup) -> None:
         """Restart the log after the latest checkpoint, following an accepted loss of entries that it includes."""
@@ -517,6 +525,16 @@ class Replicas:
         if group.raw.commit - group.applied > self._settings.unapplied_entries_max:
             return True
         return self._admission.declines_appends(group, payloads)
+
+
+def _give_up_corrupt_shards(data: DataGroup) -> None:
+    """Durably empty the corrupt shards of a replica that has just been opened, following an accepted loss."""
+    lost = {shard: reason for shard, reason in data.store.corrupt.items() if shard in data.shards()}
+    for shard, reason in sorted(lost.items()):
+        logger.warning("group %d: after an accepted loss, shard %s starts empty: %s", data.number, shard, reason)
+        data.store.replace_with_empty(shard)
+    if lost:
+        data.checkpoint_now()
 
 
 async def _poll_until(reached: Callable[[], bool]) -> None:

@@ -499,6 +499,9 @@ def _open_replica(world: World, group_id: int, directory: str, position: tuple[i
     """Open a replica from a snapshot's files. If they are invalid, delete them and raise CorruptData."""
     try:
         data = DataGroup.open(group_id, world.files, directory)
+        # Every file was verified, so the sender had dropped these after its checkpoint, and the log will do so too.
+        for shard in sorted(data.store.missing):
+            data.store.replace_with_empty(shard)
         if (data.applied, data.applied_term) == position and not data.store.corrupt:
             return data
         actual, corrupt = (data.applied, data.applied_term), data.store.corrupt

@@ -61,9 +61,10 @@ def live_directory(files: FileSystem, base: str, compacted_index: int) -> str:
                 candidates.append((newest_index(files, path), int(suffix), path))
             else:
                 reopen_stage(files, base, path)
-    live = max(candidates, default=(0, 0, base))[2]
+    checkpoint_index, _, live = max(candidates, default=(0, 0, base))
+    is_usable = max(checkpoint_index, 1) >= compacted_index  # if not, another may be the one that lost its checkpoint
     for _, _, path in candidates:
-        if path != live:
+        if path != live and is_usable:
             files.remove_tree(path)
     files.sync_directory(parent)
     return live

@@ -33,6 +33,7 @@ from iotdb_cluster.storage import ScanCounters
 
 logger = logging.getLogger(__name__)
 
+NO_COPY_REMEDY = "Put back the file, or restore a backup: see docs/recovery.md, A lost data file"
 SCARCE_IDLE_MS_MAX = 2_000  # while memory is scarce, idle cursors end early; the coordinator reopens them if needed
 _ONE_PULL = Pull((0,))
 
@@ -239,7 +240,8 @@ def corruption_error(node: NodeContext, group_id: int, error: CorruptData) -> Ca
     """Return the error for a read that found corrupt data. It is retryable if another replica has a copy."""
     logger.warning("group %d: a read found corrupt data: %s", group_id, error)
     if node.machines[group_id].is_only_voter:
-        return CallerError(Status.INTERNAL_SERVER_ERROR, f"a file is corrupt, and there is no other copy: {error}")
+        text = f"a file is corrupt, and there is no other copy: {error}. {NO_COPY_REMEDY}"
+        return CallerError(Status.INTERNAL_SERVER_ERROR, text)
     return NotReady(
         f"group {group_id}: a file of this replica is corrupt and being repaired from another replica: try again"
     )

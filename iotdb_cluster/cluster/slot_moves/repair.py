@@ -14,6 +14,7 @@ import logging
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, local_replica, wait_until_applied
+from iotdb_cluster.cluster.serving import NO_COPY_REMEDY
 from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
@@ -32,6 +33,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.migration.repair")
 
 ROUND_MS = 300
 RETRY_MS = 2_000  # interval between attempts to repair a shard
+NO_COPY_REPORT_MS = 600_000  # interval between the log messages about a shard that cannot be repaired
 OPEN_TIMEOUT_MS = 30_000
 REQUEST_TIMEOUT_MS = 2_000
 
@@ -57,15 +59,19 @@ class ShardRepair:
                 del self._tried_ms[key]
             for group_id, machine in list(self._node.machines.items()):
                 data = machine.data
-                if not data.store.corrupt:
-                    continue
-                await self._node.world.workers.run(data.store.persist_corruption)
                 group = self._node.driver.groups.get(group_id)
                 if group is None:
                     continue
+                data.replay_end = min(data.replay_end, group.log.last_index())  # a leader can shorten the log
+                corrupt = data.corrupt_shards()
+                if not corrupt:
+                    continue
+                await self._node.world.workers.run(data.store.persist_corruption)
+                if self._node.driver.groups.get(group_id) is not group:
+                    continue
                 if group.leads:
                     await self._transfer_leadership(group)
-                for shard in sorted(data.store.corrupt):
+                for shard in sorted(corrupt):
                     if shard in data.store.corrupt and now - self._tried_ms.get((group_id, shard), -1e18) >= RETRY_MS:
                         self._tried_ms[group_id, shard] = now
                         await self._repair(group, data, shard)
@@ -108,7 +114,10 @@ class ShardRepair:
             return
         others = [node for node in group.nodes.values() if node != self._node.id]
         if not others:
-            logger.error("group %d: shard %s is corrupt and has no other copy: %s", group.id, shard, reason)
+            self._tried_ms[group.id, shard] += NO_COPY_REPORT_MS
+            logger.error(
+                "group %d: shard %s is corrupt and has no other copy: %s. %s", group.id, shard, reason, NO_COPY_REMEDY
+            )
             return
         logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
         for node in sorted(others, key=lambda node: node != group.leader_node):
@@ -122,6 +131,7 @@ class ShardRepair:
                 await self._node.world.workers.run(self._remove, directory)
             else:
                 logger.warning("group %d: shard %s is repaired with a copy from node %d", group.id, shard, node)
+                data.needs_checkpoint = True
                 await self._checkpointer.collect_garbage(group.id)
                 return
             finally:

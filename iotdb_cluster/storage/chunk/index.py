@@ -18,7 +18,7 @@ from iotdb_cluster.common.columns import Array, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
-from iotdb_cluster.runtime.world import FileSystem
+from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
@@ -31,6 +31,8 @@ from iotdb_cluster.storage.types import FileInfo
 
 INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
 LOOKED_UP_DEVICES_MAX = 64  # for more devices, groups are found by the range of the names
+# A small file is verified as a whole, because an old or foreign one with its name can easily have its size too.
+VERIFIED_FILE_BYTES_MAX = 16 * 1024
 DEVICE_BYTES = 24  # memory per device and group; the names are shared between files
 LOOKUP_BYTES = 24  # in addition, if the file has several multi-device groups
 
@@ -55,6 +57,7 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
         info.check_size(file.size())
         header = file.read(0, layout.HEADER.size)
         trailer = file.read(max(0, info.bytes - length), length)
+        is_foreign = info.bytes <= VERIFIED_FILE_BYTES_MAX and file_checksum(file) != info.crc32c
     supported = " or ".join(map(str, layout.VERSIONS))
     if header not in [layout.HEADER.pack(layout.MAGIC, version) for version in layout.VERSIONS]:
         raise CorruptData(f"{path}: not a chunk file of version {supported}: it begins with {header.hex()}")
@@ -63,6 +66,8 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
     offset, packed_bytes, size, crc, version, magic = layout.TRAILER.unpack(trailer[:-4])
     if magic != layout.END_MAGIC or header != layout.HEADER.pack(layout.MAGIC, version):
         raise CorruptData(f"{path}: the trailer has version {version}, but the file begins with {header.hex()}")
+    if is_foreign:
+        raise CorruptData(f"{path}: does not match its checksum in the manifest")
     fields = FieldReader.of_lz4(pages.read(offset, packed_bytes, crc, "the index"), size, path)
     device_count, group_count, _ = layout.INDEX.unpack(fields.take(layout.INDEX.size))
     names = fields.names(device_count)

@@ -31,10 +31,10 @@ class MirroredRecordFile:
         return [path for path in self.paths if self._files.exists(path)]
 
     def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
-        """Apply the records of the first intact copy. Raises SystemFault if there is none or the disk fails."""
+        """Apply the records of the more complete copy. Raises SystemFault if there is none or the disk fails."""
         with disk_faults(self.paths[0]):
             existing = self.existing()
-        records: list[dict[str, Any]] | None = None
+        contents: list[list[dict[str, Any]]] = []
         failure: SystemFault | None = None
         for file in self._copies:
             loaded: list[dict[str, Any]] = []
@@ -43,13 +43,14 @@ class MirroredRecordFile:
                     file.load(loaded.append)
             except SystemFault as error:
                 failure = failure or error
-                continue
-            if records is None and loaded:
-                records = loaded
-            elif loaded != records:
-                file.close()  # it lacks a change, so both copies must be rewritten
-        if records is None:
+                loaded = []
+            contents.append(loaded)
+        first, second = contents
+        records = second if first == second[: len(first)] else first  # the first may have lost its end
+        if not records:
             raise failure or SystemFault(f"{self.paths[0]}: is missing")
+        if first != second:
+            self.close()  # one copy lacks a change, so both must be rewritten
         if failure is not None:
             logger.warning("using the other copy: %s", failure)
         with parsing_records(self.paths[0]):

@@ -16,7 +16,7 @@ from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import FileInfo, MergeRequest, Position, ShardId
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, Position, ShardId
 
 
 def applied_position(info: FileInfo) -> Position:
@@ -105,6 +105,7 @@ class Shard:
         self.adopted_index: int | None = None  # index of the entry that moved it here; replayed until it has a manifest
         self.opened = state.opened
         self.flushed = state.flushed
+        self.required = NO_POSITION  # if its files are corrupt or missing: the position that they had reached
         self.position = state.flushed
         self.is_new = manifest is None  # cleared by the first seal
         self.sequence = 0

@@ -92,10 +92,7 @@ class SharedFiles:
                 logger.warning("there is only one intact manifest until the next flush: %s", error)
 
     def quarantine_manifest(self) -> None:
-        """Rename the corrupt manifest so that a new one can be started.
-
-        The shards that were lost with it must already be durably marked as corrupt.
-        """
+        """Rename the corrupt manifest so that a new one can be started."""
         with disk_faults(self.directory):
             first, *others = self._records.existing()
             for path in others:
@@ -205,18 +202,15 @@ class SharedFiles:
             shrunk, self._shrunk = self._shrunk, {}
             return [shard_id for file in shrunk for shard_id in file.shards]
 
-    def sweep(self, all_intact: bool) -> None:
-        """Delete the shared files that no shard uses. Call this at startup, once all shards are open.
-
-        If the manifest was corrupt, the files are kept until all shards are intact: they may be the only copy.
-        """
+    def unused_files(self) -> list[str]:
+        """Return the paths of the files that no shard uses. Call this at startup, once all shards are open."""
         with disk_faults(self.directory):
-            if self._files.exists(self.directory):
-                if not all_intact and (self.corruption or self._files.exists(f"{self.directory}/{MANIFEST_CORRUPT}")):
-                    return
-                for name in self._files.list(self.directory):
-                    if name not in (MANIFEST, MANIFEST_COPY) and parse_chunk_name(name) not in self._shared:
-                        self._files.remove(f"{self.directory}/{name}")
+            names = self._files.list(self.directory) if self._files.exists(self.directory) else []
+        return [
+            f"{self.directory}/{name}"
+            for name in names
+            if name not in (MANIFEST, MANIFEST_COPY) and parse_chunk_name(name) not in self._shared
+        ]
 
     def close(self) -> None:
         self._records.close()

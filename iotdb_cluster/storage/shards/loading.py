@@ -1,0 +1,138 @@
+"""Loads the shards of a store at startup, and checks them against what the last checkpoint recorded.
+
+A crash leaves files that no manifest lists, and directories without a manifest. So does the loss of a manifest or of
+its end. Only the checkpoint can tell the two apart, so such leftovers are deleted only if their shard passes the check.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.shard_keys import key_bucket
+from iotdb_cluster.runtime.world import FileSystem, read_file
+from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.disk.durable import disk_faults, open_file
+from iotdb_cluster.storage.disk.filenames import ABSENT, GENERATION_SHIFT, MANIFEST, directory_number, parse_shard_name
+from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
+from iotdb_cluster.storage.shards.shard import Shard
+from iotdb_cluster.storage.shared.files import SharedFiles
+from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, Position, ShardId
+
+
+@dataclass(slots=True)
+class StoredShards:
+    """The shards that were found on disk, with the reason for each corrupt one.
+
+    `next_directory` has a number above those of each shard's directories. `leftovers` are directories without a
+    manifest that may hold the files of a corrupt or missing shard.
+    """
+
+    shards: list[Shard] = field(default_factory=list)
+    corrupt: dict[ShardId, str] = field(default_factory=dict)
+    next_directory: dict[ShardId, int] = field(default_factory=dict)
+    leftovers: list[str] = field(default_factory=list)
+
+
+class ShardLoader:
+    """Reads shards from the directory of a store. Its methods block, and raise SystemFault if the disk fails."""
+
+    def __init__(self, files: FileSystem, directory: str, shared: SharedFiles, cache: FileCache) -> None:
+        self._files = files
+        self._directory = directory
+        self._shared = shared
+        self._cache = cache
+
+    def load_all(self, names: Iterable[str], expected: Mapping[ShardId, ExpectedShard]) -> StoredShards:
+        """Load the shards of the directories with these names, and those of the shared manifest."""
+        stored = StoredShards()
+        listed = set(names)
+        names_by_shard: dict[ShardId, list[str]] = {}
+        for name in sorted(listed | self._shared.states.keys()):
+            if (parsed := parse_shard_name(name)) is not None:
+                names_by_shard.setdefault(parsed[0], []).append(name)
+        for shard_id, shard_names in names_by_shard.items():
+            numbers = [directory_number(name) % (1 << GENERATION_SHIFT) for name in shard_names]
+            stored.next_directory[shard_id] = max(numbers) + 1
+            leftovers = [name for name in shard_names if name in listed and not self._has_manifest(name)]
+            usable = [name for name in shard_names if name not in leftovers or name in self._shared.states]
+            if usable:
+                self._load_newest(stored, shard_id, usable, expected.get(shard_id))
+            is_missing = not usable and shard_id in expected
+            if is_missing or shard_id in stored.corrupt:
+                stored.leftovers += [f"{self._directory}/{name}" for name in leftovers]
+            else:
+                self._remove_directories(leftovers)
+        return stored
+
+    def _has_manifest(self, name: str) -> bool:
+        """Return whether a directory has a manifest, which then takes precedence over the shared one."""
+        path = f"{self._directory}/{name}/{MANIFEST}"
+        with disk_faults(path):
+            if not self._files.exists(path):
+                return False
+        self._shared.supersede(name)
+        return True
+
+    def _remove_directories(self, names: Iterable[str]) -> None:
+        for path in (f"{self._directory}/{name}" for name in names):
+            with disk_faults(path):
+                if self._files.exists(path):
+                    self._files.remove_tree(path)
+
+    def _load_newest(
+        self, stored: StoredShards, shard_id: ShardId, names: list[str], expected: ExpectedShard | None
+    ) -> None:
+        """Load a shard from its newest directory. It has older ones if a repair was interrupted."""
+        *older, newest = sorted(names, key=directory_number)
+        self._shared.forget(older)
+        self._remove_directories(older)
+        path = f"{self._directory}/{newest}"
+        required = NO_POSITION
+        generation = directory_number(newest) >> GENERATION_SHIFT
+        if expected is not None and (generation == expected.generation or not key_bucket(shard_id.shard_key)):
+            required = expected.flushed  # the positions of other generations are not comparable
+        try:
+            with disk_faults(path):
+                if self._files.exists(f"{path}/{ABSENT}"):
+                    raise CorruptData(read_file(self._files, f"{path}/{ABSENT}").decode(errors="replace"))
+            shard = self.load(shard_id, path, required)
+        except SystemFault as error:
+            stored.corrupt[shard_id] = str(error)
+            shard = Shard(shard_id, path, None, ManifestState())
+            shard.required = required
+        stored.shards.append(shard)
+
+    def load(self, shard_id: ShardId, path: str, required: Position = NO_POSITION) -> Shard:
+        """Load a shard, and delete the files that its manifest does not list.
+
+        Raises CorruptData, and deletes nothing, if a file is invalid or the shard is not flushed up to `required`.
+        """
+        shared_state = self._shared.states.get(posixpath.basename(path))
+        manifest = Manifest.open(self._files, path) if shared_state is None else None
+        state = manifest.state if manifest is not None else shared_state or ManifestState()
+        if state.flushed < required:
+            raise CorruptData(
+                f"{path}: its manifest is lost, truncated or outdated: it ends at log position {state.flushed}, but "
+                f"the shard was flushed up to {required}"
+            )
+        shard = Shard(shard_id, path, manifest, state)
+        shard.is_new = False
+        for info in state.files.values():
+            if info.part_of is not None:
+                shard.files.append(self._shared.open_part(shard_id, info))
+                continue
+            with open_file(self._files, info.path) as file:
+                info.check_size(file.size())
+            shard.files.append(ChunkFile(self._files, info, self._cache))
+        shard.sort_files()
+        if manifest is not None:
+            listed = {MANIFEST, *(info.name for info in state.files.values() if info.part_of is None)}
+            with disk_faults(path):
+                for name in self._files.list(path):
+                    if name not in listed:
+                        self._files.remove(f"{path}/{name}")
+        return shard
