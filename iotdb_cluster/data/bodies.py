@@ -56,6 +56,8 @@ class EntryKind(IntEnum):
     CLAIM_CHANGES = 45
     RELEASE_CHANGES = 46
     RESTORE_CORRECTION = 47
+    OPEN_RECEIPT = 48
+    SETTLE_RECEIPTS = 49
 
 
 class EntryBody(msgspec.Struct, frozen=True):

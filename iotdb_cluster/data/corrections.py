@@ -75,6 +75,7 @@ def stage_rows(state: DatabaseState, header: EntryHeader, body: StageRows) -> No
         correction.steps, correction.staged = correction.staged, []
         correction.remaining_from = body.remaining_from
         if body.remaining_from is None:
+            state.commit_receipt(body.number)
             state.end_statement(body.number)
 
 

@@ -54,6 +54,7 @@ from iotdb_cluster.data.correction_entries import (
     encode_change,
 )
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
+from iotdb_cluster.data.receipt_entries import OpenReceipt, SettleReceipts
 from iotdb_cluster.schema import (
     PathPattern,
     SeriesChange,
@@ -393,6 +394,7 @@ _BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
         *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
         *(BeginCorrection, StageRows, StepWritten, ForgetCorrections, RestoreCorrection),
+        *(OpenReceipt, SettleReceipts),
         *(ClaimChanges, ReleaseChanges),
         *(
             DropDatabaseEntry,

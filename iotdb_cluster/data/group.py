@@ -101,6 +101,8 @@ from iotdb_cluster.data.moves import (
     runs_of,
 )
 from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, StaleRequest
+from iotdb_cluster.data.receipt_entries import OpenReceipt, SettleReceipts
+from iotdb_cluster.data.receipts import open_receipt, settle_receipts
 from iotdb_cluster.data.schema_slot import (
     add_intent,
     alter,
@@ -144,7 +146,7 @@ _MOVE_KINDS = (
 _STATEMENT_KINDS = (
     *(EntryKind.BEGIN_STATEMENT, EntryKind.STAGE_STEPS, EntryKind.ABORT_STATEMENT, EntryKind.RUN_STEP),
     *(EntryKind.BEGIN_CORRECTION, EntryKind.STAGE_ROWS, EntryKind.STEP_WRITTEN),
-    *(EntryKind.FORGET_CORRECTIONS, EntryKind.RESTORE_CORRECTION),
+    *(EntryKind.FORGET_CORRECTIONS, EntryKind.RESTORE_CORRECTION, EntryKind.OPEN_RECEIPT, EntryKind.SETTLE_RECEIPTS),
 )
 _CLEANUP_KINDS = (
     EntryKind.BEGIN_CLEANUP,
@@ -168,6 +170,7 @@ _NEEDS_REQUEST = frozenset(
         EntryKind.STAGE_ROWS,
         EntryKind.FORGET_CORRECTIONS,
         EntryKind.RESTORE_CORRECTION,
+        EntryKind.OPEN_RECEIPT,
         EntryKind.EXPIRE,
         EntryKind.EXPIRE_PATHS,
         EntryKind.CLAIM_CHANGES,
@@ -751,6 +754,10 @@ class DataGroup:
                 forget_corrections(self._schema(header))
             case RestoreCorrection() if not is_duplicate:
                 restore_correction(self._schema(header), header, body)
+            case OpenReceipt():
+                return open_receipt(self._schema(header), header, body)
+            case SettleReceipts():
+                settle_receipts(self._schema(header), body)
             case RunStep():
                 run_step(self._schema(header), header, body, index, self._state.trackers)
         return "done"

@@ -22,6 +22,7 @@ from iotdb_cluster.data.correction_entries import Correction
 from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, IntentKind, OpenShard
 from iotdb_cluster.data.moves import SlotRuns, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
+from iotdb_cluster.data.receipt_entries import Receipt
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.schema import PathPattern, SchemaTree
@@ -165,6 +166,7 @@ class DatabaseState:
     retiring: list[tuple[PathPattern, int]] = field(default_factory=list)
     statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
     corrections: dict[int, Correction] = field(default_factory=dict)  # by statement; unfinished if that has ended
+    receipts: dict[int, Receipt] = field(default_factory=dict)  # by token
     last_cleanup: int = 0
     cleanup: BeginCleanup | None = None  # the open cleanup, if any
     directory_changes: int = 0  # since this object was created; not stored
@@ -240,8 +242,16 @@ class DatabaseState:
         self.retiring = [item for item in self.retiring if item[1] != number]
         return self.intents.pop(number, None)
 
+    def commit_receipt(self, number: int) -> None:
+        """Keep the receipt of a statement, if it has one, because all of its changes will be applied."""
+        for receipt in [item for item in self.receipts.values() if item.number == number]:
+            self.receipts[receipt.token] = msgspec.structs.replace(receipt, is_committed=True)
+
     def end_statement(self, number: int) -> None:
         """Dequeue a statement, or let it write the committed steps of its correction first."""
+        self.receipts = {
+            token: item for token, item in self.receipts.items() if item.is_committed or item.number != number
+        }
         if (correction := self.corrections.get(number)) is not None:
             correction.staged = []
             if correction.steps:
@@ -265,6 +275,7 @@ class DatabaseState:
         # Fields of level 6 and above are in a final object, which is omitted if empty, as older nodes expect.
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
         named |= {"corrections": msgspec.to_builtins(list(self.corrections.values()))}
+        named |= {"receipts": msgspec.to_builtins(list(self.receipts.values()))}
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
         optional = [*self.sharding.to_json(), *([named] if named else [])]
@@ -279,6 +290,7 @@ class DatabaseState:
             item.number: item for item in convert_json(named.get("statements", []), list[OpenStatement])
         }
         state.corrections = {item.number: item for item in convert_json(named.get("corrections", []), list[Correction])}
+        state.receipts = {item.token: item for item in convert_json(named.get("receipts", []), list[Receipt])}
         state.last_cleanup = named.get("last_cleanup", 0)
         state.cleanup = BeginCleanup.from_json(named["cleanup"]) if "cleanup" in named else None
         for number, delete, partitions, (node, start, sequence) in intents:

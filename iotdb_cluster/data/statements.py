@@ -54,6 +54,8 @@ def stage_steps(
     statement.renewals += 1
     statement.steps += body.steps
     statement.is_committed = body.commit
+    if body.commit:
+        state.commit_receipt(body.number)
     if body.commit and len(steps) == len(statement.steps) == 1 and isinstance(steps[0], AttributeChanges):
         run_step(state, header, RunStep(body.number, 1), index, trackers)  # saves a round of replication
 

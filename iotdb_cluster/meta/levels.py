@@ -31,6 +31,7 @@ class Features(NamedTuple):
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
     replica_comparisons: bool  # replicas compare their shards before one of them deletes or replaces the others'
+    receipts: bool  # a schema slot remembers the UPDATE and DELETE statements whose results may have been lost
 
 
 FEATURE_LEVELS: Final = {
@@ -39,6 +40,7 @@ FEATURE_LEVELS: Final = {
     "expiry_grace": 7,
     "line_sources": 6,
     "replica_comparisons": 8,
+    "receipts": 8,
 }
 
 

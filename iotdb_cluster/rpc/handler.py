@@ -19,6 +19,7 @@ from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
+from iotdb_cluster.rpc.deliveries import Delivery
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
@@ -39,6 +40,7 @@ class Session:
     database: str | None = None  # the default for unqualified table names
     account: UserAccount = field(default_factory=UserAccount)  # the default, for internal sessions, is never dropped
     password_hash: str = field(default="", repr=False)  # if set, the session also ends when the password changes
+    delivery: Delivery | None = None  # of the response to the current statement, if a port will send one
 
     @property
     def has_ended(self) -> bool:

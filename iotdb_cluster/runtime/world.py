@@ -17,6 +17,7 @@ import resource
 import socket
 import ssl
 import sys
+import termios
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
@@ -128,6 +129,10 @@ class Network(Protocol):
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]: ...
     def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         """Return whether an accepted connection uses one of the last file descriptors, reserved for files and peers."""
+        ...
+
+    def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
+        """Return whether some data that was written to an open connection may not have reached the other machine."""
         ...
 
 
@@ -408,6 +413,15 @@ class _RealNetwork:
         # The system gives the lowest free number.
         descriptor: int = transport.get_extra_info("socket").fileno()
         return limit != resource.RLIM_INFINITY and descriptor >= limit * CLIENT_DESCRIPTORS_SHARE
+
+    def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
+        if transport.is_closing():
+            return False
+        if transport.get_write_buffer_size():
+            return True
+        if sys.platform != "linux":
+            return False
+        return any(fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4)))
 
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None

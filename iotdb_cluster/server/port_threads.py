@@ -73,6 +73,11 @@ class NodeLoop:
             del job.task  # an exception's traceback would form a cycle that keeps the request's body in memory
         return result
 
+    def notify(self, callback: Callable[[], object]) -> None:
+        """Call a function on the node's loop without waiting for it. Does nothing if the node has stopped."""
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(callback)
+
     async def cancel_jobs(self) -> None:
         """Cancel the jobs that a closed port has left, and wait until they end. Call this on the node's loop."""
         await next_turn()  # starts the jobs that the port submitted while it was closing

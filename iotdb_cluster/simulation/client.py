@@ -17,6 +17,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode, encode
 from iotdb_cluster.rpc.codec.wire import BINARY, MessageKind
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.transport import SimulatedTransport
 
 SUCCESS_CODES = (200, 707)
 UNKNOWN_OUTCOME_CODES = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # the request may still take effect
@@ -128,6 +129,7 @@ class SimulatedClient:
         self._stream: _Stream | None = None
         self._session = 0
         self._statement = 0
+        self.crashed_before_response = False  # whether the last call failed because of that
 
     async def _connect(self) -> _Stream:
         host, port = self._address
@@ -155,9 +157,10 @@ class SimulatedClient:
 
     async def call(self, method: str, **fields: Any) -> Any:
         """Call a Thrift method with the session id and these request fields. Return the response, even an error."""
+        self.crashed_before_response = False
+        stream = self._stream
         try:
             async with asyncio.timeout(self._timeout_s):
-                stream = self._stream
                 if stream is None or stream.closed:
                     stream = await self._connect()
                 return await self._exchange(stream, method, self._request(method, fields))
@@ -165,6 +168,8 @@ class SimulatedClient:
             self.disconnect()
             raise OutcomeUnknown(f"no response to {method}") from None
         except OutcomeUnknown:
+            if stream is not None and isinstance(own := stream.transport, SimulatedTransport) and own.peer is not None:
+                self.crashed_before_response = own.peer.has_crashed and own.peer.writes < own.writes
             self.disconnect()
             raise
 

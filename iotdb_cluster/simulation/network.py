@@ -257,6 +257,9 @@ class NodeNetwork:
         """Return False: a simulated node never runs out of file descriptors."""
         return False
 
+    def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
+        return transport.get_write_buffer_size() > 0
+
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
     ) -> Any:

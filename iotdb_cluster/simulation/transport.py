@@ -79,6 +79,8 @@ class SimulatedTransport(asyncio.Transport):
         self.number = 0
         self.port = 0  # the listener's port
         self.broken = False
+        self.has_crashed = False
+        self.writes = 0
         self._out = outgoing
         self._in = incoming
         self._protocol: asyncio.BaseProtocol | None = None
@@ -146,6 +148,7 @@ class SimulatedTransport(asyncio.Transport):
             return
         if not len(data):
             return
+        self.writes += 1
         faults = self._network.faults
         rng = self._network.random
         arrival = self._loop.time() + self._network.delay_s(self.node, self.peer_node)
@@ -299,6 +302,7 @@ class SimulatedTransport(asyncio.Transport):
 
     def close_silently(self) -> None:
         """Close this endpoint without notifying its protocol, because its node has crashed."""
+        self.has_crashed = True
         self._lost = self._closing = self._ended = True
         if self._delivery is not None:
             self._delivery.cancel()

@@ -62,6 +62,7 @@ from iotdb_cluster.data.entries import (
     shard_headers,
 )
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
+from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
 from tests.data.decoding import decode
 
@@ -187,6 +188,8 @@ BODIES: list[EntryBody] = [
     StepWritten(7, 2),
     ForgetCorrections(),
     RestoreCorrection(CorrectionSource("cd", "WHERE t > 1", True, "UTC", 9), None),
+    OpenReceipt(Receipt(2**62, 3, "ab", 7, 9, is_committed=True), replaces=5),
+    SettleReceipts((2**62,), (5, 6)),
     SetAttributes("r", {"1": {"root.$1.va": "é", "root.$1.vb": None}}),
     BeginCleanup(3, (-1, 4), bytes(range(8))),
     MarkShards(3, ((-1, 17, 2),), 5),

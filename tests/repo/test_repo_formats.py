@@ -59,6 +59,7 @@ from iotdb_cluster.data.entries import (
     encode_shards,
 )
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
+from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.data.state import MoveImport
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.query import requests as ask
@@ -214,6 +215,8 @@ BODIES: dict[str, EntryBody] = {
     "step-written": StepWritten(7, 2),
     "forget-corrections": ForgetCorrections(),
     "restore-correction": RestoreCorrection(CORRECTION, None),
+    "open-receipt": OpenReceipt(Receipt(2**62, 3, "ab", 7, 9, is_committed=True), replaces=5),
+    "settle-receipts": SettleReceipts((2**62,), (5, 6)),
 }
 
 

@@ -27,6 +27,7 @@ from iotdb_cluster.cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.cluster.coordinator.statements import TreeStatements
 from iotdb_cluster.cluster.coordinator.tables.mqtt.statements import MqttStatements
+from iotdb_cluster.cluster.coordinator.tables.receipt_expiry import ReceiptExpiry
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_changes import SourceChangeGuard
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import tree_delete_warning
 from iotdb_cluster.cluster.coordinator.tables.statements import TableStatements
@@ -105,7 +106,7 @@ class Coordinator:
             self.logins,
         )
         self.port = ClientPort(node, calls, audit)
-        self.loops = [scheduler.run, tables.dropped_columns.run]
+        self.loops = [scheduler.run, tables.dropped_columns.run, ReceiptExpiry(node).run]
 
     def _next_query_id(self) -> int:
         return self.port.service.next_query_id()

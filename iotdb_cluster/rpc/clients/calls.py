@@ -17,6 +17,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.replies import EXECUTED, NOT_LOGGED_IN, status, unambiguous_error
 from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import ClientHandler, Completion, SeriesRequest, Session
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS
 from iotdb_cluster.runtime.turns import paced
@@ -90,6 +91,10 @@ class CallContext(Protocol):
     def next_statement_id(self) -> int: ...
     def next_query_id(self) -> int:
         """Allocate a query id and bind the current call to it."""
+        ...
+
+    def track_delivery(self) -> Delivery:
+        """Return an object that follows the progress of the current call's response."""
         ...
 
     def bind_query(self, query_id: int) -> None:

@@ -54,6 +54,7 @@ from iotdb_cluster.rpc.codec.frames import HEAD_BYTES, FramedConnection, Receive
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode
 from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, MessageKind, Wire, read_checked, wire_of
+from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Session
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
@@ -91,6 +92,7 @@ class _Connection(FramedConnection):
         self._task: asyncio.Task[None] | None = None
         self._in_query = False
         self._query_id = 0  # the query that the current call works on, or 0
+        self._delivery: Delivery | None = None  # of the latest statement's response
         self._ended_logins: list[LoginState] = []  # closed between two calls, because a call may be using their cursors
         self._ended_dialects: dict[int, Dialect] = {}  # by session id, until the next login
 
@@ -156,6 +158,15 @@ class _Connection(FramedConnection):
     def bind_query(self, query_id: int) -> None:
         self._query_id = query_id
 
+    def track_delivery(self) -> Delivery:
+        self._delivery = Delivery(self._is_in_transit)
+        if self.closed:
+            self._delivery.mark_broken()
+        return self._delivery
+
+    def _is_in_transit(self) -> bool:
+        return not self.closed and self._service.world.network.has_unacknowledged_data(self.transport)
+
     def record_failure(self, session: Session, method: str, error: CallerError) -> None:
         self._service.record_failure(session, method, error)
 
@@ -193,6 +204,8 @@ class _Connection(FramedConnection):
 
     def frame_received(self, frame: Buffer) -> None:
         self._service.session_limit.logged_in.touch(self)
+        if self._delivery is not None:  # now, because the connection may end before this call is served
+            self._delivery.mark_received()
         if self._query_id and len(frame) <= CANCEL_BYTES_MAX:
             self._apply_cancellation(frame)
         self._waiting.append(frame)
@@ -203,7 +216,11 @@ class _Connection(FramedConnection):
             self.pause()
         self._wake()
 
-    def on_close(self, error: Exception | None) -> None:  # noqa: ARG002 - the reason does not matter
+    def on_close(self, error: Exception | None) -> None:
+        if self._delivery is not None and error is not None:
+            self._delivery.mark_broken()
+        elif self._delivery is not None:
+            self._delivery.mark_closed(self._service.world.clock.monotonic_ms())
         self._waiting.clear()
         self._report_buffers()
         self._wake()
@@ -273,7 +290,7 @@ class _Connection(FramedConnection):
                 del frame
                 if size >= PROGRESS_BYTES:
                     self._service.buffers.end_request(self, size)
-                self.send(response)
+                self._send_response(response)
                 if self.stalled:
                     await self._drain_or_close()
         except MalformedMessage as error:
@@ -283,6 +300,13 @@ class _Connection(FramedConnection):
         finally:
             self._service.buffers.forget(self)
             await self._service.on_disconnect(self)
+
+    def _send_response(self, response: bytes) -> None:
+        self.send(response)
+        if self._delivery is not None and not self.transport.is_closing():
+            self._delivery.mark_sent()
+            if self._waiting:  # the next call has already arrived, and may replace this delivery
+                self._delivery.mark_received()
 
     async def _drain_or_close(self) -> None:
         """Wait for the client to read its responses, and close the connection if it stalls."""
@@ -305,6 +329,8 @@ class _Connection(FramedConnection):
 
     async def stop(self) -> None:
         """Close the connection, and cancel its current call and wait for its end."""
+        if self._delivery is not None:  # a client that has a result does not resend because this node stops
+            self._delivery.mark_received()
         if not self.closed:
             self.transport.abort()
         if self._task is not None:

@@ -84,6 +84,7 @@ async def _execute(
     caller: CallContext, login: LoginState, req: Any, text: str, kind: StatementKind, blocks: bool
 ) -> Any:
     query_id = caller.next_query_id()
+    login.session.delivery = caller.track_delivery()
     rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
     # The default depends on the statement: REFRESH MATERIALIZED VIEW may take much longer than a query.
     requested_ms = timeout_ms if kind == "query" else max(req.timeout or 0, 0)
@@ -190,6 +191,7 @@ async def cancel_operation(caller: CallContext, req: Any) -> Any:
 
 async def execute_batch(caller: CallContext, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
+    session.delivery = caller.track_delivery()
     parts = await caller.handler.execute_batch(session, req.statements)
     check(len(parts) == len(req.statements), "%d results for %d statements", len(parts), len(req.statements))
     if any(part is not None for part in parts):

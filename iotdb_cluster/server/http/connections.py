@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import cast
 
 from aiohttp import web
@@ -32,6 +33,7 @@ class HttpConnection(asyncio.Protocol):
         self.session: Session | None = None
         self.received_bytes = 0  # size of the current request so far
         self.is_protected = False  # exempt from eviction while a request waits for the server
+        self.on_lost: Callable[[], None] | None = None  # set while a statement waits for its response
 
     @property
     def is_local(self) -> bool:
@@ -51,6 +53,8 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._pool.discard(self)
+        if self.on_lost is not None:
+            self.on_lost()
         self._protocol.connection_lost(error)
 
     def data_received(self, data: bytes) -> None:

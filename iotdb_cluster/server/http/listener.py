@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
@@ -25,6 +26,7 @@ from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX
 from iotdb_cluster.rpc.accounts import SessionEnded
+from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.rpc.rejected_writes import WriteInterface
@@ -250,14 +252,32 @@ class _Site:
         clients = self.clients()
         session = await self.session(request, request.headers.get("Authorization"))
         _require_json(request)
-        with self._responses.transfer(self.connections.of(request).client) as transfer:
+        connection = self.connections.of(request)
+        with self._responses.transfer(connection.client) as transfer, self._delivery(connection) as delivery:
             async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
-                result = await self._execute(path, call, clients, session, body)
+                result = await self._execute(path, call, clients, replace(session, delivery=delivery), body)
                 await self._responses.reserve(transfer, len(result))
             del body
             if not transfer.reserved_bytes:
                 return _json_response(result)
             return await Download(request, partial(self._responses.must_yield, transfer)).send(result)
+
+    @contextmanager
+    def _delivery(self, connection: HttpConnection) -> Iterator[Delivery]:
+        """Follow the response that aiohttp writes at the end of the block. HTTP clients do not confirm a response."""
+        delivery = Delivery()
+
+        def complete() -> None:
+            delivery.mark_sent()
+            delivery.mark_received()
+
+        connection.on_lost = partial(self._node_loop.notify, delivery.mark_broken)
+        try:
+            yield delivery
+        finally:
+            if not connection.transport.is_closing():
+                connection.on_lost = None
+                asyncio.get_running_loop().call_soon(self._node_loop.notify, complete)
 
     async def _query(self, path: str, call: QueryCall, request: web.Request) -> web.StreamResponse:
         clients = self.clients()

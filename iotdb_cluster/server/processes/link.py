@@ -159,3 +159,6 @@ class SupervisedNetwork:
 
     def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         return self._network.uses_reserved_descriptor(transport)
+
+    def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
+        return self._network.has_unacknowledged_data(transport)

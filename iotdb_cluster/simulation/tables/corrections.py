@@ -54,7 +54,7 @@ class CalibrationWorkload(TableWorkload):
         number, low = str(next(self._numbers)), rng.choice(self._times[:3])
         devices = rng.sample(DEVICES, rng.choice((1, 3, len(DEVICES))))
         bound = "(SELECT min(t) FROM plant.gauges) <= t" if rng.random() < 0.2 else "t <= 0"  # true for every row
-        request = await session.execute(
+        request = await session.execute_with_resend(
             f"UPDATE plant.gauges SET t = t - 0.5, trail = concat(trail, ' {number}'), "
             "odd = CASE WHEN odd IS NULL THEN true END "
             f"WHERE k IN ({', '.join(map(repr, devices))}) AND time >= {low} AND {bound}",

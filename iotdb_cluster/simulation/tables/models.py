@@ -12,7 +12,7 @@ from itertools import combinations, count, product
 
 from iotdb_cluster.simulation.history import Action, ClientOperation, DeleteCells, ReadCells, SeriesHistory, WriteCell
 from iotdb_cluster.simulation.linearizability import check_history
-from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedTableSession
+from iotdb_cluster.simulation.tables.sessions import ALREADY_APPLIED, FinishedRequest, SimulatedTableSession
 
 DEVICES = ("a", "b", "c", "d", "e")
 DAY_MS = 86_400_000
@@ -124,7 +124,8 @@ class UpdateWorkload(TableWorkload):
     async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
         del rng
         number = str(next(self._numbers))
-        self._updates[number] = await session.execute(f"UPDATE plant.assets SET trail = concat(trail, ' {number}')")
+        statement = f"UPDATE plant.assets SET trail = concat(trail, ' {number}')"
+        self._updates[number] = await session.execute_with_resend(statement)
 
     async def check(self, session: SimulatedTableSession) -> None:
         rows = await session.select("SELECT trail FROM plant.assets")
@@ -281,7 +282,9 @@ class RollupWorkload(TableWorkload):
         elif kind == "devices":
             await session.execute(f"DELETE DEVICES FROM plant.raw WHERE {selected}")
         elif kind == "update":
-            await session.execute(f"UPDATE plant.raw SET kind = 'kind{rng.randrange(3)}' WHERE {selected}")
+            statement = f"UPDATE plant.raw SET kind = 'kind{rng.randrange(3)}' WHERE {selected}"
+            update = await session.execute(statement, may_be_rejected=True)  # an equal one may have lost its result
+            require(update.outcome.name != "REJECTED" or ALREADY_APPLIED in update.message, "a final error", update)
         else:
             if rng.random() < HISTORY_SHARE:
                 await self._change_history(session, rng)

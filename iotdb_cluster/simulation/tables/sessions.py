@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,6 +20,7 @@ from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from iotdb_cluster.simulation.world import Simulation
 
 TIMEOUT_MS = 15_000
+ALREADY_APPLIED = "has already been applied"
 _INTERNAL_ERROR = CURRENT_DIALECT.status.code(CallerError(Status.INTERNAL_SERVER_ERROR, ""))
 
 
@@ -96,6 +98,21 @@ class SimulatedTableSession:
             raise AssertionError(f"{statement} failed with an internal error: {status.message}")
         outcome = outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry)
         return self._finish(statement, invoked, outcome, status.message or "", may_be_rejected)
+
+    async def execute_with_resend(self, statement: str, *, may_be_rejected: bool = False) -> FinishedRequest:
+        """Execute a statement like a driver: if the node crashes before it responds, resend it to another node.
+
+        A response that was written just before a crash may count as received, so that case is not resent.
+        """
+        first = await self.execute(statement, may_be_rejected=may_be_rejected)
+        others = [name for name in self._nodes if name != self.node and self._simulation.is_running(name)]
+        if not self._client.crashed_before_response or not others:
+            return first
+        with closing(SimulatedTableSession(self._simulation, self._nodes, others[0], self.events)) as session:
+            second = await session.execute(statement, may_be_rejected=True)
+        is_applied = second.succeeded or ALREADY_APPLIED in second.message
+        outcome = WriteOutcome.STORED if is_applied else WriteOutcome.UNKNOWN
+        return FinishedRequest(statement, first.invoked, second.returned, outcome, second.message)
 
     def correction_findings(self) -> Iterator[tuple[str, str]]:
         """Yield what `iotdb doctor` says about corrections, each with the precision of the cluster's timestamps."""

@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.transport import (
     schema_messages,
 )
 from iotdb_cluster.cluster.transport import messages as m
+from iotdb_cluster.cluster.transport import receipt_messages as receipts
 from iotdb_cluster.cluster.transport import rollup_messages as rollups
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
@@ -36,7 +37,7 @@ from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 METHODS = {
     method.name: method
-    for method in (vars(m) | vars(schema_messages) | vars(rollups)).values()
+    for method in (vars(m) | vars(schema_messages) | vars(rollups) | vars(receipts)).values()
     if isinstance(method, PeerMethod)
 }
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
@@ -72,6 +73,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("rollup status", "null", None),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     ("announce widening", '{"database":"plant","table":"m","column":"n","type":4}', m.Widening("plant", "m", "n", 4)),
+    ("trace results", '{"tokens":[5,6],"age_ms":1.5}', receipts.TraceResults([5, 6], 1.5)),
     ("insert compared", b"entry", b"entry"),
     ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
     ("shard devices", '{"group":3,"storage_group":7,"shard":9}', m.ShardRequest(3, 7, 9)),
@@ -278,6 +280,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ),
     ("purge columns", "null", None),
     ("announce widening", "null", None),
+    ("trace results", '["received","pending","lost","unknown"]', list(receipts.ResultFate)),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "shard devices", "empty shards")),
     (
         "shard survey",

@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.health import time_text
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import (
     STAGED_BYTES_MAX,
     StatementQueue,
+    TurnCheck,
     not_executed,
     too_many_changes,
 )
@@ -106,7 +107,12 @@ class CorrectionStatements:
                 raise
 
     async def execute(
-        self, call: StatementCall, correction: RowCorrection, storage: DatabaseRef, context: ParseContext
+        self,
+        call: StatementCall,
+        correction: RowCorrection,
+        storage: DatabaseRef,
+        context: ParseContext,
+        check: TurnCheck,
     ) -> tuple[int, str]:
         """Apply a correction. Return the number of its rows, and a notice if it has finished an interrupted one."""
         node = self._node
@@ -117,7 +123,7 @@ class CorrectionStatements:
         authorize()
         text = correction.clauses[:STATEMENT_SHOWN_CHARS_MAX]
         source = CorrectionSource(key, text, correction.deletes, call.session.zone, context.now_ms)
-        async with self._queue.turn(storage) as number:
+        async with self._queue.turn(storage, check) as number:
             if number is None:  # the table has never had a row, but an invalid statement must still fail
                 await reads.compute(correction, INT64_MIN, INT64_MAX, 0)
                 return 0, ""

@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.cluster.coordinator.tables.corrections import CorrectionStatements
 from iotdb_cluster.cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.cluster.coordinator.tables.queries import TableQueries
+from iotdb_cluster.cluster.coordinator.tables.resends import ResendGuard
 from iotdb_cluster.cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.cluster.coordinator.tables.rollups.binding import frozen_before
 from iotdb_cluster.cluster.coordinator.tables.rollups.source_deletes import table_delete_warning
@@ -87,6 +88,7 @@ class DeviceStatements:
         self._node = services.node
         self._changes = changes
         self._queue = StatementQueue(services.node, services.catalog, changes)
+        self._resends = ResendGuard(services.node, services.catalog)
         self._queries = queries
         self._corrections = CorrectionStatements(
             services.node, services.catalog, changes, self._queue, queries, privileges
@@ -186,9 +188,11 @@ class DeviceStatements:
 
     async def update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
-        if _assigned_category(table, statement) is Category.FIELD:
-            assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
-            return await self._correct(call, RowCorrection(table, assignments, statement.where), context)
+        category = _assigned_category(table, statement)
+        assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
+        change = RowCorrection(table, assignments, statement.where)
+        if category is Category.FIELD:
+            return await self._correct(call, change, context)
         count = 0
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
@@ -199,12 +203,14 @@ class DeviceStatements:
                 yield steps
 
         async with self._storage(table) as storage:
-            await self._queue.execute(storage, plan)
+            with self._resends.protect(call.session, change, storage) as check:
+                await self._queue.execute(storage, plan, check)
         return Completion(EXECUTED, counts={"devices": count})
 
     async def _correct(self, call: StatementCall, correction: RowCorrection, context: ParseContext) -> Completion:
         async with self._storage(correction.table) as storage:
-            count, notice = await self._corrections.execute(call, correction, storage, context)
+            with self._resends.protect(call.session, correction, storage) as check:
+                count, notice = await self._corrections.execute(call, correction, storage, context, check)
         return Completion(notice or EXECUTED, counts={"deleted" if correction.deletes else "updated": count})
 
     async def forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import TypeAlias
 from weakref import WeakValueDictionary
@@ -30,6 +30,7 @@ RENEWAL_MS = STATEMENT_LEASE_MS / 5
 STEP_WAIT_MS = 100  # added to the write timeout for each step
 
 StepPlanner: TypeAlias = Callable[[], AsyncIterator[Iterable[StatementStep]]]
+TurnCheck: TypeAlias = Callable[[int], Awaitable[None]]  # takes a statement's number, and may refuse the statement
 
 
 def _encode_steps(steps: Iterable[StatementStep], size: int) -> list[str]:
@@ -63,12 +64,12 @@ class StatementQueue:
     def _deadline(self, steps: int = 0) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + steps * STEP_WAIT_MS)
 
-    async def execute(self, storage: DatabaseRef, plan: StepPlanner) -> None:
+    async def execute(self, storage: DatabaseRef, plan: StepPlanner, check: TurnCheck | None = None) -> None:
         """Call `plan` when all earlier statements have ended, and run all or none of the steps that it yields.
 
         The steps are iterated on a worker thread. After any CallerError but OutcomeUnknown, nothing has changed.
         """
-        async with self.turn(storage) as statement_id:
+        async with self.turn(storage, check) as statement_id:
             steps = await self._plan_steps(plan)  # even without rows, an invalid statement must fail
             if statement_id is None:
                 return
@@ -86,10 +87,10 @@ class StatementQueue:
             raise OutcomeUnknown("the statement is committed and will complete: do not repeat it") from None
 
     @asynccontextmanager
-    async def turn(self, storage: DatabaseRef) -> AsyncIterator[int | None]:
+    async def turn(self, storage: DatabaseRef, check: TurnCheck | None) -> AsyncIterator[int | None]:
         """Queue a statement, and yield its number when all earlier ones have ended. A CallerError aborts it.
 
-        Yields None if the table has never had a row, and therefore has no queue.
+        `check` is called just before. Yields None if the table has never had a row, and therefore has no queue.
         """
         lock, deadline = self._locks.setdefault(storage.id, asyncio.Lock()), self._deadline()
         try:
@@ -105,6 +106,8 @@ class StatementQueue:
             renewal = asyncio.create_task(self._renew(storage, statement_id))
             try:
                 await self._wait_for_turn(storage, earlier, deadline)
+                if check is not None:
+                    await check(statement_id)
                 yield statement_id
             except CallerError:
                 await self._abort(storage, statement_id)
