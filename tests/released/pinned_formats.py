@@ -18,10 +18,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import msgspec
 
+from iotdb_cluster.cluster.coordinator.tables.small_queries import SmallTableQueries
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
@@ -49,6 +50,10 @@ TABLE_QUERIES = {
     "keyed hashes": "SELECT max(hmac_md5(s, k)), max(hmac_sha1(s, k)), max(hmac_sha256(s, k)), "
     "max(hmac_sha512(s, k)) FROM m",
     "encodings": "SELECT max(to_base32(s)), max(reverse(from_base32(to_base32(s)))) FROM m",
+    "plain filter": "SELECT k, n FROM m WHERE n > 2 AND x <= 2.5 ORDER BY time",
+    "counter": "SELECT k, sum(counter_diff(n)) FROM m GROUP BY k ORDER BY k",
+    "neighbors": "SELECT k, max(step) FROM (SELECT k, x - lag(x) OVER (PARTITION BY k ORDER BY time) AS step FROM m) "
+    "GROUP BY k ORDER BY k",
 }
 POSTGRES_QUERIES = {
     "postgres scalars": "SELECT k, sum(n / 2), max(x::text), bool_or(s ~ '1$') FROM m WHERE floor(x) > 0 "
@@ -56,7 +61,7 @@ POSTGRES_QUERIES = {
     "postgres calendar": "SELECT count(*) FROM m WHERE extract(dow FROM time + interval '1 day') > n",
     "postgres numerics": "SELECT count(*) FROM m WHERE round(x::numeric / 3 * n - 0.5, 2) + sqrt(x::numeric) > 1.5",
 }
-CLUSTER_QUERIES = {name: TABLE_QUERIES[name] for name in ("filter", "top", "aggregates")}
+CLUSTER_QUERIES = {name: TABLE_QUERIES[name] for name in ("filter", "top", "aggregates", "plain filter", "counter")}
 
 
 def query_in_memory(name: str) -> str:
@@ -85,8 +90,11 @@ def intercept_fragments(replacement: Any = None) -> Iterator[list[bytes]]:
 
 @contextmanager
 def filled_cluster() -> Iterator[SqlSession]:
-    """Yield a session on a simulated node that has `ROWS` in one shard."""
-    with Trial(1, nodes=1, replication=1, partition_interval_ms=10**15) as trial:
+    """Yield a session on a simulated node that has `ROWS` in one shard, and sends a request even for a small query."""
+    with (
+        patch.object(SmallTableQueries, "try_execute", AsyncMock(return_value=None)),
+        Trial(1, nodes=1, replication=1, partition_interval_ms=10**15) as trial,
+    ):
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
         sql("CREATE TABLE m (k TAG, n INT64, x DOUBLE, s STRING)")

@@ -1,4 +1,4 @@
-"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.4.0 produced."""
+"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.5.0 produced."""
 
 from ast import literal_eval
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import zstandard
 
-from iotdb_cluster.cluster.backup.repository.layout import SNAPSHOTS, Repository
+from iotdb_cluster.cluster.backup.repository.layout import SNAPSHOTS, SPARES, Repository
 from iotdb_cluster.cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.query import codec
@@ -21,7 +21,7 @@ from tests.released.test_samples import extract
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_sessions import SqlSession
 
-RELEASE = Path(__file__).parent / "70a8ba32"
+RELEASE = Path(__file__).parent / "568a9a51"
 PINNED = {
     name: literal_eval(value)
     for name, value in (line.split("\t") for line in (RELEASE / "formats.txt").read_text().splitlines())
@@ -84,10 +84,12 @@ def test_a_released_meta_log_replays_to_the_same_state(release: str, tmp_path: P
     assert pinned_formats.replayed_meta_digest(archive, tmp_path) == PINNED[f"meta/{release}"]
 
 
-@pytest.fixture(scope="module")
-def released_files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
+@pytest.fixture(
+    scope="module", params=sorted(RELEASE.parent.glob("*/repository.tar.xz")), ids=lambda path: path.parent.name
+)
+def released_files(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     root = tmp_path_factory.mktemp("released")
-    extract(RELEASE / "repository.tar.xz", root)
+    extract(request.param, root)
     paths = filter(Path.is_file, (root / "repository").rglob("*"))
     return {f"/{path.relative_to(root)}": path.read_bytes() for path in paths}
 
@@ -102,6 +104,8 @@ def test_a_repository_is_written_with_the_released_names_and_bytes(released_file
         for name in (name for file in files for name in file.parts):
             copy.put_object(released.get_object(name), released.generation(), ())
         copy.put_snapshot(SNAPSHOTS, snapshot)
+        if any(f"/{SPARES}/" in path for path in released_files):  # release 0.4.0 wrote none
+            copy.renew_spares(snapshot)
         written = {path.replace("/copy", "/repository"): data for path, data in files_below(trial.disk(1), "/copy")}
         assert written == released_files
         for file in snapshot.indexes:

@@ -19,13 +19,14 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-READERS["742e3cc2"] = READERS["70a8ba32"] = READERS["51cbfc0"]
+READERS["742e3cc2"] = READERS["70a8ba32"] = READERS["568a9a51"] = READERS["51cbfc0"]
 # By release: a database with files in the first time partition, and the newest version of its chunk files.
 FILES = {
     "d08a80a": ("root.plant", 2),
     "51cbfc0": ("root.alpha", 2),
     "742e3cc2": ("root.alpha", 3),
     "70a8ba32": ("root.alpha", 4),
+    "568a9a51": ("root.alpha", 4),
 }
 
 
@@ -69,10 +70,13 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
             "-u", "viewer", "-pw", "secret22", "-e", "SELECT LAST * FROM root.now.** ORDER BY TIMESERIES"
         )
         assert last == (release / "viewer.csv").read_text()
-    for name, database in (("tables", "works"), ("views", "farm")):
+    for name, database in (("tables", "works"), ("views", "farm"), ("corrections", "yard")):
         if (release / f"{name}.sql").exists():
             rows = current_dialect("--database", database, "-f", release / f"{name}.sql")
             assert cells(rows) == cells((release / f"{name}.csv").read_text())
+    if (release / "corrections.sql").exists():
+        _, rule = cells(current_dialect("--database", "yard", "-e", "SHOW MQTT RULES"))
+        assert rule[:5] == ["fans", "hall/{hall}/fan", "yard", "fans", "time='ts', time_zone='UTC'"]
     assert not cluster.complaints()
 
 
