@@ -25,6 +25,7 @@ ROOT = Path(__file__).parents[3]
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/tables/select
 TESTED_ELSEWHERE |= {ROOT / "docs" / "tutorial.md"}  # its queries need its imports: tests/cli/test_tutorial.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "recipes.md"}  # tests/tables/select/test_recipes.py
+TESTED_ELSEWHERE |= {ROOT / "docs" / "upgrade-notes.md"}  # its queries need a backup: tests/released/test_lost_rows.py
 # tests/server/postgres/test_manual.py
 TESTED_ELSEWHERE |= {*(ROOT / "docs").glob("postgres*.md"), ROOT / "docs" / "table-arrays.md"}
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").glob("*.md")) - TESTED_ELSEWHERE)]
