@@ -212,7 +212,7 @@ class ClusterNode:
         maintenance = self.maintenance = Maintenance(
             node, machine, self._replicas, lambda group_id, replica: is_leaving(machine.state, group_id, replica)
         )
-        slot_moves = self.slot_moves = SlotMoveServices(node, maintenance.checkpointer, maintenance.bandwidth)
+        slot_moves = self.slot_moves = SlotMoveServices(node, maintenance)
         moves, peers = slot_moves.moves.cluster_progress, self._peers
         self.coordinator = Coordinator(node, maintenance, self._read_configuration, self._reconfigured)
         change_rows = self.coordinator.writer.change_rows

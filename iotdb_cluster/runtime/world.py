@@ -29,6 +29,7 @@ from typing import Any, Protocol, TypeVar
 from crc32c import crc32c
 
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import (
     BACKUP_THREADS,
     CLIENT_DESCRIPTORS_SHARE,
@@ -199,6 +200,15 @@ def disk_is_full(error: BaseException | None) -> bool:
     while error is not None and not isinstance(error, OSError):
         error = error.__cause__
     return error is not None and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def is_file_damage(error: BaseException | None) -> bool:
+    """Return whether an error shows that a file is corrupt, missing or on a bad sector, so that a retry fails too."""
+    while error is not None and not isinstance(error, OSError | CorruptData):
+        error = error.__cause__
+    if isinstance(error, OSError):
+        return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.EBADMSG)  # the last is a failed checksum
+    return error is not None
 
 
 # --- files that are written as a whole --------------------------------------------------------------------------------

@@ -1,20 +1,25 @@
 """A replica that silently lacks points destroys nothing on the others, and `doctor` shows the difference."""
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
+from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.meta.levels import features_at
-from iotdb_cluster.simulation.nodes import PARTITION_MS
+from iotdb_cluster.simulation.nodes import META_PORT, PARTITION_MS, node_name
 from iotdb_cluster.storage import ShardId
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
+from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
 CENTURY_MS = 3 * 10**12
+NO_CLEANUP = {"cleanup_interval_ms": 3_600_000}  # a cleanup would find the difference first
 ROWS = [("old", 1, 1.0), ("old", 2, 2.0), ("new", PARTITION_MS, 3.0), ("new", 2 * PARTITION_MS, 4.0)]
 POINTS = 4  # of the first partition: a value and a row marker in each of two rows
 
@@ -94,3 +99,109 @@ def test_cleanup_waits_for_a_replica_of_the_previous_release(monkeypatch: pytest
         assert open_partitions(trial) == {0, 1, 2}
         monkeypatch.undo()
         trial.until(lambda: open_partitions(trial) == {0, 1})
+
+
+def test_slot_move_does_not_replace_the_replicas_with_a_short_copy() -> None:
+    with filled(4, replication=3, **NO_CLEANUP) as (trial, _, group, shard):
+        lose_files(trial, trial.leader(group), group, shard)
+        through = 1 + (group == 1)
+        trial.simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
+        trial.send_command(through, "remove-node", target=f"{node_name(group)}:{META_PORT}")
+        trial.until(lambda: trial.state().group(group) is None, 120_000)
+        assert sorted(SqlSession(trial, through)("SELECT k, time, v FROM m")) == sorted(ROWS)
+
+
+def test_repair_does_not_copy_a_short_replica() -> None:
+    with filled(**NO_CLEANUP) as (trial, _, group, shard):
+        leader = trial.leader(group)
+        lose_files(trial, leader, group, shard)
+        trial.machines(leader % 3 + 1)[group].data.store.mark_corrupt(shard, "a flipped bit")
+        trial.until(lambda: point_counts(trial, group, shard) == dict.fromkeys((1, 2, 3), POINTS), 20_000)
+
+
+def test_snapshot_of_a_short_leader_does_not_replace_a_lagging_replica() -> None:
+    with filled(log_entries_max=20, **NO_CLEANUP) as (trial, _, group, shard):
+        leader = trial.leader(group)
+        lagging = leader % 3 + 1
+        behind = trial.groups(group)[lagging].log.last_index()
+        trial.crash(lagging)
+        sql = SqlSession(trial, leader)
+        for time in range(10, 60):
+            sql(f"INSERT INTO m (k, time, v) VALUES ('old', {time}, 0)")
+        trial.until(lambda: trial.groups(group)[leader].log.first_index() > behind + 1)
+        lose_files(trial, leader, group, shard)
+        trial.restart(lagging)
+        trial.simulation.run_until(8_000)
+        assert point_counts(trial, group, shard)[lagging] == POINTS
+        assert doctor(trial, "replicas differ", leader)
+        trial.crash(leader)
+        trial.until(lambda: set(point_counts(trial, group, shard).values()) == {POINTS + 100})
+
+
+def test_correction_does_not_use_the_rows_of_a_short_replica() -> None:
+    with filled(**NO_CLEANUP) as (trial, sql, group, shard):
+        for short in (1, 2, 3):
+            lose_files(trial, short, group, shard)
+            SqlSession(trial, short)("UPDATE m SET v = v + 10")
+            sql("FLUSH")
+            trial.until(lambda: set(point_counts(trial, group, shard).values()) == {POINTS})
+        assert sorted(sql("SELECT k, time, v FROM m")) == sorted((tag, time, v + 30) for tag, time, v in ROWS)
+
+
+def test_correction_and_backup_are_refused_while_two_replicas_differ() -> None:
+    with filled(2, **NO_CLEANUP) as (trial, sql, group, shard):
+        lose_files(trial, trial.leader(group), group, shard)
+        with pytest.raises(CallerError, match="the replicas differ"):
+            sql("UPDATE m SET v = v + 10")
+        assert "the replicas differ" in run_job(trial, "backup", repository="/repository")["failure"]
+
+
+def test_view_is_not_refreshed_from_a_short_replica() -> None:
+    with filled(**NO_CLEANUP) as (trial, sql, group, shard):
+        sql("CREATE MATERIALIZED VIEW sums AS SELECT date_bin(1s, time) AS time, k, sum(v) AS v FROM m GROUP BY 1, k")
+        sql("REFRESH MATERIALIZED VIEW sums")
+        lose_files(trial, trial.leader(group), group, shard)
+        sql("INSERT INTO m (k, time, v) VALUES ('old', 3, 4)")
+        sql("REFRESH MATERIALIZED VIEW sums")
+        assert sql("SELECT v FROM sums WHERE k = 'old'") == [(7.0,)]
+
+
+def test_backup_is_not_taken_from_a_short_leader() -> None:
+    with filled(**NO_CLEANUP) as (trial, _, group, shard):
+        lose_files(trial, trial.leader(group), group, shard)
+        assert not run_job(trial, "backup", repository="/repository")["failure"]
+        backup = dict(files_below(trial.disk(1), "/repository"))
+    with target_with(backup) as target:
+        assert not run_job(target, "restore", repository="/repository")["failure"]
+        assert sorted(SqlSession(target)("SELECT k, time, v FROM m")) == sorted(ROWS)
+
+
+def test_replicas_with_different_files_agree_under_writes_and_deletes() -> None:
+    with filled(**NO_CLEANUP) as (trial, sql, group, shard):
+        expected = {(tag, time) for tag, time, _ in ROWS[:2]}
+
+        async def compare_forever(node: int) -> None:
+            while True:
+                await trial.nodes[node].maintenance.comparison.compare(group, [shard])
+                await asyncio.sleep(0.02)
+
+        async def change() -> None:
+            for step in range(30):
+                rows = {(tag, trial.random.randrange(20)) for tag in trial.random.sample("abcdef", 3)}
+                await sql.rows(
+                    f"INSERT INTO m (k, time, v) VALUES {', '.join(repr((*row, 1)) for row in sorted(rows))}"
+                )
+                expected.update(rows)
+                if step % 4 == 1:
+                    await sql.rows(f"DELETE FROM m WHERE time = {step % 20}")
+                    expected.difference_update([row for row in expected if row[1] == step % 20])
+                await trial.nodes[step % 2 + 1].maintenance.checkpointer.checkpoint(group)
+
+        comparisons = [trial.simulation.spawn(compare_forever(node)) for node in (1, 2, 3)]
+        trial.run(change())
+        trial.simulation.run_until(100)
+        assert not any(task.done() for task in comparisons)
+        for task in comparisons:
+            task.cancel()
+        assert point_counts(trial, group, shard) == dict.fromkeys((1, 2, 3), 2 * len(expected))
+        assert not doctor(trial, "points in group")

@@ -21,7 +21,13 @@ from iotdb_cluster.cluster.coordinator import corrections_of
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import pending_slot_decisions
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, local_replica, wait_until_current
+from iotdb_cluster.cluster.replicas import (
+    NodeContext,
+    ReplicaComparison,
+    barrier_at_leader,
+    local_replica,
+    wait_until_current,
+)
 from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
@@ -110,11 +116,13 @@ class Capturer:
         self,
         node: NodeContext,
         take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
+        comparison: ReplicaComparison,
         shared_copies: CopyServer,
         fetcher: FileFetcher,
     ) -> None:
         self._node = node
         self._take_checkpoint = take_checkpoint
+        self._comparison = comparison
         self._shared = shared_copies
         self._fetcher = fetcher
         self._open_copies = 0
@@ -189,6 +197,7 @@ class Capturer:
                 raise group.not_leader()
             deadline.check(f"group {group.id} applied the latest moves of its slots")
             await asyncio.sleep(POLL_MS / 1000)
+        await self._comparison.confirm_group(group.id)
         if request.coordinator and request in self._last_copies:  # still pinned if the coordinator crashed
             await self._fetcher.end(self._node.id, self._last_copies.pop(request))
         if self._open_copies >= COPIES_MAX:

@@ -52,7 +52,7 @@ class BackupCommands:
         self._world = node.world
         self._audit = audit
         take_checkpoint = partial(maintenance.checkpointer.pin_checkpoint, fresh=True)
-        self._capturer = Capturer(node, take_checkpoint, slot_moves.copies, slot_moves.fetcher)
+        self._capturer = Capturer(node, take_checkpoint, maintenance.comparison, slot_moves.copies, slot_moves.fetcher)
         self._uploader = Uploader(node)
         self._checksums = StoredChecksums(node)
         self._contents = ContentDigests(node)

@@ -68,7 +68,7 @@ class Maintenance:
             vitals.current,
         )
         health = self.health = Health(node, links, gossip)
-        self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint)
+        self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint, comparison)
         receiver = SnapshotReceiver(node, bandwidth)
         node.exit_stack.push_async_callback(self.sender.close)
         admission = AdmissionControl(

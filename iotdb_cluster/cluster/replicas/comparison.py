@@ -11,22 +11,25 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.barriers import local_replica, wait_until_applied, wait_until_current
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import Links
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT
-from iotdb_cluster.cluster.transport.comparison_messages import (
+from iotdb_cluster.cluster.transport import (
     CONFIRM_SHARDS,
     COUNT_POINTS,
     ConfirmShards,
     CountPoints,
+    Deadline,
+    PeerMethod,
     PointCounts,
+    RequestT,
+    ResponseT,
 )
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.group import DataGroup
@@ -34,7 +37,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.runtime.tasks import cancel_and_wait, gather_all
 from iotdb_cluster.runtime.turns import TurnBudget
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.world import Pool, is_file_damage
 from iotdb_cluster.storage import ShardId, ShardReader, Store
 from iotdb_cluster.storage.read.point_count import count_points
 
@@ -56,10 +59,15 @@ _REMEDY = "stop the node whose disk lost or restored files, and replace it; see 
 
 @dataclass(frozen=True, slots=True)
 class _Difference:
-    """A shard that has fewer points here than elsewhere. `outvoted_ms` is when a majority had it repaired."""
+    """A shard that has fewer points here than elsewhere. `outvoted_ms` is when a majority had it repaired.
+
+    It blocks only while the node with more points responds. Without that node, a group may need a snapshot from this
+    one to regain its quorum.
+    """
 
     text: str
     outvoted_ms: float | None
+    is_blocking: bool
 
 
 def describe_shard(node: NodeContext, shard: ShardId) -> str:
@@ -133,8 +141,8 @@ class ReplicaComparison:
     ) -> None:
         """Compare the shards that are not confirmed yet. One that a majority outvotes becomes corrupt.
 
-        Raises NotReady if another replica has more points and no majority decides, or with `needs_majority` if too few
-        replicas respond. The node `recipient` is not asked, because it is known to lack data.
+        Raises CallerError if another replica has more points and no majority decides, or with `needs_majority` if too
+        few replicas respond. The node `recipient` is not asked, because it is known to lack data.
         """
         store = self._node.machines[group_id].data.store
         if not self._node.meta.state.features.replica_comparisons or self._node.machines[group_id].is_only_voter:
@@ -147,12 +155,21 @@ class ReplicaComparison:
         silent = {recipient}
         for batch in _batches(store, pending):
             async with self._locks[group_id]:
+                self._check_differences(group_id, _unconfirmed(store, batch))  # `run` repeats their comparison
                 await self._compare(group_id, _unconfirmed(store, batch), silent)
-            for shard in _unconfirmed(store, batch):
-                if (difference := self._differences.get((group_id, shard))) and difference.outvoted_ms is None:
-                    raise NotReady(f"on node {self._node.id}, {difference.text}: {_REMEDY}")
-                if needs_majority:
-                    raise NotReady(f"too few replicas of group {group_id} have confirmed that it lacks no points")
+            self._check_differences(group_id, _unconfirmed(store, batch))
+            if needs_majority and _unconfirmed(store, batch):
+                raise NotReady(f"too few replicas of group {group_id} have confirmed that it lacks no points")
+
+    async def confirm_group(self, group_id: int, recipient: int = 0) -> None:
+        """Confirm all shards of this node's replica of a group, as `confirm` does."""
+        await self.confirm(group_id, self._node.machines[group_id].data.store.shards(), recipient=recipient)
+
+    def _check_differences(self, group_id: int, shards: Iterable[ShardId]) -> None:
+        for shard in shards:
+            if (difference := self._differences.get((group_id, shard))) is not None and difference.is_blocking:
+                text = f"the replicas differ: on node {self._node.id}, {difference.text}; {_REMEDY}"
+                raise CallerError(Status.QUERY_PROCESS_ERROR, text)
 
     async def ask_followers(
         self, group: RaftGroup, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
@@ -177,7 +194,7 @@ class ReplicaComparison:
         earlier = (shard for database in request.database_ids for shard in store.shards_up_to(database, last))
         try:
             await self.confirm(request.group, (shard for shard in earlier if key_partition(shard.shard_key) >= first))
-        except NotReady as error:
+        except CallerError as error:
             return error.message
         return ""
 
@@ -233,7 +250,9 @@ class ReplicaComparison:
         others = [voter for voter in group.voter_nodes() if voter != node.id and voter not in silent]
         responses = await self._collect_counts(others, request, len(group.raw.configuration.voters) // 2)
         silent.update(voter for voter in others if voter not in responses)
-        if not responses and len(group.raw.configuration.voters) > 1:
+        if not responses:
+            for shard in filter(data.store.is_readable, shards):
+                self._judge(group, data.store, shard, 0, {})
             return
         try:
             await wait_until_current(node.driver, [group_id], node.patient_deadline(CATCH_UP_MS))
@@ -264,8 +283,10 @@ class ReplicaComparison:
         if not larger:
             if has_majority:
                 store.set_confirmed(shard, True)
-            if has_majority and earlier is not None and earlier.outvoted_ms is None:
-                del self._differences[group.id, shard]
+            if earlier is not None and earlier.outvoted_ms is None:
+                self._differences[group.id, shard] = replace(earlier, is_blocking=False)
+                if 1 + len(counts) >= voters:
+                    del self._differences[group.id, shard]
             return
         database = node.meta.state.database(shard.database_id)
         if database is None or database.dropping:  # its files may be deleted before the drop is applied
@@ -275,7 +296,8 @@ class ReplicaComparison:
         is_outvoted = 2 * len(larger) > voters
         if earlier is None or is_outvoted:
             logger.error("the replicas differ: %s", text)
-        self._differences[group.id, shard] = _Difference(text, node.world.clock.monotonic_ms() if is_outvoted else None)
+        outvoted_ms = node.world.clock.monotonic_ms() if is_outvoted else None
+        self._differences[group.id, shard] = _Difference(text, outvoted_ms, is_blocking=not is_outvoted)
         store.set_confirmed(shard, has_majority)
         if is_outvoted:
             store.mark_corrupt(shard, f"it has {count} points, but {elsewhere}")
@@ -332,10 +354,14 @@ class ReplicaComparison:
 
 
 def _count_or_none(reader: ShardReader | None) -> int | None:
+    if reader is None:
+        return None
     try:
-        return None if reader is None else count_points(reader)
-    except CorruptData as error:  # the reader has marked its shard for repair
-        logger.warning("a count of points found corrupt data: %s", error)
+        return count_points(reader)
+    except SystemFault as error:
+        logger.warning("cannot count the points of shard %s: %s", reader.snapshot.shard, error)
+        if is_file_damage(error):
+            reader.report_corruption(CorruptData(str(error)))
         return None
 
 

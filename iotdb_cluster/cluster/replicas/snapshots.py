@@ -21,6 +21,7 @@ import crc32c
 
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
+from iotdb_cluster.cluster.replicas.comparison import ReplicaComparison
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
@@ -83,8 +84,10 @@ class SnapshotSender:
         node: NodeContext,
         bandwidth: Bandwidth,
         pin_checkpoint: Callable[[int, bool, int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
+        comparison: ReplicaComparison,
     ) -> None:
         self._node = node
+        self._comparison = comparison
         self._pin_checkpoint = pin_checkpoint
         self._timeout_s = node.settings.catch_up_timeout_ms / 1000
         self._bandwidth = bandwidth
@@ -131,6 +134,7 @@ class SnapshotSender:
         node = group.nodes.get(message.to, 0)
         copy: GroupCopy | None = None
         try:
+            await self._comparison.confirm_group(group.id, recipient=node)
             snapshot, copy = await self._pin_copy(group.id, message.to)
             size = sum(file.size for file in copy.files)
             logger.info("group %d: sending snapshot %d to node %d: %d bytes", group.id, snapshot.index, node, size)

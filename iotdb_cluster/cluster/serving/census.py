@@ -24,8 +24,16 @@ from iotdb_cluster.cluster.replicas import (
     leader_replica,
 )
 from iotdb_cluster.cluster.serving.points import corruption_error
-from iotdb_cluster.cluster.transport import READ_TRACKER, Deadline, ReadTracker, TrackerResponse, encode_body
-from iotdb_cluster.cluster.transport.comparison_messages import REPLICA_EMPTY_SHARDS, REPLICA_LIVE_HASHES, ReplicaCensus
+from iotdb_cluster.cluster.transport import (
+    READ_TRACKER,
+    REPLICA_EMPTY_SHARDS,
+    REPLICA_LIVE_HASHES,
+    Deadline,
+    ReadTracker,
+    ReplicaCensus,
+    TrackerResponse,
+    encode_body,
+)
 from iotdb_cluster.cluster.transport.messages import (
     DELETIONS,
     EMPTY_SHARDS,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.maintenance import Checkpointer
-from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext
+from iotdb_cluster.cluster.maintenance import Maintenance
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.slot_moves.moves import SlotMoves
 from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
@@ -17,13 +17,13 @@ class SlotMoveServices:
     Backups also use `copies` and `fetcher`.
     """
 
-    def __init__(self, node: NodeContext, checkpointer: Checkpointer, bandwidth: Bandwidth) -> None:
-        self.copies = CopyServer(node, bandwidth)
-        self.fetcher = FileFetcher(node, bandwidth)
+    def __init__(self, node: NodeContext, maintenance: Maintenance) -> None:
+        self.copies = CopyServer(node, maintenance.bandwidth)
+        self.fetcher = FileFetcher(node, maintenance.bandwidth)
         self.moves = SlotMoves(node)
-        source = MoveSource(node, self.copies, checkpointer)
+        source = MoveSource(node, self.copies, maintenance.checkpointer, maintenance.comparison)
         target = MoveTarget(node, self.fetcher)
-        repair = ShardRepair(node, self.copies, self.fetcher, checkpointer)
+        repair = ShardRepair(node, self.copies, self.fetcher, maintenance.checkpointer, maintenance.comparison)
         node.exit_stack.callback(self.copies.close)
         node.exit_stack.push_async_callback(target.close)
         self.loops = [service.run for service in (self.copies, repair, self.moves, source, target)]

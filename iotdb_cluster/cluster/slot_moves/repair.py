@@ -13,7 +13,7 @@ import logging
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
-from iotdb_cluster.cluster.replicas import NodeContext, local_replica, wait_until_applied
+from iotdb_cluster.cluster.replicas import NodeContext, ReplicaComparison, local_replica, wait_until_applied
 from iotdb_cluster.cluster.serving import NO_COPY_REMEDY
 from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.transport import Deadline
@@ -41,8 +41,16 @@ REQUEST_TIMEOUT_MS = 2_000
 class ShardRepair:
     """Repairs the shards of one node, and serves copies of its intact shards to others."""
 
-    def __init__(self, node: NodeContext, copies: CopyServer, fetcher: FileFetcher, checkpointer: Checkpointer) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        copies: CopyServer,
+        fetcher: FileFetcher,
+        checkpointer: Checkpointer,
+        comparison: ReplicaComparison,
+    ) -> None:
         self._node = node
+        self._comparison = comparison
         self._copies = copies
         self._fetcher = fetcher
         self._checkpointer = checkpointer
@@ -171,6 +179,7 @@ class ShardRepair:
         group = local_replica(self._node.driver, request.group)
         shard = ShardId(*request.shard)
         await wait_until_applied(self._node.driver, group, request.index, deadline)
+        await self._comparison.confirm(group.id, [shard])
         data = self._node.machines[group.id].data
         if shard not in data.store.shards() or shard in data.store.corrupt:
             raise CallerError(Status.PARTITION_NOT_READY, f"shard {shard} is missing or corrupt on this node too")

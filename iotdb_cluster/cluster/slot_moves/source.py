@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import RaftGroup
-from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
+from iotdb_cluster.cluster.replicas import NodeContext, ReplicaComparison, leader_replica
 from iotdb_cluster.cluster.slot_moves.fence_timeouts import FenceTimeouts
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer
 from iotdb_cluster.cluster.slot_moves.polling import next_round
@@ -34,8 +34,11 @@ THROTTLE_IDLE_MS_MAX = 120_000  # a move without a further round for this long n
 class MoveSource:
     """Serves the slot moves whose source group this node leads."""
 
-    def __init__(self, node: NodeContext, copies: CopyServer, checkpointer: Checkpointer) -> None:
+    def __init__(
+        self, node: NodeContext, copies: CopyServer, checkpointer: Checkpointer, comparison: ReplicaComparison
+    ) -> None:
         self._node = node
+        self._comparison = comparison
         self._copies = copies
         self._checkpointer = checkpointer
         self._flushed_ms: dict[int, float] = {}  # by move
@@ -99,6 +102,7 @@ class MoveSource:
         slots = slots_in(data.fenced(move) if final else tuple(request.slots))
         if final and not slots:
             raise NotReady(f"group {group.id} has no fenced slots for move {move}")
+        await self._comparison.confirm(group.id, data.shards_in(slots), needs_majority=True)  # all replicas drop them
         now = self._node.world.clock.monotonic_ms()
         if not request.slower or self._node.meta.state.move(move) is None:
             self._throttled.pop(move, None)

@@ -4,6 +4,16 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
+from iotdb_cluster.cluster.transport.comparison_messages import (
+    CONFIRM_SHARDS,
+    COUNT_POINTS,
+    REPLICA_EMPTY_SHARDS,
+    REPLICA_LIVE_HASHES,
+    ConfirmShards,
+    CountPoints,
+    PointCounts,
+    ReplicaCensus,
+)
 from iotdb_cluster.cluster.transport.failures import failure_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
@@ -39,25 +49,33 @@ from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
     "AWAIT_REFRESH",
+    "CONFIRM_SHARDS",
+    "COUNT_POINTS",
     "GROUP_PREFIX",
     "READ_SCHEMA",
     "READ_TRACKER",
+    "REPLICA_EMPTY_SHARDS",
+    "REPLICA_LIVE_HASHES",
     "ROLLUP_STATUS",
     "AwaitRefresh",
     "BlocksByShard",
     "Calls",
+    "ConfirmShards",
+    "CountPoints",
     "Deadline",
     "Leaders",
     "NodePeers",
     "Outcomes",
     "Pacer",
     "PeerMethod",
+    "PointCounts",
     "Proposals",
     "ProposedEntry",
     "ReadSchema",
     "ReadTracker",
     "RefreshFailure",
     "RefreshOutcome",
+    "ReplicaCensus",
     "RequestIds",
     "RequestT",
     "ResponseT",

@@ -29,6 +29,22 @@ def test_an_object_of_the_wrong_size_stops_a_prune_and_is_replaced_by_the_next_b
         assert plant.restored_rows(first) == plant.model
 
 
+def test_a_snapshot_with_an_unnoticed_flipped_bit_does_not_displace_the_last_good_one() -> None:
+    with Plant() as plant:
+        plant.write([0])
+        good = plant.job("backup")["snapshot"]
+        earlier = set(plant.chunk_objects())
+        plant.write([1])
+        damaged = plant.job("backup")["snapshot"]
+        newest = plant.job("backup")["snapshot"]
+        plant.disk(1).flip(min(plant.chunk_objects().keys() - earlier), 20)
+        assert "nothing was pruned" in plant.failure("prune", keep_last=1)
+        assert plant.snapshots() == [good, damaged, newest]
+        repaired = plant.job("backup")["snapshot"]
+        assert plant.job("prune", keep_last=1)["kept"] == [repaired]
+        assert plant.restored_rows(repaired) == plant.model
+
+
 def test_damage_that_a_restore_or_verification_has_seen_is_reported_until_a_backup_repairs_it() -> None:
     def warnings() -> list[str]:
         return [text for text in plant.send_command(1, "status")["warnings"] if "repository" in text]

@@ -273,8 +273,10 @@ def test_a_restore_names_the_newest_snapshot_that_has_a_dropped_table() -> None:
 def test_retention_keeps_the_newest_snapshot_of_each_period_and_cluster() -> None:
     times = ["2024-12-31T10", "2025-01-31T10", "2025-02-02T10", "2025-02-03T09", "2025-02-03T10", "2025-02-04T10"]
     taken = [int(datetime.fromisoformat(time).replace(tzinfo=UTC).timestamp()) * 1000 for time in times]
-    snapshots: Any = [SimpleNamespace(id=str(index), taken_ms=ms, cluster_id="a") for index, ms in enumerate(taken)]
-    snapshots.insert(0, SimpleNamespace(id="other", taken_ms=0, cluster_id="b"))
+    snapshots: Any = [
+        SimpleNamespace(id=str(index), taken_ms=ms, cluster_id="a", last_loss=0) for index, ms in enumerate(taken)
+    ]
+    snapshots.insert(0, SimpleNamespace(id="other", taken_ms=0, cluster_id="b", last_loss=0))
     for retention, expired in (
         (Retention(), ""),
         (Retention(keep_last=3), "012"),
@@ -283,6 +285,12 @@ def test_retention_keeps_the_newest_snapshot_of_each_period_and_cluster() -> Non
         (Retention(keep_monthly=2, keep_yearly=2), "234"),
     ):
         assert retention.expired(snapshots) == list(expired)
+
+
+def test_retention_keeps_the_last_snapshot_before_each_accepted_loss() -> None:
+    losses = enumerate([0, 0, 7, 7, 9, 9])
+    snapshots: Any = [SimpleNamespace(id=str(n), taken_ms=n, cluster_id="a", last_loss=loss) for n, loss in losses]
+    assert Retention(keep_last=1).expired(snapshots) == ["0", "2", "4"]
 
 
 def test_a_table_that_is_dropped_before_it_is_pinned_is_not_in_the_snapshot() -> None:

@@ -39,8 +39,16 @@ class Retention(NamedTuple):
     keep_yearly: int = 0
 
     def expired(self, snapshots: Sequence[BackupSnapshot]) -> list[str]:
-        """Return the ids of the snapshots, given oldest first, that no rule keeps. Without rules, all are kept."""
+        """Return the ids of the snapshots, given oldest first, that no rule keeps. Without rules, all are kept.
+
+        The last snapshot before an accepted loss is always kept, because the later ones lack the lost rows.
+        """
         kept = set()
+        previous: dict[str, BackupSnapshot] = {}  # by cluster
+        for snapshot in snapshots:
+            if (before := previous.get(snapshot.cluster_id)) is not None and before.last_loss < snapshot.last_loss:
+                kept.add(before.id)
+            previous[snapshot.cluster_id] = snapshot
         for limit, pattern in zip(self, ("", "%Y-%j", "%G-%V", "%Y-%m", "%Y"), strict=True):
             periods_by_cluster: dict[str, set[str]] = {}
             for snapshot in reversed(snapshots):
@@ -114,6 +122,11 @@ class Pruning:
             if not await blocking(world, self._keep, snapshot, required):
                 unreadable.append(snapshot.id)
             self._job.done += 1
+        if not unreadable and not listing.archived_count:  # archived objects cannot be read
+            replaced = [snapshot for snapshot in snapshots if snapshot.id in expired and snapshot.id in removed]
+            unreadable = [
+                snapshot.id for snapshot in newest.values() if not await self._may_replace(snapshot, replaced)
+            ]
         if unreadable:
             raise CorruptData(
                 "nothing was pruned, because corrupt snapshots would remain: `verify` shows what they lack, and a "
@@ -121,6 +134,36 @@ class Pruning:
                 f"`prune --snapshot {' --snapshot '.join(unreadable)}`"
             )
         return [snapshot.id for snapshot in kept], removed
+
+    async def _may_replace(self, newest: BackupSnapshot, replaced: Sequence[BackupSnapshot]) -> bool:
+        """Return whether the objects that a cluster's newest snapshot adds to its oldest expired one are intact."""
+        repository, world = self._repository, self._repository.world
+        oldest = next((snapshot for snapshot in replaced if snapshot.cluster_id == newest.cluster_id), None)
+        names = [] if oldest is None else await blocking(world, self._objects_added, oldest, newest)
+        corrupt: list[str] = []
+
+        async def check(name: str) -> None:
+            try:
+                await blocking(world, repository.get_object, name)
+            except CorruptData as error:
+                logger.warning("snapshot %s is corrupt: %s", newest.id, error)
+                corrupt.append(name)
+            self._job.done += 1
+
+        self._job.begin_phase(f"verifying {newest.id}", len(names), "objects")
+        await for_each(names, check)
+        if not self._dry_run:
+            await blocking(world, repository.mark_corrupt, corrupt)
+        return not corrupt
+
+    def _objects_added(self, older: BackupSnapshot, newer: BackupSnapshot) -> list[str]:
+        """Return the objects of a snapshot that an older one does not have, or that are not known to be in it."""
+        shared = ObjectSet()
+        try:
+            shared.update([name for file in self._repository.files_of(older) for name in file.parts])
+        except CorruptData as error:
+            logger.warning("cannot read snapshot %s: %s", older.id, error)
+        return sorted({name for file in self._repository.files_of(newer) for name in file.parts if name not in shared})
 
     def _keep(self, snapshot: BackupSnapshot, listing: ObjectListing | None = None) -> bool:
         """Record a snapshot's objects as needed. Return False if they are unknown, or unusable by the `listing`."""

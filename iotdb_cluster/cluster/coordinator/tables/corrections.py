@@ -25,7 +25,7 @@ from iotdb_cluster.cluster.coordinator.tables.statement_queue import (
     not_executed,
     too_many_changes,
 )
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB, STATEMENT_SHOWN_CHARS_MAX
@@ -121,6 +121,7 @@ class CorrectionStatements:
         key = await node.world.workers.run(lambda: correction.key, pool=Pool.SHORT)
         authorize = partial(self._authorize, call, correction, reads_rows=columns != 0)
         authorize()
+        await confirm_databases(node, [storage.id], INT64_MIN, INT64_MAX)
         text = correction.clauses[:STATEMENT_SHOWN_CHARS_MAX]
         source = CorrectionSource(key, text, correction.deletes, call.session.zone, context.now_ms)
         async with self._queue.turn(storage, check) as number:

@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.coordinator.tables.rollups.services import RefreshSer
 from iotdb_cluster.cluster.coordinator.tables.rollups.trackers import TrackerClient
 from iotdb_cluster.cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.cluster.coordinator.write.ttl import OutOfTtl
+from iotdb_cluster.cluster.replicas import confirm_databases
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
@@ -161,6 +162,9 @@ class ViewRefresher:
             await self._node.world.workers.run(self.windows.covering, unfrozen, pool=Pool.LONG) if unfrozen else ()
         )
         ranges = subtract(windows, unite([result.refreshed, result.failed]))
+        if ranges:
+            databases = (*self.binding.databases, self.binding.storage_id)
+            await confirm_databases(self._node, databases, ranges[0][0], ranges[-1][1])
         phase, failures = self._node.deadline(PHASE_MS), 0
         for first, last in sorted(ranges, key=lambda bounds: bounds[1] - bounds[0]):
             low, may_be_empty = first, True
